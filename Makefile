@@ -72,7 +72,7 @@ console: build ## build the pages of the console anew and test them (needs Node.
 	@$(MAKE) -s build
 
 .PHONY: pictures
-pictures: console ## take the pictures of docs/console.md anew
+pictures: console ## take the pictures of docs/guides/console.md anew
 	@cd api/console && npm run --silent pictures
 
 .PHONY: release
@@ -120,8 +120,8 @@ ci: ## run what CI runs
 rename: ## name the module, as in: make rename MODULE=github.com/owner/leat
 	@test -n '$(MODULE)' || { echo 'make rename needs MODULE=github.com/owner/leat' >&2; exit 1; }
 	@old=$$(go list -m) && files=$$(go list -f '{{.Dir}}/*.go' ./...) && \
-	sed -i "s#\"$$old/#\"$(MODULE)/#g" $$files docs/clients.md && \
-	sed -i -E "s#^(require|replace) $$old #\1 $(MODULE) #" docs/clients.md && \
+	sed -i "s#\"$$old/#\"$(MODULE)/#g" $$files docs/guides/clients.md && \
+	sed -i -E "s#^(require|replace) $$old #\1 $(MODULE) #" docs/guides/clients.md && \
 	sed -i "s#module-path: $$old\$$#module-path: $(MODULE)#" .golangci.yml && \
 	go mod edit -module '$(MODULE)'
 

@@ -107,7 +107,7 @@ func assertCode(t *testing.T, want, have eventstore.Code) {
 	}
 }
 
-// The table in docs/limits.md: what a full queue does with messages that come in different ways.
+// The table in docs/guides/flow-control.md: what a full queue does with messages that come in different ways.
 func TestFullQueue(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

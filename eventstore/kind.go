@@ -8,7 +8,7 @@ import (
 // Kind says what happened, in the past tense. Kinds are never renamed.
 type Kind string
 
-// The kinds of events. docs/events.md has their comments.
+// The kinds of events. docs/reference/events.md has their comments.
 const (
 	ChannelDeclared     Kind = "channel.declared"      // a channel was made
 	ChannelAltered      Kind = "channel.altered"       // its policy was changed

@@ -235,7 +235,7 @@ func (r *random) bind(c *player) call {
 	if made.Exchange == "headers" {
 		made.Arguments = []rabbit.Table{{"x-match": "all", "a": 1, "b": "x"}, {"x-match": "any", "a": 1, "b": "x"}, {"a": 2}, {"x-match": "some"}, {}}[r.IntN(5)]
 	}
-	if made.Queue == "full" || made.Queue == "short" { // see docs/amqp.md, What is different
+	if made.Queue == "full" || made.Queue == "short" { // see docs/guides/rabbitmq.md, What is different
 		made.Queue = "plain"
 	}
 	if r.IntN(6) == 0 {

@@ -1,5 +1,5 @@
 // Package durable serves streams to clients of Durable Streams, an open protocol over HTTP
-// (github.com/durable-streams/durable-streams). docs/durable-streams.md tells how the two fit together.
+// (github.com/durable-streams/durable-streams). docs/guides/durable-streams.md tells how the two fit together.
 //
 //	PUT     create.go  a stream, perhaps as a fork of another one (fork.go)
 //	POST    append.go  messages, and the end of a stream

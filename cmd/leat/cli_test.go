@@ -211,7 +211,7 @@ func (p *process) publishLines(t *testing.T) {
 
 // tasks fail while a function is missing. The documentation describes all of them.
 func (p *process) tasks(t *testing.T, pool *pgxpool.Pool) {
-	page := read(t, []string{"../../docs/maintenance.md"})["../../docs/maintenance.md"]
+	page := read(t, []string{"../../docs/operations/maintenance.md"})["../../docs/operations/maintenance.md"]
 	tasks := value[api.Status](p, "status").Tasks
 	require.NotEmpty(t, tasks)
 	for _, task := range tasks {

@@ -23,7 +23,7 @@ func configCommand(c *cli) *cobra.Command {
 		Use:   "config",
 		Short: "Declare channels, links, relays, mirrors, schedules and users in a file",
 		Long: "Declare channels, links, relays, mirrors, schedules and users in a file, in YAML or JSON. Settings that\n" +
-			"the file leaves out have their defaults. docs/configuration.md has an example.",
+			"the file leaves out have their defaults. docs/operations/configuration.md has an example.",
 	}
 	cmd.AddCommand(configPlanCommand(c), configApplyCommand(c), configExportCommand(c), configImportCommand(c), configSchemaCommand())
 	return cmd

@@ -49,7 +49,7 @@ var generators = map[string]func(t *testing.T) string{
 // them anew: go test ./cmd/leat -run TestDocsGenerated -update.
 func TestDocsGenerated(t *testing.T) {
 	t.Parallel()
-	pages, err := filepath.Glob("../../docs/*.md")
+	pages, err := filepath.Glob("../../docs/*/*.md")
 	require.NoError(t, err)
 	seen := map[string]bool{}
 	for _, page := range pages {

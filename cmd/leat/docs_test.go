@@ -22,12 +22,16 @@ var (
 	notInAnchor = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
 )
 
-// documentation has the text of the README, AGENTS.md and all pages of docs, by path.
+// documentation has the text of the top-level pages and all pages of docs, by path.
 func documentation(t *testing.T) map[string]string {
 	t.Helper()
 	pages, err := filepath.Glob("../../docs/*.md")
 	require.NoError(t, err)
-	return read(t, append(pages, "../../README.md", "../../AGENTS.md"))
+	parts, err := filepath.Glob("../../docs/*/*.md")
+	require.NoError(t, err)
+	top, err := filepath.Glob("../../*.md")
+	require.NoError(t, err)
+	return read(t, slices.Concat(top, pages, parts))
 }
 
 func read(t *testing.T, paths []string) map[string]string {
@@ -113,8 +117,8 @@ func TestDocsNameTests(t *testing.T) {
 	require.NotZero(t, named)
 	for name := range tests {
 		for _, fault := range faultNumber.FindAllStringSubmatch(name, -1) {
-			listed := strings.Contains(texts["../../docs/faults.md"], "\n| "+fault[1]+fault[2]+" |")
-			require.True(t, listed, "docs/faults.md does not have the fault of %s", name)
+			listed := strings.Contains(texts["../../docs/internals/faults.md"], "\n| "+fault[1]+fault[2]+" |")
+			require.True(t, listed, "docs/internals/faults.md does not have the fault of %s", name)
 		}
 	}
 }
@@ -145,7 +149,7 @@ func TestDocsLinks(t *testing.T) {
 			}
 		}
 	}
-	from := slices.Concat(linked["../../README.md"], linked["../../docs/architecture.md"])
+	from := slices.Concat(linked["../../README.md"], linked["../../docs/internals/architecture.md"])
 	for page := range texts {
 		require.True(t, filepath.Dir(page) == "../.." || slices.Contains(from, page), "no link leads to %s", page)
 	}

@@ -14,7 +14,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// One message after the other goes the way that docs/architecture.md tells.
+// One message after the other goes the way that docs/internals/architecture.md tells.
 func TestFollowOneMessage(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// elsewhere is a package of another module, as docs/clients.md shows it.
+// elsewhere is a package of another module, as docs/guides/clients.md shows it.
 const elsewhere = `package app
 
 import (
@@ -34,12 +34,12 @@ func Follow(ctx context.Context, show func(client.Message) error) error {
 }
 `
 
-// The lines of go.mod in docs/clients.md make the client work in another module.
+// The lines of go.mod in docs/guides/clients.md make the client work in another module.
 func TestClientInOtherModule(t *testing.T) {
 	t.Parallel()
 	root, err := filepath.Abs("../..")
 	require.NoError(t, err)
-	page, err := os.ReadFile(filepath.Join(root, "docs", "clients.md"))
+	page, err := os.ReadFile(filepath.Join(root, "docs", "guides", "clients.md"))
 	require.NoError(t, err)
 	lines := regexp.MustCompile("(?m)^require \\S+ v0.0.0\nreplace \\S+ => ../leat$").Find(page)
 	require.NotEmpty(t, lines)
@@ -76,7 +76,7 @@ func TestRename(t *testing.T) {
 	runIn(t, dir, "make", "rename", "MODULE=example.com/owner/broker", "POSTGRES=")
 	require.Contains(t, runIn(t, dir, "go", "list", "-deps", "-test", "./..."), "example.com/owner/broker/api/client")
 	for name, want := range map[string]string{
-		"docs/clients.md": "\nrequire example.com/owner/broker v0.0.0\nreplace example.com/owner/broker => ",
+		"docs/guides/clients.md": "\nrequire example.com/owner/broker v0.0.0\nreplace example.com/owner/broker => ",
 		".golangci.yml":   "module-path: example.com/owner/broker\n",
 	} {
 		data, err := os.ReadFile(filepath.Join(dir, name))

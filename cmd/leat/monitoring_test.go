@@ -125,7 +125,7 @@ func (q query) check(t *testing.T, metrics map[string]*metric) {
 func TestAlertsAndDashboard(t *testing.T) {
 	t.Parallel()
 	metrics := metricsOf(t)
-	texts := read(t, []string{"../../docs/monitoring/alerts.yml", "../../docs/monitoring.md"})
+	texts := read(t, []string{"../../docs/monitoring/alerts.yml", "../../docs/operations/monitoring.md"})
 
 	var alerts struct {
 		Groups []struct {
@@ -142,7 +142,7 @@ func TestAlertsAndDashboard(t *testing.T) {
 		query{rule.Alert, rule.Expr, rule.Annotations["summary"]}.check(t, metrics)
 		require.NotEmpty(t, rule.Annotations["summary"], rule.Alert)
 		require.Contains(t, []string{"critical", "warning"}, rule.Labels["severity"], rule.Alert)
-		require.Regexp(t, "(?m)^\\| `"+rule.Alert+"` \\|[^|]{10,}\\|[^|]{10,}\\|$", texts["../../docs/monitoring.md"])
+		require.Regexp(t, "(?m)^\\| `"+rule.Alert+"` \\|[^|]{10,}\\|[^|]{10,}\\|$", texts["../../docs/operations/monitoring.md"])
 	}
 
 	for _, q := range dashboardQueries(t) {

@@ -59,7 +59,7 @@ func TestRelease(t *testing.T) {
 	}
 	require.Equal(t, sha256.Sum256([]byte(releases[0])), sha256.Sum256([]byte(releases[1])))
 
-	page, err := os.ReadFile("../../docs/install.md")
+	page, err := os.ReadFile("../../docs/operations/install.md")
 	require.NoError(t, err)
 	options := regexp.MustCompile(`sudo tar -C /usr/local (.+) leat-1.1.0-linux-amd64.tar.gz\n`).FindSubmatch(page)
 	require.NotNil(t, options)

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. docs/monitoring.md says what to do for each.
+# Alert rules for Prometheus. docs/operations/monitoring.md says what to do for each.
 #
 # All brokers of a database return the same figures of its queues and streams: hence "max by".
 groups:

@@ -1,4 +1,4 @@
-// Takes the pictures of docs/console.md: make pictures.
+// Takes the pictures of docs/guides/console.md: make pictures.
 
 import { join } from 'node:path'
 import { type Broker, expect, test } from './broker'

@@ -18,7 +18,7 @@ import (
 	"leat/eventstore"
 )
 
-// What docs/audit.md says that readers find.
+// What docs/operations/archives.md says that readers find.
 const tableColumns = `message columns {
 	required int64 position (INT(64,true));
 	required int64 at (TIMESTAMP(isAdjustedToUTC=true,unit=MICROS));
