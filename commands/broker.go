@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"golang.org/x/sync/errgroup"
 
+	"leat/commands/internal/core"
 	"leat/eventstore"
 )
 
@@ -43,6 +44,7 @@ type Config struct {
 type Broker struct {
 	Declarations
 	cfg       Config
+	env       *core.Env
 	channels  channelCache
 	metrics   *metrics
 	producers producerRates
@@ -124,6 +126,9 @@ func New(cfg Config) *Broker {
 		dispatchers: map[eventstore.ChannelID]*dispatcher{},
 		checkNow:    make(chan struct{}, 1),
 		stopping:    make(chan struct{}),
+	}
+	b.env = &core.Env{
+		Pool: cfg.Pool, Logger: cfg.Logger, Notifier: cfg.Notifier, Tasks: cfg.Tasks, Work: cfg.Work, Enter: b.enter, Stopping: b.stopping,
 	}
 	b.Declarations = Declarations{db: cfg.Pool, enter: b.enter, channels: &b.channels, gone: b.gone}
 	b.workers = workers{functions: make(chan func()), stopping: b.stopping}

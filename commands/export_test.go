@@ -30,23 +30,6 @@ func (c *Coalescer) Submit(ctx context.Context, n Number) error { return c.c.sub
 // CheckHeaders is checkHeaders.
 func CheckHeaders(raw json.RawMessage) error { return checkHeaders(raw) }
 
-// Statements lists all statements of the package.
-func Statements() []string {
-	return []string{
-		ackSQL, alterChannelSQL, channelNameSQL, alterLinkSQL, changeWaitingSQL, claimSQL, clockSQL, consumeSQL, contentsSQL, deadStartSQL, declareChannelSQL,
-		declareLinkSQL, declareRelaySQL, declareScheduleSQL, deleteScheduleSQL, dueSchedulesSQL, takeScheduleSQL, moveScheduleSQL, skipRunsSQL, scheduleLocksSQL, failScheduleSQL, deleteChannelSQL, deleteLinkSQL, deleteRelaySQL, extendSQL, failRelaySQL, outcomesSQL, findChannelSQL, lookSQL, lookPlanSQL, nackSQL, setCircuitSQL, settledSQL,
-		publishOneSQL, publishPlainSQL, publishSQL, publishToStreamSQL, purgeSQL, settleDeadIDsSQL, settleDeadSQL,
-		declareMirrorSQL, deleteMirrorSQL, skipMirrorSQL, noteMirrorSQL,
-		relayStepSQL, relaysSQL, releaseSQL, skipRelaySQL, sweepSQL, trimSQL,
-		adminSQL, alterUserSQL, beginSessionSQL, createTokenSQL, createUserSQL, deleteUserSQL, endSessionSQL, oldSessionsSQL, forbidSQL, logOutSQL, newVersionSQL, noteUserSQL, permitSQL,
-		sessionsUsedSQL, makeTicketSQL, noteDenialsSQL, noteReadSQL, auditedSQL, noteUseSQL, revokeTokenSQL, takeTicketSQL,
-		asyncSQL, lockQueueSQL, noteConsumersSQL, leaveQueueSQL, endDeadUsesSQL, tidyUsesSQL, ownUsesSQL, consumersSQL,
-		touchSQL, expiredQueuesSQL, deleteUnusedSQL, temporarySQL, declaredSQL, readySQL, awaitingSQL,
-		holdStreamSQL, durableStateSQL, noteProducerSQL, confirmSQL, closeStreamSQL, lockErasureSQL, beginForkSQL, forkSQL,
-		lockTopologySQL, noteConfigurationSQL, eraseSQL, lastEventSQL, planRepublishSQL, republishSQL, resumeRepublishSQL, startRepublishSQL,
-	}
-}
-
 // Waiting counts the polls that have found no message and wait.
 func (b *Broker) Waiting() int {
 	b.mu.Lock()

@@ -1,13 +1,77 @@
 package commands_test
 
 import (
+	"errors"
+	"go/ast"
+	"go/constant"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"path/filepath"
+	"strings"
 	"testing"
 
-	"leat/commands"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"leat/migrations/dbtest"
 )
 
+// PostgreSQL can prepare every named statement of this package and its subpackages.
 func TestStatements(t *testing.T) {
 	t.Parallel()
-	dbtest.PrepareAll(t, commands.Statements()...)
+	sources := sourceImporter{}
+	_, err := sources.Import("leat/commands")
+	require.NoError(t, err)
+	conn, err := dbtest.New(t).Acquire(t.Context())
+	require.NoError(t, err)
+	defer conn.Release()
+	prepared := 0
+	for _, pkg := range sources {
+		for _, name := range pkg.Scope().Names() {
+			c, ok := pkg.Scope().Lookup(name).(*types.Const)
+			if !ok || !strings.HasSuffix(name, "SQL") || !strings.HasPrefix(pkg.Path(), "leat/commands") {
+				continue
+			}
+			require.Equal(t, constant.String, c.Val().Kind(), "cannot evaluate %s", c)
+			if sql := constant.StringVal(c.Val()); strings.HasPrefix(sql, "-- ") {
+				_, err := conn.Conn().Prepare(t.Context(), "", sql)
+				assert.NoError(t, err, "%s.%s", pkg.Path(), name)
+				prepared++
+			}
+		}
+	}
+	require.Greater(t, prepared, 50)
+}
+
+// sourceImporter evaluates the constants of the module's packages, by import path.
+type sourceImporter map[string]*types.Package
+
+func (s sourceImporter) Import(path string) (*types.Package, error) {
+	dir, ours := strings.CutPrefix(path, "leat/")
+	if !ours {
+		return nil, errors.ErrUnsupported
+	}
+	if s[path] != nil {
+		return s[path], nil
+	}
+	names, err := filepath.Glob("../" + dir + "/*.go")
+	if err != nil {
+		return nil, err
+	}
+	set := token.NewFileSet()
+	var files []*ast.File
+	for _, name := range names {
+		if strings.HasSuffix(name, "_test.go") {
+			continue
+		}
+		file, err := parser.ParseFile(set, name, nil, 0)
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, file)
+	}
+	config := types.Config{Importer: s, IgnoreFuncBodies: true, Error: func(error) {}}
+	s[path], _ = config.Check(path, set, files, nil) // constants do not need the missing imports
+	return s[path], nil
 }

@@ -1,0 +1,42 @@
+// Package check validates requests. It has the limits and the field rules that all commands share.
+package check
+
+import (
+	"fmt"
+
+	"leat/eventstore"
+)
+
+// Faults collects the errors of a request, item by item.
+type Faults struct {
+	List []eventstore.Error
+}
+
+// Add notes an error. index is -1 if the error belongs to no item.
+func (f *Faults) Add(code eventstore.Code, index int, field, format string, args ...any) {
+	if len(f.List) < MaxFaults {
+		f.List = append(f.List, eventstore.Error{
+			Code: code, Index: index, Field: field, Message: fmt.Sprintf(format, args...),
+		})
+	}
+}
+
+// Invalid notes a value that is not allowed.
+func (f *Faults) Invalid(index int, field, format string, args ...any) {
+	f.Add(eventstore.InvalidField, index, field, format, args...)
+}
+
+// Err returns nil, or one error that lists all faults.
+func (f *Faults) Err() error {
+	if len(f.List) == 0 {
+		return nil
+	}
+	first := f.List[0]
+	if len(f.List) > 1 {
+		first.Errors = f.List
+	}
+	return &first
+}
+
+// Full reports whether the list takes no more faults.
+func (f *Faults) Full() bool { return len(f.List) >= MaxFaults }

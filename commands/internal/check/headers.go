@@ -1,0 +1,91 @@
+package check
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+// maxLevels bounds how deep headers are nested. Tables of AMQP have the same bound.
+const maxLevels = 32
+
+var (
+	errHeadersShape  = errors.New("must be a JSON object")
+	errHeadersLevels = errors.New("must not have more than 32 levels")
+	errHeadersNUL    = errors.New("must not contain NUL")
+	errHeadersNumber = errors.New("has a number that is out of the range of a double")
+)
+
+// Headers accepts a JSON object that jsonb stores without loss: its names are unique, and its numbers are in the
+// range of a double. An empty text means no headers.
+func Headers(raw json.RawMessage) error {
+	if len(raw) == 0 {
+		return nil
+	}
+	from := jsontext.NewDecoder(bytes.NewBuffer(raw))
+	if from.PeekKind() != jsontext.KindBeginObject {
+		return errHeadersShape
+	}
+	for {
+		token, err := from.ReadToken()
+		if err != nil {
+			return fmt.Errorf("%w: %s", errHeadersShape, strings.TrimPrefix(err.Error(), "jsontext: "))
+		}
+		if err := checkToken(token); err != nil {
+			return err
+		}
+		if from.StackDepth() > maxLevels {
+			return errHeadersLevels
+		}
+		if from.StackDepth() == 0 { // the object ends here, and so must the text
+			if _, err := from.ReadToken(); !errors.Is(err, io.EOF) {
+				return errHeadersShape
+			}
+			return nil
+		}
+	}
+}
+
+// checkToken finds values that jsonb refuses.
+func checkToken(token jsontext.Token) error {
+	switch token.Kind() {
+	case jsontext.KindString:
+		if strings.IndexByte(token.String(), 0) >= 0 {
+			return errHeadersNUL
+		}
+	case jsontext.KindNumber:
+		return checkNumber(token.String())
+	}
+	return nil
+}
+
+// maxNumber bounds the length and the exponent of a number, because jsonb stores every
+// digit.
+const maxNumber = 400
+
+// checkNumber accepts numbers in the range of a double. They may have more digits than a
+// double.
+func checkNumber(text string) error {
+	digits, exponent, _ := strings.Cut(strings.ToLower(text), "e")
+	e := 0
+	if len(exponent) > 0 {
+		var err error
+		if e, err = strconv.Atoi(exponent); err != nil {
+			return errHeadersNumber
+		}
+	}
+	if len(digits) > maxNumber || e > maxNumber || e < -maxNumber {
+		return errHeadersNumber
+	}
+	n, err := strconv.ParseFloat(text, 64)
+	if err != nil || (n == 0 && strings.ContainsAny(digits, "123456789")) {
+		return errHeadersNumber
+	}
+	return nil
+}

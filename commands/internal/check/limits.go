@@ -1,0 +1,31 @@
+package check
+
+import "time"
+
+// MaxMessageIDs is how many ids a recovery, purge or erasure may have.
+const MaxMessageIDs = 1000
+
+// Bounds of requests.
+const (
+	APIPayload      = 1 << 20  // bytes of one payload that comes through the API
+	MaxHeaders      = 32 << 10 // bytes of one message's headers
+	MaxRequestBytes = 16 << 20 // bytes of all messages of a request
+	MaxMessages     = 10_000   // messages of a request
+	MaxReceipts     = 10_000   // receipts of a request
+	MaxFork         = 100_000  // messages that a fork copies from its source; other declarations wait meanwhile
+	MaxPoll         = 1000     // messages of one poll
+	MaxPrefetch     = 65_535
+	MaxPollWait     = time.Minute
+	MaxPollKeys     = 100 // routing keys of a poll's filter
+	MinLease        = 100 * time.Millisecond
+	MaxLease        = 24 * time.Hour
+
+	MaxKey      = 255 // bytes of a routing key
+	MaxLabel    = 255 // bytes of an actor, consumer, dedup id, error class, content type
+	MaxPriority = 9
+	MaxPayload  = 64 << 20
+	MaxAhead    = 10 * 365 * 24 * time.Hour // how far ahead a message may be due
+	MaxBehind   = 24 * time.Hour            // how old a deliverAt may be
+	MaxFaults   = 100                       // bad items that one error lists
+	MaxRate     = 1_000_000                 // messages per second, of a republish or a policy
+)

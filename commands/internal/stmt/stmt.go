@@ -1,0 +1,106 @@
+// Package stmt runs SQL statements in one round trip and maps their errors to those of eventstore.
+package stmt
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// Querier is the common part of a pool and a transaction.
+type Querier interface {
+	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
+	SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults
+}
+
+// Statement is an SQL statement with a function that reads the answer. The
+// answer is valid only if there was no error, not even at the commit.
+type Statement struct {
+	SQL  string
+	Args []any
+	Read func(pgx.Rows) error
+}
+
+// OneRow is a statement that answers one row. Without targets, the row is ignored. If there
+// is no row, the error is pgx.ErrNoRows.
+func OneRow(sql string, args []any, targets ...any) Statement {
+	return Statement{SQL: sql, Args: args, Read: func(rows pgx.Rows) error {
+		_, err := pgx.CollectExactlyOneRow(rows, func(row pgx.CollectableRow) (struct{}, error) {
+			if len(targets) == 0 {
+				return struct{}{}, nil
+			}
+			return struct{}{}, row.Scan(targets...)
+		})
+		return err
+	}}
+}
+
+// NoRow is a statement whose answer does not matter.
+func NoRow(sql string, args ...any) Statement {
+	return Statement{SQL: sql, Args: args, Read: func(rows pgx.Rows) error {
+		rows.Close()
+		return rows.Err()
+	}}
+}
+
+// Then adds a step after the answer was read.
+func (s Statement) Then(do func() error) Statement {
+	read := s.Read
+	s.Read = func(rows pgx.Rows) error {
+		if err := read(rows); err != nil {
+			return err
+		}
+		return do()
+	}
+	return s
+}
+
+// Run executes statements in one round trip. They share one transaction: that of db, or a
+// new one if db is a pool.
+func Run(ctx context.Context, db Querier, statements ...Statement) error {
+	if s, ok := db.(Savepoints); ok {
+		return s.run(ctx, statements)
+	}
+	if len(statements) == 1 {
+		one := statements[0]
+		rows, err := db.Query(ctx, one.SQL, one.Args...)
+		if err == nil {
+			err = one.Read(rows)
+		}
+		return eventstore.FromPg(err)
+	}
+	batch := &pgx.Batch{}
+	for _, s := range statements {
+		batch.Queue(s.SQL, s.Args...).Query(s.Read)
+	}
+	return eventstore.FromPg(db.SendBatch(ctx, batch).Close())
+}
+
+// QueryRow runs a statement that answers one row. Errors of PostgreSQL become errors of
+// eventstore.
+func QueryRow(ctx context.Context, db Querier, sql string, args []any, targets ...any) error {
+	return Run(ctx, db, OneRow(sql, args, targets...))
+}
+
+// Savepoints is a transaction in which a call that fails undoes only itself.
+type Savepoints struct{ pgx.Tx }
+
+// run is Run with a savepoint, in one round trip.
+func (s Savepoints) run(ctx context.Context, statements []Statement) error {
+	batch := &pgx.Batch{}
+	batch.Queue("savepoint change")
+	for _, one := range statements {
+		batch.Queue(one.SQL, one.Args...).Query(one.Read)
+	}
+	batch.Queue("release savepoint change")
+	err := s.SendBatch(ctx, batch).Close()
+	if err == nil {
+		return nil
+	}
+	if _, failed := s.Exec(ctx, "rollback to savepoint change"); failed != nil {
+		err = failed
+	}
+	return eventstore.FromPg(err)
+}
