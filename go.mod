@@ -6,7 +6,6 @@ ignore ./api/console/node_modules
 
 require (
 	github.com/DataDog/sketches-go v1.4.8
-	github.com/HdrHistogram/hdrhistogram-go v1.4.0
 	github.com/ThreeDotsLabs/watermill v1.5.1
 	github.com/ThreeDotsLabs/watermill-sql/v4 v4.1.2
 	github.com/coder/websocket v1.8.15

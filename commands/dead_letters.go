@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // DeadLetters selects dead letters of a queue. Exactly one of IDs, Filter and All is set.
@@ -120,11 +121,9 @@ func (w *deadWork) run(ctx context.Context, req DeadLetters) (DeadLettersResult,
 }
 
 // A command tries again, for a limited time, while another transaction holds dead letters.
-const (
-	firstBusyPause = 20 * time.Millisecond
-	maxBusyPause   = time.Second
-	busyPatience   = 5 * time.Second
-)
+const busyPatience = 5 * time.Second
+
+var busyBackoff = supervise.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
 
 // again waits before the next try. It answers false if the time for tries is over.
 func (w *deadWork) again(ctx context.Context, since time.Time, pause *time.Duration) (bool, error) {
@@ -133,7 +132,7 @@ func (w *deadWork) again(ctx context.Context, since time.Time, pause *time.Durat
 	}
 	timer := time.NewTimer(*pause)
 	defer timer.Stop()
-	*pause = min(2**pause, maxBusyPause)
+	*pause = busyBackoff.Next(*pause)
 	select {
 	case <-timer.C:
 		return true, nil
@@ -165,7 +164,7 @@ func (w *deadWork) pages(ctx context.Context, f *DeadLettersFilter) error {
 		return err
 	}
 	filter := f.args(start)
-	for begin, pause := time.Now(), firstBusyPause; ; {
+	for begin, pause := time.Now(), busyBackoff.Min; ; {
 		busy, err := w.pass(ctx, filter)
 		if err != nil {
 			return err
@@ -232,7 +231,7 @@ func (w *deadWork) ids(ctx context.Context, named []eventstore.MessageID) error 
 			left = append(left, int64(id))
 		}
 	}
-	for begin, pause := time.Now(), firstBusyPause; ; {
+	for begin, pause := time.Now(), busyBackoff.Min; ; {
 		busy, err := w.try(ctx, left)
 		if err != nil {
 			return err

@@ -112,7 +112,7 @@ func (b *Broker) erasePage(ctx context.Context, req *EraseRequest, done *Erasure
 		pgtype.Int4{Int32: erasePage, Valid: !req.DryRun},
 		req.Actor, req.Reason,
 	}
-	for begin, wait := time.Now(), firstBusyPause; ; wait = min(2*wait, maxBusyPause) {
+	for begin, wait := time.Now(), busyBackoff.Min; ; wait = busyBackoff.Next(wait) {
 		var (
 			next           eventstore.Position
 			erased, purged int64

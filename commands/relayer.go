@@ -4,15 +4,14 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // Times and sizes of relays.
@@ -40,36 +39,8 @@ type task struct {
 
 // Run works until the context ends. While the database is unavailable, it tries again.
 func (r *Relayer) Run(ctx context.Context) error {
-	var workers sync.WaitGroup
-	defer workers.Wait()
-	working := map[task]context.CancelFunc{}
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-timer.C:
-		}
-		timer.Reset(relaysEvery)
-		tasks, err := r.tasks(ctx)
-		if err != nil {
-			continue // the sweeper logs that the database is unavailable
-		}
-		for t, stop := range working {
-			if !slices.Contains(tasks, t) {
-				stop()
-				delete(working, t)
-			}
-		}
-		for _, t := range tasks {
-			if working[t] == nil {
-				var one context.Context
-				one, working[t] = context.WithCancel(ctx)
-				workers.Go(func() { r.work(one, t) })
-			}
-		}
-	}
+	supervise.Each(ctx, &supervise.Task{Name: "relays", Logger: r.Logger}, relaysEvery, r.tasks, r.work)
+	return nil
 }
 
 func (r *Relayer) tasks(ctx context.Context) ([]task, error) {
@@ -88,37 +59,25 @@ func (r *Relayer) tasks(ctx context.Context) ([]task, error) {
 // work moves the rows of one relay. After a page that is refused, it moves single rows, up
 // to the row that is the cause.
 func (r *Relayer) work(ctx context.Context, t task) {
-	page, failing := relayPage, false
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-timer.C:
-		}
+	page := relayPage
+	(&supervise.Task{Name: "relay " + t.name, Logger: r.Logger}).Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
 		more, err := r.step(ctx, t, page)
-		switch {
-		case ctx.Err() != nil:
-			return
-		case err == nil && more:
-			page, failing = min(2*page, relayPage), false
-			timer.Reset(0)
-		case err == nil:
-			page, failing = relayPage, false
-			timer.Reset(t.every)
-		case page > 1 && refusedRow(err):
+		if err != nil && page > 1 && refusedRow(err) {
 			page = 1
-			timer.Reset(0)
-		default:
-			if !failing {
-				r.Logger.Warn("move rows of a relay: will be tried again", "relay", t.name, "error", err)
-			}
-			failing = true
-			r.note(ctx, t, err)
-			timer.Reset(relaysEvery)
+			more, err = r.step(ctx, t, page)
 		}
-	}
+		switch {
+		case err == nil && more:
+			page = min(2*page, relayPage)
+			return 0, nil
+		case err == nil:
+			page = relayPage
+			return t.every, nil
+		case ctx.Err() == nil:
+			r.note(ctx, t, err)
+		}
+		return relaysEvery, err
+	})
 }
 
 // refusedRow reports whether a step failed because of one of its rows.

@@ -261,7 +261,7 @@ func (r *republisher) pageSize() int {
 // page publishes the next page. It tries again while another transaction holds a key or a
 // stream.
 func (r *republisher) page(ctx context.Context, size int) error {
-	for begin, wait := time.Now(), firstBusyPause; ; {
+	for begin, wait := time.Now(), busyBackoff.Min; ; {
 		next := r.republish
 		err := queryRow(ctx, r.b.cfg.Pool, republishSQL,
 			[]any{r.republish.state, r.actor, size, streamPatience.Milliseconds()}, next.columns()...)
@@ -280,7 +280,7 @@ func (r *republisher) page(ctx context.Context, size int) error {
 		if err := r.pause(ctx, wait); err != nil {
 			return err
 		}
-		wait = min(2*wait, maxBusyPause)
+		wait = busyBackoff.Next(wait)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"leat/eventstore/supervise"
 )
 
 const (
@@ -76,7 +78,7 @@ func (h *Head) join(n int) {
 // Run reads the settled position until the context ends, and then returns nil. While the
 // database is unavailable, it tries again.
 func (h *Head) Run(ctx context.Context) error {
-	failing := false
+	task := supervise.Task{Name: "log head", Logger: h.store.logger()}
 	for {
 		select {
 		case <-ctx.Done():
@@ -88,17 +90,13 @@ func (h *Head) Run(ctx context.Context) error {
 			continue
 		}
 		settled, err := h.store.SettledPosition(ctx)
-		if err != nil && !failing && ctx.Err() == nil {
-			h.store.logger().Warn("read the settled position of the log: will be tried again", "error", err)
-		}
-		if failing = err != nil; !failing {
+		if err == nil {
 			h.move(settled)
 		}
-		select {
-		case <-ctx.Done():
+		if !supervise.Sleep(ctx, headPause) {
 			return nil
-		case <-time.After(headPause):
 		}
+		task.Report(err)
 	}
 }
 

@@ -15,6 +15,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"leat/eventstore/supervise"
 )
 
 // AnyChannel stands for all channels in a notification.
@@ -191,25 +193,13 @@ func (n *Notifier) Run(ctx context.Context) error {
 	Writable(&config.Config)
 	config.RuntimeParams["application_name"] = "leat notifier"
 	config.RuntimeParams["synchronous_commit"] = "off" // its table may lose changes
-	for delay := reconnectMin; ctx.Err() == nil; delay = min(2*delay, reconnectMax) {
-		began := time.Now()
-		err := n.connect(ctx, config)
-		if time.Since(began) > reconnectMax {
-			delay = reconnectMin
-		}
-		if ctx.Err() == nil {
-			n.config.Logger.Warn("the connection for LISTEN has ended, connecting again", "error", err, "in", delay)
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(delay):
-		}
-	}
+	task := supervise.Task{Name: "notifications", Logger: n.config.Logger, Backoff: supervise.Backoff{Min: reconnectMin, Max: reconnectMax}}
+	task.Restart(ctx, func(ctx context.Context) error { return n.connect(ctx, config, &task) })
 	return nil
 }
 
 // connect opens a connection and uses it until it breaks.
-func (n *Notifier) connect(ctx context.Context, config *pgx.ConnConfig) error {
+func (n *Notifier) connect(ctx context.Context, config *pgx.ConnConfig, task *supervise.Task) error {
 	conn, err := pgx.ConnectConfig(ctx, config)
 	if err != nil {
 		return err
@@ -222,11 +212,11 @@ func (n *Notifier) connect(ctx context.Context, config *pgx.ConnConfig) error {
 		}
 		_ = conn.Close(closing) // the connection is not used again, even after an error
 	}()
-	return n.serve(ctx, conn)
+	return n.serve(ctx, conn, task)
 }
 
 // serve renews the broker's row, notifies other brokers, and listens.
-func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn) error {
+func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn, task *supervise.Task) error {
 	var (
 		entered, looks bool
 		alive, told    time.Time
@@ -242,6 +232,7 @@ func (n *Notifier) serve(ctx context.Context, conn *pgx.Conn) error {
 			if !entered || crowded != looks {
 				n.Heard(AnyChannel) // notifications may have been missed
 			}
+			task.Report(nil)
 			entered, looks, alive = true, crowded, now
 		}
 		if len(channels) > 0 {

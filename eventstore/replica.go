@@ -10,6 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"leat/eventstore/supervise"
 )
 
 // replicaPatience is how long a reader waits for the replica, before it asks the primary.
@@ -127,7 +129,8 @@ func (r *Replica) prepare(ctx context.Context, conn *pgx.Conn) (usable bool, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, replicaPatience)
 	defer cancel()
-	for pause := time.Millisecond; ; pause = min(2*pause, 20*time.Millisecond) {
+	backoff := supervise.Backoff{Min: time.Millisecond, Max: 20 * time.Millisecond}
+	for pause := backoff.Min; ; pause = backoff.Next(pause) {
 		err := conn.QueryRow(ctx, replayedSQL, r.id).Scan(&replayed)
 		switch {
 		case err != nil && conn.IsClosed() && ctx.Err() == nil:
@@ -138,10 +141,8 @@ func (r *Replica) prepare(ctx context.Context, conn *pgx.Conn) (usable bool, err
 			conn.PgConn().CustomData()[known] = replayed
 			return true, nil
 		}
-		select {
-		case <-ctx.Done():
+		if !supervise.Sleep(ctx, pause) {
 			return true, errBehind
-		case <-time.After(pause):
 		}
 	}
 }

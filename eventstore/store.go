@@ -8,6 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"leat/eventstore/supervise"
 )
 
 // Store reads the log of one database, and makes its partitions in advance.
@@ -78,10 +80,7 @@ const SettlePatience = 5 * time.Second
 
 // How often Settle reads the settled position: first often, because most appends are short,
 // then more seldom.
-const (
-	firstSettledLook = 5 * time.Millisecond
-	lastSettledLook  = 250 * time.Millisecond
-)
+var settledBackoff = supervise.Backoff{Min: 5 * time.Millisecond, Max: 250 * time.Millisecond}
 
 const behindSettledSQL = `-- eventstore.behindSettled
 select e.at
@@ -96,7 +95,7 @@ limit 1`
 // position. After patience the error is Busy, and names the session that holds the log
 // back.
 func (s *Store) Settle(ctx context.Context, to Position, older time.Time, patience time.Duration) (Position, error) {
-	for began, pause := time.Now(), firstSettledLook; ; pause = min(2*pause, lastSettledLook) {
+	for began, pause := time.Now(), settledBackoff.Min; ; pause = settledBackoff.Next(pause) {
 		settled, err := s.SettledPosition(ctx)
 		if err != nil || settled >= to {
 			return settled, err
@@ -114,10 +113,8 @@ func (s *Store) Settle(ctx context.Context, to Position, older time.Time, patien
 		case time.Since(began) >= patience:
 			return settled, s.heldBack(ctx, settled, to)
 		}
-		select {
-		case <-ctx.Done():
+		if !supervise.Sleep(ctx, pause) {
 			return settled, ctx.Err()
-		case <-time.After(pause):
 		}
 	}
 }

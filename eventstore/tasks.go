@@ -8,11 +8,13 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"leat/eventstore/supervise"
 )
 
 // Tasks repeats the maintenance tasks of a broker, and knows how each of them went.
 type Tasks struct {
-	// Logger gets a warning when a task begins to fail. Default: slog.Default().
+	// Logger gets the failures, see supervise.Task.Report. Default: slog.Default().
 	Logger *slog.Logger
 
 	mu    sync.Mutex
@@ -38,17 +40,14 @@ func (t *Tasks) Run(ctx context.Context, name string, run func(context.Context) 
 	t.mu.Lock()
 	t.tasks = append(t.tasks, task)
 	t.mu.Unlock()
-	for ctx.Err() == nil {
+	(&supervise.Task{Name: name, Logger: t.Logger}).Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
 		began := time.Now()
 		pause, err := run(ctx)
 		if ctx.Err() == nil { // otherwise the run was interrupted
-			t.note(task, began, FromPg(err))
+			err = t.note(task, began, FromPg(err))
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(pause):
-		}
-	}
+		return pause, err
+	})
 	return nil
 }
 
@@ -57,12 +56,12 @@ func (t *Tasks) Every(ctx context.Context, pause time.Duration, name string, run
 	return t.Run(ctx, name, func(ctx context.Context) (time.Duration, error) { return pause, run(ctx) })
 }
 
-// note keeps the result of a run. It logs the first of several errors, and the end of the errors. A
+// note keeps the result of a run. It returns the error if the task counts as failing. A
 // task that waits for the queue views has not failed: the log tells of their rebuild.
-func (t *Tasks) note(task *Task, began time.Time, err error) {
+func (t *Tasks) note(task *Task, began time.Time, err error) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now, failed := time.Now(), task.Failed
+	now := time.Now()
 	task.StartedAt, task.Took, task.Err = began, now.Sub(began), err
 	switch {
 	case err == nil:
@@ -70,13 +69,10 @@ func (t *Tasks) note(task *Task, began time.Time, err error) {
 	case !errors.Is(err, &Error{Code: ViewsRebuilding}):
 		task.Failed++
 	}
-	logger := cmp.Or(t.Logger, slog.Default())
-	switch {
-	case failed == 0 && task.Failed > 0:
-		logger.Warn("a maintenance task fails, and is tried again", "task", task.Name, "error", err)
-	case failed > 0 && task.Failed == 0:
-		logger.Info("a maintenance task works again", "task", task.Name, "failed", failed)
+	if task.Failed == 0 {
+		return nil
 	}
+	return err
 }
 
 // List returns the tasks by name.

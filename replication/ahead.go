@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // ahead refuses an offset after the known end of the stream.
@@ -19,7 +20,8 @@ func (s *Subscription) ahead(offset eventstore.Offset) error {
 // restore or a promotion, a commit could otherwise skip other messages that have these
 // offsets now.
 func (s *Subscription) sure(ctx context.Context) error {
-	for pause := unseenMin; ; pause = min(2*pause, retryMax) {
+	backoff := supervise.Backoff{Min: unseenBackoff.Min, Max: retryBackoff.Max}
+	for pause := backoff.Min; ; pause = backoff.Next(pause) {
 		if err := s.ring.over(); isAhead(err) {
 			return s.endedBy(err)
 		}

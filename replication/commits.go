@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 const (
@@ -88,6 +89,7 @@ func (c *committer) enqueue(commits ...*commit) {
 // flushAll flushes until the queue is empty.
 func (c *committer) flushAll() {
 	var batch []*commit
+	task := supervise.Task{Name: "commit points", Logger: c.logger, Backoff: supervise.Backoff{Min: flushAgain, Max: flushRarely}}
 	delay := flushAgain
 	for {
 		if batch = c.fill(batch); len(batch) == 0 {
@@ -99,11 +101,12 @@ func (c *committer) flushAll() {
 			if len(batch) > 1 {
 				<-time.After(gatherFor)
 			}
+			task.Report(nil)
 			batch, delay = nil, flushAgain
 		case temporary(err):
-			c.logger.Warn("commit points, trying again", "commits", len(batch), "error", err)
+			task.Report(err)
 			pause(batch, delay)
-			delay = min(2*delay, flushRarely)
+			delay = task.Backoff.Next(delay)
 		default:
 			batch = c.flushEach(batch, err)
 		}

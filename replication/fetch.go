@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // leastPage is the size that a subscription's page may always have.
@@ -91,18 +92,15 @@ func (s *Subscription) fetch(ctx context.Context, c cursor, below eventstore.Off
 			s.arrive(&fetched{page: p, cursor: c, generation: generation})
 			return
 		case err == nil:
-			pause = min(max(2*pause, unseenMin), unseenMax)
+			pause = unseenBackoff.Next(pause)
 		case transient(err):
-			pause = min(max(2*pause, retryMin), retryMax)
+			pause = retryBackoff.Next(pause)
 			s.hub.config.Logger.Debug("read for a subscriber", "stream", s.stream.name, "error", err)
 		default:
 			s.arrive(&fetched{err: err})
 			return
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(pause):
-		}
+		supervise.Sleep(ctx, pause)
 	}
 }
 

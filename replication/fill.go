@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 const (
@@ -13,13 +14,13 @@ const (
 	// subscriptions: whether they still exist, which messages they keep, and where they
 	// end.
 	watchEvery = time.Second
-	// unseenMin and unseenMax bound the pause for a commit that is in the write-ahead log,
-	// but not visible to transactions yet.
-	unseenMin = time.Millisecond
-	unseenMax = 50 * time.Millisecond
-	// retryMin and retryMax bound the pause while the database is unavailable.
-	retryMin = 100 * time.Millisecond
-	retryMax = 2 * time.Second
+)
+
+var (
+	// unseenBackoff waits for a commit that is in the write-ahead log, but not visible to transactions yet.
+	unseenBackoff = supervise.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
+	// retryBackoff waits while the database is unavailable.
+	retryBackoff = supervise.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
 )
 
 // Poke reports that channels have new messages. A hub with a tail does not need it.
@@ -304,7 +305,7 @@ func (h *Hub) fill(ctx context.Context, r *ring) (pause time.Duration) {
 	defer cancel()
 	generation, _ := h.now()
 	if err := h.sync(reading, r, ""); err != nil || !r.isSynced(generation) {
-		r.backoff = min(max(2*r.backoff, retryMin), retryMax)
+		r.backoff = retryBackoff.Next(r.backoff)
 		return r.backoff
 	}
 	p, err := readPage(reading, h.config.Pool, &c, to, pageBytes)
@@ -313,9 +314,9 @@ func (h *Hub) fill(ctx context.Context, r *ring) (pause time.Duration) {
 		if ctx.Err() == nil {
 			h.config.Logger.Warn("read the messages that a stream's subscribers wait for", "channel", r.channel, "error", err)
 		}
-		r.backoff = min(max(2*r.backoff, retryMin), retryMax)
+		r.backoff = retryBackoff.Next(r.backoff)
 	case len(p.messages) == 0:
-		r.backoff = min(max(2*r.backoff, unseenMin), unseenMax)
+		r.backoff = unseenBackoff.Next(r.backoff)
 	default:
 		r.backoff = 0
 		r.apply(func() {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 const (
@@ -37,6 +38,7 @@ func partitionOf(key string, partitions int) int {
 // Run renews leases and distributes partitions until ctx ends. It does so once a second and
 // after each change, with one or two statements for all members of this broker.
 func (p *Points) Run(ctx context.Context) error {
+	task := supervise.Task{Name: "point leases", Logger: p.logger}
 	ticker := time.NewTicker(tendEvery)
 	defer ticker.Stop()
 	for {
@@ -48,13 +50,10 @@ func (p *Points) Run(ctx context.Context) error {
 			move = true
 		case <-p.wake:
 		}
-		if err := p.tend(ctx, move); err != nil && ctx.Err() == nil {
-			p.logger.Warn("renew the leases of replication points: will be tried again", "error", err)
+		if err := p.tend(ctx, move); ctx.Err() == nil {
+			task.Report(err)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(tendGap):
-		}
+		supervise.Sleep(ctx, tendGap)
 	}
 }
 

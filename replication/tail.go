@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 const (
@@ -115,60 +115,52 @@ func (t *Tail) Run(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
-	delay := reconnectMin
-	for t.awaitWanted(ctx) {
-		began := time.Now()
-		lasting := t.session(ctx, config)
-		if time.Since(began) > reconnectMax {
-			delay = reconnectMin
+	task := supervise.Task{Name: "WAL tail", Logger: t.cfg.Logger, Backoff: supervise.Backoff{Min: reconnectMin, Max: reconnectMax}}
+	task.Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
+		if !t.awaitWanted(ctx) {
+			return 0, nil
 		}
-		pause := delay/2 + rand.N(delay) // brokers should not connect all at the same time
-		if lasting {
-			pause = t.cfg.RetryEvery/2 + rand.N(t.cfg.RetryEvery)
+		s, err := openSession(ctx, t, config)
+		if err != nil {
+			return t.unable(ctx, err)
 		}
-		delay = min(2*delay, reconnectMax)
-		select {
-		case <-ctx.Done():
-		case <-time.After(pause):
-		}
-	}
+		task.Report(nil)
+		return 0, t.read(ctx, s)
+	})
 	return nil
 }
 
-// session reads with one slot until this slot ends. lasting reports an error that an
-// operator has to solve.
-func (t *Tail) session(ctx context.Context, config *pgconn.Config) (lasting bool) {
-	s, err := openSession(ctx, t, config)
-	if err != nil {
-		if ctx.Err() == nil {
-			t.unable(err)
-		}
-		return isLasting(err)
-	}
+// read reads with one slot until this slot ends.
+func (t *Tail) read(ctx context.Context, s *session) error {
 	defer s.close()
 	t.live(s.slot)
 	t.cfg.Sink.Live()
-	err = s.stream(ctx)
+	err := s.stream(ctx)
 	t.cfg.Sink.Interrupted()
 	switch {
 	case ctx.Err() != nil:
 	case errors.Is(err, errUnwanted):
 		s.close() // close the slot before the state says that the tail rests
 		t.rest()
+		return nil
 	default:
 		t.lost(reasonOf(err))
 	}
-	return false
+	return err
 }
 
-// unable logs a lasting error once.
-func (t *Tail) unable(err error) {
-	if t.missing(reasonOf(err)) && isLasting(err) {
+// unable records why no session could be opened. A server that is not set up for logical replication is a supported
+// configuration: that is logged once, and does not count as a failure.
+func (t *Tail) unable(ctx context.Context, err error) (pause time.Duration, failure error) {
+	changed := ctx.Err() == nil && t.missing(reasonOf(err))
+	if !isLasting(err) {
+		return 0, err
+	}
+	if changed {
 		t.cfg.Logger.Warn("the broker cannot read the write-ahead log: it reads streams from the table",
 			"reason", err, "again_in", t.cfg.RetryEvery)
-		return
 	}
-	t.cfg.Logger.Debug("open the tail of the write-ahead log", "error", err)
+	return supervise.Jitter(t.cfg.RetryEvery), nil
 }
 
 // reasonOf returns the server's message if the error comes from the server. Its detail may name the right or setting

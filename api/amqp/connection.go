@@ -13,6 +13,7 @@ import (
 
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
+	"leat/eventstore/supervise"
 )
 
 const (
@@ -354,7 +355,8 @@ func (c *connection) patiently(do func(context.Context) error) error {
 			c.block(-1, "")
 		}
 	}()
-	for pause := firstPause; ; pause = min(2*pause, longestPause) {
+	backoff := supervise.Backoff{Min: firstPause, Max: longestPause}
+	for pause := backoff.Min; ; pause = backoff.Next(pause) {
 		err := do(c.work)
 		if !temporary(err) {
 			return err
@@ -364,9 +366,7 @@ func (c *connection) patiently(do func(context.Context) error) error {
 			c.block(1, f.text)
 			told = true
 		}
-		select {
-		case <-time.After(pause):
-		case <-c.work.Done():
+		if !supervise.Sleep(c.work, pause) {
 			return err
 		}
 	}

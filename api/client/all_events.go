@@ -14,6 +14,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // lineBuffer is the buffer size of CopyEvents. A longer line makes the buffer grow.
@@ -98,7 +99,7 @@ func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, co
 		if config.OnLost != nil {
 			config.OnLost(err, d)
 		}
-		if !pause(ctx, d) {
+		if !supervise.Sleep(ctx, d) {
 			return copied.last, ctx.Err()
 		}
 	}

@@ -1,9 +1,9 @@
 package client
 
 import (
-	"context"
-	"math/rand/v2"
 	"time"
+
+	"leat/eventstore/supervise"
 )
 
 // firstWait and maxWait bound the pause before another attempt.
@@ -21,20 +21,8 @@ type backoff struct {
 // next returns a random time between half of the present pause and all of it. The pause
 // doubles each time.
 func (b *backoff) next() time.Duration {
-	b.last = min(max(2*b.last, firstWait), maxWait)
-	return b.last/2 + rand.N(b.last/2)
+	b.last = supervise.Backoff{Min: firstWait, Max: maxWait}.Next(b.last)
+	return supervise.Jitter(b.last)
 }
 
 func (b *backoff) reset() { b.last = 0 }
-
-// pause waits. It reports false if ctx ended before.
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

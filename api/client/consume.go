@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/eventstore/supervise"
 )
 
 // ConsumeConfig configures a consumer of a queue. With the zero value, it handles one
@@ -131,7 +132,7 @@ func (c *Client) ConsumeBatches(ctx context.Context, queue string, config Consum
 	workers := k.work(working, stop)
 	ended := context.AfterFunc(running, func() {
 		k.lanes.close()
-		_ = pause(working, config.Grace)
+		_ = supervise.Sleep(working, config.Grace)
 		cancel(context.Cause(running))
 	})
 	defer ended()

@@ -10,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // Publish stores one message. A Publisher is faster if many goroutines publish.
@@ -54,7 +55,7 @@ func (c *Client) PublishBatch(ctx context.Context, channel string, batch Batch) 
 		if !refused || !slower(problem) || !bounded || time.Until(deadline) <= problem.RetryAfter {
 			return result, err
 		}
-		pause(ctx, max(problem.RetryAfter, firstWait))
+		supervise.Sleep(ctx, max(problem.RetryAfter, firstWait))
 	}
 }
 

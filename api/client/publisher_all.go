@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/eventstore/supervise"
 )
 
 // PublishAll stores all messages or none, in this order, with a request of their own. Like
@@ -59,7 +60,7 @@ func (p *Publisher) repeat(ctx context.Context, messages []api.Message, deduplic
 		if problem, ok := errors.AsType[*api.Problem](err); ok {
 			after = max(after, problem.RetryAfter)
 		}
-		if again := f.temporary && (!f.unsure || deduplicated) && time.Now().Before(until); again && pause(ctx, after) {
+		if again := f.temporary && (!f.unsure || deduplicated) && time.Now().Before(until); again && supervise.Sleep(ctx, after) {
 			continue
 		}
 		if unsure {

@@ -10,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // sendBatches sends batches until the queue is empty.
@@ -65,7 +66,7 @@ func (p *Publisher) deliver(ctx context.Context, batch []*publication) {
 		if problem, ok := errors.AsType[*api.Problem](err); ok {
 			after = max(after, problem.RetryAfter)
 		}
-		pause(ctx, after)
+		supervise.Sleep(ctx, after)
 	}
 }
 
@@ -123,7 +124,7 @@ func (p *Publisher) send(ctx context.Context, batch []*publication, partial bool
 func (p *Publisher) sendLater(ctx context.Context, batch []*publication) error {
 	full := api.NewProblem(eventstore.QueueFull, "The queue is full.")
 	if batch = p.failed(batch, full); len(batch) > 0 {
-		pause(ctx, eventstore.RetryFull)
+		supervise.Sleep(ctx, eventstore.RetryFull)
 		p.deliver(ctx, batch)
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 
 	"leat/api"
 	"leat/api/internal/strict"
+	"leat/eventstore/supervise"
 )
 
 const (
@@ -253,7 +254,7 @@ func (c *Client) hold(ctx context.Context, l line) error {
 		if l.lost != nil {
 			l.lost(err, after)
 		}
-		if !pause(ctx, after) {
+		if !supervise.Sleep(ctx, after) {
 			return nil
 		}
 	}

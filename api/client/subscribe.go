@@ -10,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // SubscribeConfig configures a subscription. With the zero value, it reads new messages one
@@ -143,7 +144,7 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	workers := s.work(working, stop)
 	ended := context.AfterFunc(running, func() {
 		s.close()
-		_ = pause(working, s.config.Grace)
+		_ = supervise.Sleep(working, s.config.Grace)
 		cancel(context.Cause(running))
 	})
 	defer ended()

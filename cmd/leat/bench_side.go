@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/HdrHistogram/hdrhistogram-go"
+	"github.com/DataDog/sketches-go/ddsketch"
 
 	"leat/api"
 )
@@ -41,15 +41,16 @@ type side struct {
 
 	mu       sync.Mutex
 	messages int64
-	last     time.Time               // time of the last message
-	took     *hdrhistogram.Histogram // microseconds
+	last     time.Time          // time of the last message
+	took     *ddsketch.DDSketch // microseconds
 	errors   int
 	first    error
 	failing  time.Time // time of the first error since the last success; zero if the last request succeeded
 }
 
 func newSide(name, from string) *side {
-	return &side{name: name, from: from, took: hdrhistogram.New(1, time.Hour.Microseconds(), 3)}
+	took, _ := ddsketch.NewDefaultDDSketch(0.001) // fails only for a relative accuracy outside (0, 1)
+	return &side{name: name, from: from, took: took}
 }
 
 // done counts the messages of a successful request or delivery.
@@ -63,7 +64,7 @@ func (s *side) done(messages int, took ...time.Duration) {
 	s.messages += int64(messages)
 	s.last = time.Now()
 	for _, t := range took {
-		_ = s.took.RecordValue(min(max(t.Microseconds(), 1), time.Hour.Microseconds())) // the value is always in range
+		_ = s.took.Add(float64(max(t.Microseconds(), 1))) // the value is always in range
 	}
 }
 
@@ -102,8 +103,12 @@ func (s *side) figure(began time.Time, size int) benchFigure {
 		f.MegabytesPerSecond = f.PerSecond * float64(size) / 1e6
 	}
 	at := func(percent float64) api.Seconds {
-		return api.SecondsOf(time.Duration(s.took.ValueAtPercentile(percent)) * time.Microsecond)
+		micros, err := s.took.GetValueAtQuantile(percent / 100)
+		if err != nil {
+			return 0 // nothing was measured
+		}
+		return api.SecondsOf(time.Duration(micros+0.5) * time.Microsecond)
 	}
-	f.Latency = api.Latencies{Count: s.took.TotalCount(), P50: at(50), P90: at(90), P99: at(99), Max: at(100)}
+	f.Latency = api.Latencies{Count: int64(s.took.GetCount()), P50: at(50), P90: at(90), P99: at(99), Max: at(100)}
 	return f
 }

@@ -27,6 +27,9 @@ var arrows = map[string][]string{
 	"cmd":         {"api", "api/server", "commands", "eventstore", "migrations", "projections", "queries", "replication"},
 }
 
+// leaves are packages that know nothing of the domain, so that every folder may import them.
+var leaves = []string{"eventstore/supervise", "eventstore/pgsession"}
+
 // homes are the packages of others that one part of ours may use, by prefix. Ours
 // are named as their folders, whatever the name of the module.
 var homes = map[string][]string{
@@ -43,13 +46,12 @@ var homes = map[string][]string{
 	"github.com/twmb/":                       {"api/mirrors"},
 	"github.com/twmb/franz-go/pkg/kfake":     {},
 	"github.com/ThreeDotsLabs/":              {"projections", "api/pubsub"},
-	"github.com/DataDog/sketches-go":         {"projections", "queries"},
+	"github.com/DataDog/sketches-go":         {"projections", "queries", "cmd"},
 	"github.com/spf13/":                      {"cmd"},
 	"github.com/lmittmann/tint":              {"cmd"},
 	"github.com/schollz/progressbar/":        {"cmd"},
 	"go.yaml.in/yaml/":                       {"api/internal/strict", "cmd"},
 	"github.com/parquet-go/":                 {"cmd/leat/internal/archive"},
-	"github.com/HdrHistogram/":               {"cmd"},
 	"golang.org/x/term":                      {"cmd"},
 	"github.com/stretchr/":                   {"migrations/dbtest"},
 	"go.uber.org/goleak":                     {"migrations/dbtest"},
@@ -74,7 +76,7 @@ func TestDependencies(t *testing.T) {
 		from := folder(path)
 		require.Contains(t, arrows, from, "%s: the folders at the top are fixed", path)
 		for _, imported := range p.Imports {
-			if below, ok := strings.CutPrefix(imported, ours); ok {
+			if below, ok := strings.CutPrefix(imported, ours); ok && !slices.Contains(leaves, below) {
 				to := folder(below)
 				require.True(t, from == to || slices.Contains(arrows[from], to), "%s must not import %s", path, imported)
 			}

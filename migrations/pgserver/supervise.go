@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"leat/eventstore/supervise"
 )
 
 const (
@@ -50,7 +52,7 @@ func (s *Server) Run(ctx context.Context) error {
 		if !s.pause(ctx, backoff) {
 			return nil
 		}
-		backoff = min(2*backoff, maxBackoff)
+		backoff = supervise.Backoff{Min: minBackoff, Max: maxBackoff}.Next(backoff)
 		if err := s.restartChild(ctx, child); err != nil && ctx.Err() == nil && !errors.Is(err, ErrStopped) {
 			s.log.Error("restart of PostgreSQL failed", "error", err)
 			continue

@@ -6,7 +6,7 @@ import (
 
 	"github.com/ThreeDotsLabs/watermill"
 
-	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // leastWait is the wait after a first error. It doubles with each further error.
@@ -20,6 +20,13 @@ var errNothingFetched = errors.New("the log could not be read: no answer and no 
 type backoff struct {
 	runner *runner
 	done   <-chan struct{}
+	task   *supervise.Task
+	wait   time.Duration // pause after the last error; zero after a success
+}
+
+// task returns the supervisor for one part of the service.
+func (c Config) task(name string) *supervise.Task {
+	return &supervise.Task{Name: name, Logger: c.Logger, Backoff: supervise.Backoff{Min: leastWait, Max: c.mostWait}}
 }
 
 // HandleError examines the last transaction. It ignores noMsg, because the subscriber also
@@ -41,10 +48,15 @@ func (b *backoff) HandleError(_ watermill.LoggerAdapter, _ bool, err error) time
 		if r.size > 1 {
 			r.size /= 2 // the batch may have been too large for a time-out, or for the memory
 		}
-		b.pause(r.outage.add(r, err))
+		if b.wait > 0 || !errors.Is(err, errEnded) {
+			b.task.Report(err)
+		}
+		b.wait = b.task.Backoff.Next(b.wait)
+		b.pause(b.wait)
 		return 0
 	}
-	r.outage.end(r)
+	b.task.Report(nil)
+	b.wait = 0
 	r.size = min(r.size*2, r.BatchSize)
 	b.rest()
 	return 0
@@ -75,31 +87,4 @@ func (b *backoff) pause(d time.Duration) {
 	case <-b.done:
 	case <-timer.C:
 	}
-}
-
-// outage is a series of errors. Only the first is logged.
-type outage struct {
-	wait  time.Duration
-	since time.Time
-}
-
-// add notes an error, and answers how long to wait.
-func (t *outage) add(r *runner, err error) time.Duration {
-	if t.wait == 0 {
-		t.wait, t.since = leastWait, time.Now()
-		if !errors.Is(err, errEnded) {
-			r.Logger.Warn("projections do not move", "state", r.state, "error", err, "database", eventstore.Unreachable(err))
-		}
-		return t.wait
-	}
-	t.wait = min(t.wait*2, r.mostWait)
-	return t.wait
-}
-
-// end notes that projections work again.
-func (t *outage) end(r *runner) {
-	if t.wait > 0 {
-		r.Logger.Info("projections move again", "state", r.state, "after", time.Since(t.since).Round(time.Millisecond))
-	}
-	*t = outage{}
 }

@@ -42,7 +42,6 @@ type runner struct {
 	// Only the subscriber's goroutine uses these fields.
 	outcome *outcome
 	size    int // number of positions in a batch
-	outage  outage
 }
 
 // newRunner makes a runner. It works while run runs.
@@ -61,7 +60,7 @@ func (r *runner) run(ctx context.Context) error {
 		AckDeadline:    &never, // a deadline would end the transaction while the handler runs
 		SchemaAdapter:  schema{r},
 		OffsetsAdapter: offsets{r},
-		BackoffManager: &backoff{runner: r, done: ctx.Done()},
+		BackoffManager: &backoff{runner: r, done: ctx.Done(), task: r.task(r.state + " projections")},
 	}, logger)
 	if err != nil {
 		return fmt.Errorf("subscribe projections to the log: %w", err)

@@ -80,7 +80,8 @@ func (s *Service) Run(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
-	if !s.declare(ctx) {
+	s.cfg.task("declare projections").Restart(ctx, s.declare)
+	if ctx.Err() != nil {
 		return nil
 	}
 	var group errgroup.Group
@@ -104,25 +105,8 @@ with made as (
 )
 select exists (select from leat.projections p where p.name = $1 and p.state = 'live' and p.version < $2)`
 
-// declare makes sure that each projection has a generation for this code. It tries again
-// after an error. It answers false if ctx has ended.
-func (s *Service) declare(ctx context.Context) bool {
-	for wait := leastWait; ; wait = min(2*wait, s.cfg.mostWait) {
-		err := s.declareOnce(ctx)
-		if err == nil || ctx.Err() != nil {
-			return err == nil
-		}
-		if wait == leastWait {
-			s.cfg.Logger.Warn("declare projections: will be tried again", "error", err)
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(wait):
-		}
-	}
-}
-
-func (s *Service) declareOnce(ctx context.Context) error {
+// declare makes sure that each projection has a generation for this code.
+func (s *Service) declare(ctx context.Context) error {
 	for _, p := range s.cfg.Projections {
 		var old bool
 		err := s.cfg.Pool.QueryRow(ctx, declareSQL, p.Name(), p.Version()).Scan(&old)

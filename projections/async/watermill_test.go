@@ -45,11 +45,11 @@ func TestWatermillHidesErrorsOfFetching(t *testing.T) {
 	cfg := quick(t, pool)
 	cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
 	run(t, cfg)
-	eventually(t, func() bool { return log.has("projections do not move") && log.has("broken on purpose") })
+	eventually(t, func() bool { return log.has("task fails") && log.has("broken on purpose") })
 	do(t, pool, `drop function leat_core.settled_position()`)
 	do(t, pool, `alter function leat_core.settled_position_of_old() rename to settled_position`)
 	caughtUp(t, pool)
-	eventually(t, func() bool { return log.has("projections move again") })
+	eventually(t, func() bool { return log.has("task works again") })
 }
 
 // Watermill only logs a failed commit. The service reports this error, too, and the batch

@@ -1,0 +1,110 @@
+package supervise
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// changedAfter limits the log rate of errors whose text varies, for example by a port number.
+	changedAfter = 2 * time.Second
+	remindAfter  = 5 * time.Minute
+)
+
+// Task is a named piece of background work. It is not safe for concurrent use.
+type Task struct {
+	Name    string       // logged as the attribute "task"
+	Logger  *slog.Logger // default slog.Default()
+	Backoff Backoff      // pause after consecutive failures; default: none
+
+	failed   int
+	logged   string
+	loggedAt time.Time
+}
+
+// Report records the result of an attempt. It logs the first failure, a change of the error, a reminder every five
+// minutes, and the recovery.
+func (t *Task) Report(err error) {
+	logger := cmp.Or(t.Logger, slog.Default())
+	if err == nil {
+		if t.failed > 0 {
+			logger.Info("a maintenance task works again", "task", t.Name, "failed", t.failed)
+		}
+		t.failed = 0
+		return
+	}
+	t.failed++
+	quiet := time.Since(t.loggedAt)
+	if t.failed == 1 || quiet >= remindAfter || quiet >= changedAfter && err.Error() != t.logged {
+		t.logged, t.loggedAt = err.Error(), time.Now()
+		logger.Warn("a maintenance task fails, and is tried again", "task", t.Name, "error", err, "failed", t.failed)
+	}
+}
+
+// Repeat runs step until ctx ends, and reports each result. step returns the pause before its next run. After a
+// failure, the pause is at least the backoff.
+func (t *Task) Repeat(ctx context.Context, step func(context.Context) (pause time.Duration, err error)) {
+	var backoff time.Duration
+	for ctx.Err() == nil {
+		began := time.Now()
+		pause, err := step(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		t.Report(err)
+		if err == nil || time.Since(began) > t.Backoff.Max {
+			backoff = 0
+		}
+		if err != nil {
+			backoff = t.Backoff.Next(backoff)
+		}
+		Sleep(ctx, max(pause, Jitter(backoff)))
+	}
+}
+
+// Restart calls run again after each failure, until it returns nil or ctx ends. A run that outlasts Backoff.Max resets
+// the backoff. Long-lived work calls Report(nil) once it is established, to log its recovery.
+func (t *Task) Restart(ctx context.Context, run func(context.Context) error) {
+	unfinished, finish := context.WithCancel(ctx)
+	defer finish()
+	t.Repeat(unfinished, func(context.Context) (time.Duration, error) {
+		err := run(ctx)
+		if err == nil {
+			t.Report(nil)
+			finish()
+		}
+		return 0, err
+	})
+}
+
+// Each calls list at an interval, starts work for each new item, and cancels the work of items that are gone. Workers
+// keep running while list fails. Each returns when ctx has ended and all workers have returned.
+func Each[K comparable](ctx context.Context, t *Task, every time.Duration, list func(context.Context) ([]K, error), work func(context.Context, K)) {
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	running := map[K]context.CancelFunc{}
+	t.Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
+		items, err := list(ctx)
+		if err != nil {
+			return every, err
+		}
+		for item, stop := range running {
+			if !slices.Contains(items, item) {
+				stop()
+				delete(running, item)
+			}
+		}
+		for _, item := range items {
+			if running[item] == nil {
+				var one context.Context
+				one, running[item] = context.WithCancel(ctx)
+				workers.Go(func() { work(one, item) })
+			}
+		}
+		return every, nil
+	})
+}
