@@ -2,7 +2,6 @@ package queries
 
 import (
 	"context"
-	"encoding/json"
 	"slices"
 	"strings"
 	"time"
@@ -11,52 +10,6 @@ import (
 
 	"leat/eventstore"
 )
-
-// Channel is a declared channel with its policy.
-type Channel struct {
-	ID                eventstore.ChannelID
-	Name              string
-	Kind              string // queue, stream or exchange
-	Mode              string // of a queue: standard or fifo
-	Type              string // of an exchange: direct, fanout, topic or headers
-	Lease             time.Duration
-	MaxDeliveries     int
-	RetryStrategy     string // exponential or fixed
-	BaseDelay         time.Duration
-	MaxDelay          time.Duration
-	Jitter            float64
-	NonRetryable      []string
-	DeadLetterExpired bool
-	DedupWindow       time.Duration
-	PriorityAgeing    time.Duration
-
-	DeadLetterTo        string // name of a channel; "" if there is none
-	DeadLetterRetention time.Duration
-	Circuit             bool // of a FIFO queue, like the next two fields
-	CircuitCoolDown     time.Duration
-	CircuitThreshold    int
-	RetentionAge        time.Duration // of a stream, like the next two fields; 0: no limit
-	RetentionBytes      int64
-	RetentionMessages   int64
-	Audited             bool   // whether requests that read messages are events
-	Paused              string // of a queue: why it delivers no messages now; "": it delivers them
-	LimitMessages       int64  // of the messages that wait in a queue; 0: no limit
-	LimitBytes          int64
-	Overflow            string   // reject, deadLetterOldest or dropOldest
-	Producers           []string // producers that may publish; if it is empty, everybody may
-	PublishRate         float64  // messages per second, like DeliveryRate; 0: no limit
-	DeliveryRate        float64
-	KeyConcurrency      int
-	MaxPriority         int
-	MessageTTL          time.Duration // 0: messages need not expire
-	DeleteAfter         time.Duration // 0: never
-	DeadLetterKey       string        // "": copies of dead letters keep their routing key
-	DeadLetterKeep      bool
-
-	DeclaredAt time.Time
-	Epoch      eventstore.Position
-	AMQP       json.RawMessage // how an AMQP client declared the channel; nil: nobody did
-}
 
 // ChannelStatus is a channel with the numbers of its messages.
 type ChannelStatus struct {
@@ -194,53 +147,10 @@ const channelColumnsSQL = `c.id,
        c.kind,
        case when c.kind = 'queue' then c.mode else '' end,
        case when c.kind = 'exchange' then c.mode else '' end,
-       c.lease,
-       c.max_deliveries,
-       c.retry_strategy,
-       c.base_delay,
-       c.max_delay,
-       c.jitter,
-       c.non_retryable,
-       c.dead_letter_expired,
-       c.dedup_window,
-       c.priority_ageing,
-       coalesce(d.name, ''),
-       c.dead_letter_retention,
-       c.mode = 'fifo' and c.circuit,
-       case when c.mode = 'fifo' then c.circuit_cool_down else '0' end,
-       case when c.mode = 'fifo' then c.circuit_threshold else 0 end,
-       c.retention_age,
-       c.retention_bytes,
-       c.retention_messages,
-       c.audited,
-       c.paused,
-       c.limit_messages,
-       c.limit_bytes,
-       c.overflow,
-       c.producers,
-       c.publish_rate,
-       c.delivery_rate,
-       c.key_concurrency,
-       c.max_priority,
-       c.message_ttl,
-       c.delete_after,
-       coalesce(c.dead_letter_key, ''),
-       c.dead_letter_keep,
+       ` + policyColumns + `,
        c.declared_at,
        coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = c.id), c.epoch),
        c.amqp`
-
-// fields returns where the columns of channelColumnsSQL go.
-func (c *Channel) fields() []any {
-	return []any{
-		&c.ID, &c.Name, &c.Kind, &c.Mode, &c.Type, &c.Lease, &c.MaxDeliveries, &c.RetryStrategy, &c.BaseDelay, &c.MaxDelay,
-		&c.Jitter, &c.NonRetryable, &c.DeadLetterExpired, &c.DedupWindow, &c.PriorityAgeing,
-		&c.DeadLetterTo, &c.DeadLetterRetention, &c.Circuit, &c.CircuitCoolDown, &c.CircuitThreshold,
-		&c.RetentionAge, &c.RetentionBytes, &c.RetentionMessages, &c.Audited, &c.Paused,
-		&c.LimitMessages, &c.LimitBytes, &c.Overflow, &c.Producers, &c.PublishRate, &c.DeliveryRate, &c.KeyConcurrency,
-		&c.MaxPriority, &c.MessageTTL, &c.DeleteAfter, &c.DeadLetterKey, &c.DeadLetterKeep, &c.DeclaredAt, &c.Epoch, &c.AMQP,
-	}
-}
 
 // fullSQL is the share of its limit that the queue c uses; null: it has no limit.
 const fullSQL = `(select greatest(sum(z.messages) / nullif(c.limit_messages, 0), sum(z.bytes) / nullif(c.limit_bytes, 0))

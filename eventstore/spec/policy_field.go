@@ -1,0 +1,70 @@
+package spec
+
+import (
+	"cmp"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// PolicyField describes a field of PolicyPatch, from its struct tags. A field inherits for and topic from its group.
+type PolicyField struct {
+	Path     string   // in JSON, such as retry.baseDelay
+	Column   string   // of leat.channels: tag column, or the path in snake case
+	Flag     string   // of the CLI: tag flag, or the column with dashes
+	For      []string // kinds and modes of channels that have the field: tag for, or queue
+	Topic    string   // heading in the console: tag topic; "" if its forms omit the field
+	Doc      string   // tag doc, without the default
+	Default  string   // as tag doc states it, after "; default "
+	Min, Max string   // tags minimum and maximum, or tag range of a duration; "" if there is no bound
+	Enum     []string // tag enum
+	Rule     string   // validation of text: tag rule, one of channel, key, classes and producers; "" for a label
+	Index    []int    // in PolicyPatch, for reflect
+}
+
+// PolicyFields lists the fields of a policy, in the order of PolicyPatch.
+func PolicyFields() []PolicyField {
+	return policyFields(reflect.TypeFor[PolicyPatch](), PolicyField{For: []string{"queue"}})
+}
+
+var (
+	wordStart     = regexp.MustCompile(`\.|([A-Z])`)
+	statedDefault = regexp.MustCompile(`; default ([^\s:;]+)(:?)`)
+)
+
+func policyFields(t reflect.Type, group PolicyField) (fields []PolicyField) {
+	for field := range t.Fields() {
+		f, tag := group, field.Tag.Get
+		name, _, _ := strings.Cut(tag("json"), ",")
+		f.Path, f.Index = strings.TrimPrefix(group.Path+"."+name, "."), slices.Concat(group.Index, field.Index)
+		f.Topic = cmp.Or(tag("topic"), group.Topic)
+		if tag("for") != "" {
+			f.For = strings.Split(tag("for"), ",")
+		}
+		if field.Type.Kind() == reflect.Struct {
+			fields = append(fields, policyFields(field.Type, f)...)
+			continue
+		}
+		f.Column = cmp.Or(tag("column"), strings.ToLower(wordStart.ReplaceAllString(f.Path, "_$1")))
+		f.Flag = cmp.Or(tag("flag"), strings.ReplaceAll(f.Column, "_", "-"))
+		f.Min, f.Max, _ = strings.Cut(cmp.Or(tag("range"), tag("minimum")+","+tag("maximum")), ",")
+		f.Enum, f.Rule = strings.Fields(strings.ReplaceAll(tag("enum"), ",", " ")), tag("rule")
+		f.Doc, f.Default = splitDefault(tag("doc"))
+		fields = append(fields, f)
+	}
+	return fields
+}
+
+// splitDefault takes the default out of a description. In "default 0s: never", the explanation stays.
+func splitDefault(doc string) (rest, value string) {
+	m := statedDefault.FindStringSubmatch(doc)
+	switch {
+	case m == nil:
+		return doc, ""
+	case m[2] == "":
+		return strings.Replace(doc, m[0], "", 1), m[1]
+	default:
+		return strings.Replace(doc, "; default ", "; ", 1), m[1]
+	}
+}

@@ -1,0 +1,173 @@
+// Code generated from eventstore/spec/policy.go by TestGeneratedPolicy. DO NOT EDIT.
+
+package queries
+
+import (
+	"encoding/json"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/spec"
+)
+
+// Channel is a declared channel with its policy.
+type Channel struct {
+	ID   eventstore.ChannelID
+	Name string
+	Kind string // queue, stream or exchange
+	Mode string // of a queue: standard or fifo
+	Type string // of an exchange: direct, fanout, topic or headers
+
+	Lease               time.Duration // lease of a delivery, unless the poll names another one
+	MaxDeliveries       int           // number of failed attempts after which a message becomes a dead letter; 0: never
+	RetryStrategy       string        // exponential doubles the delay after each attempt, fixed keeps it
+	BaseDelay           time.Duration // delay before the first retry
+	MaxDelay            time.Duration // longest delay before a retry
+	Jitter              float64       // share of the delay that is random, from 0 to 1
+	NonRetryable        []string      // error classes that make a message a dead letter at once
+	DeadLetterExpired   bool          // whether expired messages become dead letters
+	DedupWindow         time.Duration // how long the channel remembers a dedupId
+	PriorityAgeing      time.Duration // a message gains one level of priority each time that it has waited so long; 0s: never
+	MaxPriority         int           // highest priority in a standard queue: a message with a higher one counts as one with this
+	MessageTTL          time.Duration // messages expire so long after they came to the queue, unless they expire earlier; 0s: never
+	DeleteAfter         time.Duration // the queue or stream is deleted after this time without use; 0s: never
+	DeadLetterTo        string        // channel that gets copies of new dead letters; "": no channel
+	DeadLetterKey       string        // routing key of the copies in deadLetterTo; "": they keep theirs
+	DeadLetterKeep      bool          // whether a dead letter stays in the queue when deadLetterTo has a copy of it
+	DeadLetterRetention time.Duration // how long the queue keeps dead letters; 0s: for ever
+	Circuit             bool          // whether dead letters open the circuit of their routing key, which sends all other messages of the key to the dead letters
+	CircuitCoolDown     time.Duration // time after which an open circuit tries one message; 0s: never. A new value holds for circuits that open later
+	CircuitThreshold    int           // number of dead letters in a row that open the circuit of a routing key
+	Audited             bool          // whether the log has events of requests that read messages without taking them; only operators may change this
+	Paused              string        // why the queue delivers no messages now, such as the bank is down; "": it delivers them
+	RetentionAge        time.Duration // how long a stream keeps messages; 0s: for ever
+	RetentionBytes      int64         // how many bytes of payloads a stream keeps; 0: no bound
+	RetentionMessages   int64         // how many messages a stream keeps; 0: no bound
+	LimitMessages       int64         // how many messages may wait in a queue; 0: no limit
+	LimitBytes          int64         // how many bytes of payloads may wait in a queue; 0: no limit
+	Overflow            string        // what a full queue does: reject refuses publishes; deadLetterOldest makes dead letters of its oldest messages; dropOldest removes them, or sends them to deadLetterTo
+	Producers           []string      // names that may publish to the channel: users, or else names that clients give themselves; none: everybody
+	PublishRate         float64       // messages per second that each producer may publish to the channel; 0: no limit
+	DeliveryRate        float64       // messages per second that a queue delivers; 0: no limit
+	KeyConcurrency      int           // messages of one routing key that a standard queue has in flight at once; 0: no limit
+
+	DeclaredAt time.Time
+	Epoch      eventstore.Position
+	AMQP       json.RawMessage // how an AMQP client declared the channel; nil: none did
+}
+
+// policyColumns selects the policy from the row c of leat.channels; d is its dead-letter channel.
+const policyColumns = `c.lease,
+       c.max_deliveries,
+       c.retry_strategy,
+       c.base_delay,
+       c.max_delay,
+       c.jitter,
+       c.non_retryable,
+       c.dead_letter_expired,
+       c.dedup_window,
+       c.priority_ageing,
+       c.max_priority,
+       c.message_ttl,
+       c.delete_after,
+       coalesce(d.name, ''),
+       coalesce(c.dead_letter_key, ''),
+       c.dead_letter_keep,
+       c.dead_letter_retention,
+       case when c.mode = 'fifo' then c.circuit else '0' end,
+       case when c.mode = 'fifo' then c.circuit_cool_down else '0' end,
+       case when c.mode = 'fifo' then c.circuit_threshold else '0' end,
+       c.audited,
+       c.paused,
+       c.retention_age,
+       c.retention_bytes,
+       c.retention_messages,
+       c.limit_messages,
+       c.limit_bytes,
+       c.overflow,
+       c.producers,
+       c.publish_rate,
+       c.delivery_rate,
+       c.key_concurrency`
+
+// fields returns the scan targets for channelColumnsSQL.
+func (p *Channel) fields() []any {
+	return []any{
+		&p.ID, &p.Name, &p.Kind, &p.Mode, &p.Type,
+		&p.Lease,
+		&p.MaxDeliveries,
+		&p.RetryStrategy,
+		&p.BaseDelay,
+		&p.MaxDelay,
+		&p.Jitter,
+		&p.NonRetryable,
+		&p.DeadLetterExpired,
+		&p.DedupWindow,
+		&p.PriorityAgeing,
+		&p.MaxPriority,
+		&p.MessageTTL,
+		&p.DeleteAfter,
+		&p.DeadLetterTo,
+		&p.DeadLetterKey,
+		&p.DeadLetterKeep,
+		&p.DeadLetterRetention,
+		&p.Circuit,
+		&p.CircuitCoolDown,
+		&p.CircuitThreshold,
+		&p.Audited,
+		&p.Paused,
+		&p.RetentionAge,
+		&p.RetentionBytes,
+		&p.RetentionMessages,
+		&p.LimitMessages,
+		&p.LimitBytes,
+		&p.Overflow,
+		&p.Producers,
+		&p.PublishRate,
+		&p.DeliveryRate,
+		&p.KeyConcurrency,
+		&p.DeclaredAt, &p.Epoch, &p.AMQP,
+	}
+}
+
+// Policy returns the JSON form of the policy, with the fields that the channel's kind and mode have.
+func (p *Channel) Policy() *spec.Policy {
+	kind, mode := p.Kind, p.Mode
+	s := &spec.Policy{}
+	s.DedupWindow = spec.Duration(p.DedupWindow)
+	if kind == "queue" || kind == "stream" {
+		s.DeleteAfter = new(spec.Duration(p.DeleteAfter))
+	}
+	s.Audited = p.Audited
+	if kind == "stream" {
+		s.Retention = new(spec.Retention{Age: spec.Duration(p.RetentionAge), Bytes: p.RetentionBytes, Messages: p.RetentionMessages})
+	}
+	s.Producers = append([]string{}, p.Producers...)
+	s.PublishRate = p.PublishRate
+	if kind != "queue" {
+		return s
+	}
+	s.QueuePolicy = &spec.QueuePolicy{}
+	s.Lease = spec.Duration(p.Lease)
+	s.MaxDeliveries = p.MaxDeliveries
+	s.Retry = spec.Retry{Strategy: p.RetryStrategy, BaseDelay: spec.Duration(p.BaseDelay), MaxDelay: spec.Duration(p.MaxDelay), Jitter: p.Jitter}
+	s.NonRetryable = append([]string{}, p.NonRetryable...)
+	s.DeadLetterExpired = p.DeadLetterExpired
+	s.PriorityAgeing = spec.Duration(p.PriorityAgeing)
+	s.MaxPriority = p.MaxPriority
+	s.MessageTTL = spec.Duration(p.MessageTTL)
+	s.DeadLetterTo = p.DeadLetterTo
+	s.DeadLetterKey = p.DeadLetterKey
+	s.DeadLetterKeep = p.DeadLetterKeep
+	s.DeadLetterRetention = spec.Duration(p.DeadLetterRetention)
+	if mode == "fifo" {
+		s.Circuit = new(spec.Circuit{Enabled: p.Circuit, CoolDown: spec.Duration(p.CircuitCoolDown), Threshold: p.CircuitThreshold})
+	}
+	s.Paused = p.Paused
+	s.Limit = spec.Limit{Messages: p.LimitMessages, Bytes: p.LimitBytes, Overflow: p.Overflow}
+	s.DeliveryRate = p.DeliveryRate
+	if mode == "standard" {
+		s.KeyConcurrency = new(p.KeyConcurrency)
+	}
+	return s
+}
