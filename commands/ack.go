@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"leat/commands/internal/stmt"
 	"leat/eventstore"
 )
 
@@ -50,7 +51,10 @@ func (b *Broker) ack(ctx context.Context, s settlement) (*ackJob, error) {
 	job := &ackJob{settlement: s}
 	err := b.rounds.submit(ctx, job)
 	if errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || eventstore.Unreachable(err) {
-		err = b.heldAcks.submit(ctx, job)
+		uncertain := stmt.Uncertain(err)
+		if err = b.heldAcks.submit(ctx, job); uncertain {
+			err = stmt.MaybeExecuted(err)
+		}
 	}
 	return job, err
 }

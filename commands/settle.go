@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/commands/internal/stmt"
 	"leat/eventstore"
 )
 
@@ -157,11 +158,11 @@ func (b *Broker) settled(
 	deliveries, messages := columns(lost)
 	rows, err := b.cfg.Pool.Query(ctx, outcomesSQL, s.channel.id, deliveries, messages)
 	if err != nil {
-		return result, eventstore.FromPg(err)
+		return result, stmt.MaybeExecuted(err)
 	}
 	outcomes, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil {
-		return result, eventstore.FromPg(err)
+		return result, stmt.MaybeExecuted(err)
 	}
 	for i, outcome := range outcomes {
 		result.addOutcome(lost[i], outcome, same)

@@ -112,6 +112,7 @@ func fromState(pg *pgconn.PgError, err error) error {
 			Message:    "The disk of the database is full. Purging messages does not help, since the log keeps them: give the database more space.",
 			Index:      -1,
 			RetryAfter: retryDiskFull,
+			Uncertain:  mayHaveCommitted(err),
 			Cause:      err,
 		}
 	case Unreachable(err):
@@ -161,8 +162,21 @@ func unavailable(err error) *Error {
 		Message:    "The database cannot be reached or cannot serve now; try again.",
 		Index:      -1,
 		RetryAfter: retryUnavailable,
+		Uncertain:  mayHaveCommitted(err),
 		Cause:      err,
 	}
+}
+
+// mayHaveCommitted reports whether the transaction of a failed statement may have been committed nevertheless.
+func mayHaveCommitted(err error) bool {
+	if _, refused := errors.AsType[*pgconn.ConnectError](err); refused {
+		return false
+	}
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
+		// A session can end after its commit, and a pooler can lose the server then (class 08).
+		return pg.Code == "57P01" || pg.Code == "57P02" || strings.HasPrefix(pg.Code, "08") || pg.SeverityUnlocalized == "PANIC"
+	}
+	return !pgconn.SafeToRetry(err) && !errors.Is(err, puddle.ErrClosedPool)
 }
 
 // Unreachable reports whether an error says that the database as a whole cannot serve.

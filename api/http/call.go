@@ -35,6 +35,7 @@ type call struct {
 	actor    string          // the user, and the name of the caller: the header Leat-Client, or else the remote host
 	stuck    time.Duration   // how long the client may neither send nor read anything
 	expected time.Time       // when the read deadline was last set
+	wrote    bool            // a command may have committed, so an outage from now on leaves the outcome uncertain
 }
 
 // as returns the name in the log of a client or a consumer: user/client. field is where the name came from.

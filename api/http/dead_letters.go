@@ -193,6 +193,7 @@ func (c *call) deadLetters(ids []eventstore.MessageID, filter *api.DeadLettersFi
 // inSteps runs a command that may take many steps. If Accept asks for NDJSON, the answer has a line
 // for each step. An error after the first line breaks the connection.
 func inSteps[R, T any](c *call, wire func(R) T, run func(progress func(R)) (R, error)) error {
+	c.wrote = true // each step commits
 	if !strings.Contains(c.r.Header.Get("Accept"), ndjsonType) {
 		result, err := run(nil)
 		if err != nil {

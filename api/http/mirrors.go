@@ -72,6 +72,7 @@ var getMirrorDoc = operation{
 func (s *server) getMirror(c *call) error { return s.answerMirror(c, http.StatusOK) }
 
 func (s *server) answerMirror(c *call, status int) error {
+	c.wrote = true
 	mirror, err := s.Queries.Mirror(c.ctx(), c.name())
 	if err != nil {
 		return err

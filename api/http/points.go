@@ -141,6 +141,7 @@ func (s *server) resetPoint(c *call) error {
 
 // answerPoint answers with the present state of the point in the path.
 func (s *server) answerPoint(c *call, status int) error {
+	c.wrote = true
 	point, err := s.Queries.Point(c.ctx(), c.name(), c.param("point"))
 	if err != nil {
 		return err

@@ -38,7 +38,14 @@ func (s *server) refuse(c *call, err error) {
 // problem logs an error, and returns the problem for the client. It also returns how long the client
 // should wait before it tries again.
 func (s *server) problem(c *call, err error) (*api.Problem, time.Duration) {
-	return s.refusals.Problem(err, c.r.URL.EscapedPath(), requestID(c.r), whoOf(c.r)...)
+	p, retryAfter := s.refusals.Problem(err, c.r.URL.EscapedPath(), requestID(c.r), whoOf(c.r)...)
+	switch {
+	case c.r.Method == http.MethodGet, c.r.Method == http.MethodHead, c.actor == "": // a query, or no handler has run
+		p.Uncertain = false
+	case p.Code == eventstore.Internal, c.wrote && p.Status >= http.StatusInternalServerError:
+		p.Uncertain = true
+	}
+	return p, retryAfter
 }
 
 // refusedItems logs the bad items of a request that succeeded otherwise.

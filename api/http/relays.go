@@ -86,6 +86,7 @@ var getRelayDoc = operation{
 func (s *server) getRelay(c *call) error { return s.answerRelay(c, http.StatusOK) }
 
 func (s *server) answerRelay(c *call, status int) error {
+	c.wrote = true
 	relay, err := s.Queries.Relay(c.ctx(), c.name())
 	if err != nil {
 		return err

@@ -60,6 +60,7 @@ func (s *server) declareSchedule(c *call) error {
 	if err != nil {
 		return err
 	}
+	c.wrote = true
 	status := http.StatusOK
 	if created {
 		status = http.StatusCreated

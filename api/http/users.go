@@ -122,6 +122,7 @@ func (s *server) alterUser(c *call) error {
 		return err
 	}
 	s.changed(c)
+	c.wrote = true
 	return s.getUser(c)
 }
 

@@ -145,6 +145,9 @@ func explain(w io.Writer, p *api.Problem, lines bool) {
 	if p.Code == api.Unauthenticated {
 		fmt.Fprintln(w, "  put your token into "+tokenVariable+", or name a file that has it with --token-file")
 	}
+	if p.Uncertain {
+		fmt.Fprintln(w, "  the outcome is uncertain: the command may have taken effect")
+	}
 	if p.Resume != nil {
 		fmt.Fprintf(w, "  you can continue at offset %d of epoch %d\n", p.Resume.Offset, p.Resume.Epoch)
 	}
