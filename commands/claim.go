@@ -29,7 +29,8 @@ func (c *claimJob) size() (items, weight int) { return c.likely, 0 }
 
 const claimSQL = `-- commands.claim
 select c.request, c.delivery, c.lease_until, c.message_ids, c.origin_ids, c.keys, c.priorities, c.attempts, c.published_ats,
-    c.content_types, c.headers, c.payloads, c.published_to, extract(epoch from c.lease_until - clock_timestamp())::float8
+    c.content_types, c.headers, c.payloads, c.published_to, extract(epoch from c.lease_until - clock_timestamp())::float8,
+    (select greatest(k.position, (select h.restored from leat.home h)) from leat.last_crash k)
 from leat_core.claim($1, $2, $3, $4, $5, $6, $7, $8) c`
 
 const settledSQL = `-- commands.settled
@@ -127,9 +128,10 @@ type claimed struct {
 	attempts     []int32
 	publishedAts []time.Time
 	contentTypes pgtype.FlatArray[pgtype.Text]
-	headers      [][]byte // nil: the message has no headers, or they come with its payload
-	payloads     [][]byte // nil: the payload is too large for this row
-	sources      []*int32 // nil: the messages were published to this queue
+	headers      [][]byte    // nil: the message has no headers, or they come with its payload
+	payloads     [][]byte    // nil: the payload is too large for this row
+	sources      []*int32    // nil: the messages were published to this queue
+	crashed      pgtype.Int8 // deliveries of messages up to this id may have been lost; null: of any message
 }
 
 func (c *claimJob) scan(rows pgx.Rows) error {
@@ -140,7 +142,7 @@ func (c *claimJob) scan(rows pgx.Rows) error {
 	)
 	targets := []any{
 		&request, &row.delivery, &row.leaseUntil, &row.ids, &row.origins, &row.keys, &row.priorities, &row.attempts, &row.publishedAts,
-		&row.contentTypes, &row.headers, &row.payloads, &row.sources, &left,
+		&row.contentTypes, &row.headers, &row.payloads, &row.sources, &left, &row.crashed,
 	}
 	_, err := pgx.ForEachRow(rows, targets, func() error {
 		if request < 1 || request > len(c.waiters) {
@@ -171,6 +173,7 @@ func (c *claimed) deliveries(ch channel) []Delivery {
 			Headers:         noHeaders,
 			Priority:        int(c.priorities[i]),
 			Attempt:         int(c.attempts[i]),
+			Redelivered:     c.attempts[i] > 1 || !c.crashed.Valid || int64(id) <= c.crashed.Int64,
 			PublishedAt:     c.publishedAts[i],
 			LeaseUntil:      c.leaseUntil,
 		}

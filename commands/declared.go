@@ -18,21 +18,19 @@ type Declared struct {
 	AMQP json.RawMessage
 	// Orphan says that the queue belongs to a connection to a broker that does not run any more.
 	Orphan bool
+	ID     eventstore.ChannelID
 }
 
-// After a crash of PostgreSQL, leat.brokers is empty until the brokers have entered themselves again.
 const declaredSQL = `-- commands.declared
-select c.kind, case when c.kind = 'exchange' then c.mode else '' end, c.amqp,
-    coalesce(c.amqp ->> 'owner' <> $2
-        and not exists (select from leat.brokers b where b.id = c.amqp ->> 'owner' and b.until > clock_timestamp())
-        and ` + watchedSQL + ` < clock_timestamp() - $3::interval, false)
+select c.id, c.kind, case when c.kind = 'exchange' then c.mode else '' end, c.amqp,
+    coalesce(c.amqp ->> 'owner' <> $2 and leat_core.broker_is_dead(c.amqp ->> 'owner'), false)
 from leat.channels c
 where c.name = $1 and c.deleted_at is null`
 
 // Declared looks up a channel.
 func (b *Broker) Declared(ctx context.Context, name string) (d Declared, err error) {
 	d.Name = name
-	err = queryRow(ctx, b.cfg.Pool, declaredSQL, []any{name, b.cfg.Notifier.Broker(), eventstore.BrokerLife}, &d.Kind, &d.Type, &d.AMQP, &d.Orphan)
+	err = queryRow(ctx, b.cfg.Pool, declaredSQL, []any{name, b.cfg.Notifier.Broker()}, &d.ID, &d.Kind, &d.Type, &d.AMQP, &d.Orphan)
 	if errors.Is(err, pgx.ErrNoRows) {
 		err = channelNotFound(name)
 	}

@@ -35,7 +35,10 @@ type Delivery struct {
 	Attempt         int // 1 at the first delivery
 	PublishedAt     time.Time
 	LeaseUntil      time.Time
-	source          eventstore.ChannelID // PublishedTo, if that is another channel
+	// Redelivered says that a consumer may have seen the message. It is also true at the first attempt if the message is
+	// older than the last crash, failover or restore of the database, which can lose the record of a delivery.
+	Redelivered bool
+	source      eventstore.ChannelID // PublishedTo, if that is another channel
 }
 
 // Poll returns up to Max messages, in the order of the queue, as soon as there is a
@@ -54,6 +57,10 @@ func (b *Broker) Poll(ctx context.Context, req PollRequest) ([]Delivery, error) 
 	defer leave()
 	if err := b.checkPoll(&req); err != nil {
 		return nil, err
+	}
+	if req.Wait > 0 && eventstore.IsName(req.Queue) { // the queue may get its DeleteAfter during the wait
+		b.uses.waits.add(req.Queue, 1)
+		defer b.uses.waits.add(req.Queue, -1)
 	}
 	began := time.Now()
 	deadline := began.Add(req.Wait)

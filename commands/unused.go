@@ -8,14 +8,10 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// A use of a queue with delete_after, which counts for $2. It is noted for a quarter of delete_after longer. So the
-// next uses need no note.
 const touchSQL = `-- commands.touch
-insert into leat.queue_uses (channel_id, used_until)
-select c.id, clock_timestamp() + $2::interval + c.delete_after / 4
+select leat_core.touch(c.id, $2)
 from leat.channels c
-where c.name = $1 and c.deleted_at is null and c.delete_after > '0'
-  and not exists (select from leat.queue_uses u where u.channel_id = c.id and u.used_until > clock_timestamp() + $2::interval)`
+where c.name = $1 and c.deleted_at is null and c.delete_after > '0'`
 
 // Touch notes a use of a queue or stream that lasts for a while. A channel with DeleteAfter is deleted so long after
 // its last use, or up to a quarter later. Consumers and polls need no Touch, nor does DeclareChannel, nor a publish to
@@ -36,27 +32,24 @@ func (b *Broker) touch(ctx context.Context, ch channel, lasts time.Duration) err
 	return run(ctx, b.cfg.Pool, noRow(asyncSQL), noRow(touchSQL, ch.name, lasts))
 }
 
-// expiredSQL reports whether the channel c was unused for its delete_after. If all brokers have stopped, this time
-// begins anew. A message is a use of its stream. An auto-delete queue of an AMQP client waits for its first consumer,
-// unless it has x-expires. A client of Durable Streams may also have said when the stream ends.
-const expiredSQL = `c.deleted_at is null and (c.durable_stream ? 'expiresAt' and (c.durable_stream ->> 'expiresAt')::timestamptz < clock_timestamp()
-  or c.delete_after > '0' and c.declared_at < clock_timestamp() - c.delete_after
-  and c.id not in (select u.channel_id from leat.queue_uses u where u.consumers > 0)
-  and greatest(` + watchedSQL + `, (select max(u.used_until) from leat.queue_uses u where u.channel_id = c.id))
-    < clock_timestamp() - c.delete_after
-  and (c.kind <> 'stream' or (
-    select e.at from leat.events e where e.channel_id = c.id and e.stream_offset >= 0 order by e.stream_offset desc limit 1
-  ) < clock_timestamp() - c.delete_after is not false)
-  and ((c.amqp @> '{"autoDelete": true}' and c.amqp #> '{arguments,x-expires}' is null) is not true
-    or c.id in (select u.channel_id from leat.queue_uses u where u.broker is not null)))`
-
 const (
+	// Cheap conditions come first, because this runs every second for all channels that can expire.
 	expiredQueuesSQL = `-- commands.expiredQueues
-select array(select c.name from leat.channels c where ` + expiredSQL + ` limit 500)`
+select array(
+    select c.name
+    from leat.channels c
+    where c.deleted_at is null and (c.delete_after > '0' or c.durable_stream ? 'expiresAt') and case
+        when (c.durable_stream ->> 'expiresAt')::timestamptz < clock_timestamp() then true
+        when c.delete_after = '0' or c.declared_at > clock_timestamp() - c.delete_after then false
+        when exists (
+            select from leat.queue_uses u
+            where u.channel_id = c.id and (u.consumers > 0 or u.used_until > clock_timestamp() - c.delete_after)) then false
+        else not leat_core.channel_in_use(c, true) end
+    limit 500)`
 	deleteUnusedSQL = `-- commands.deleteUnused
 select leat_core.delete_channel(c.name, true, nullif($2, ''), true)
 from leat.channels c
-where c.name = $1 and c.deleted_at is null and c.kind in ('queue', case when $3 then 'stream' end) and (not $3 or ` + expiredSQL + `)`
+where c.name = $1 and c.deleted_at is null and c.kind in ('queue', case when $3 then 'stream' end) and (not $3 or not leat_core.channel_in_use(c, true))`
 )
 
 // DeleteUnused deletes a queue with everything in it, if it has no consumer at any broker.

@@ -17,6 +17,9 @@ import (
 type uses struct {
 	mu     sync.Mutex
 	queues map[eventstore.ChannelID]*queueUse
+
+	waits       waits
+	interrupted bool // the last report failed; only reportService uses it
 }
 
 // queueUse has the consumers of a queue. The mutex of uses guards its fields.
@@ -109,8 +112,11 @@ func queueInUse(c *Consumer) *eventstore.Error {
 const asyncSQL = `-- commands.async
 select set_config('synchronous_commit', 'off', true), set_config('lock_timeout', '2s', true)`
 
-// Consumers of a queue begin one after another, and not while the queue is being deleted.
+// Consumers of a queue begin one after another, and not while the queue is being deleted. They commit durably:
+// a queue without a record of its consumer could be deleted as unused.
 const (
+	briefLocksSQL = `-- commands.briefLocks
+select set_config('lock_timeout', '2s', true)`
 	lockQueueSQL = `-- commands.lockQueue
 select c.id
 from leat.channels c
@@ -171,7 +177,7 @@ func (b *Broker) note(ctx context.Context, q *queueUse) error {
 	if len(consumers) == 0 {
 		err = run(ctx, b.cfg.Pool, noRow(asyncSQL), noRow(leaveQueueSQL, q.id, broker))
 	} else {
-		err = run(ctx, b.cfg.Pool, noRow(asyncSQL),
+		err = run(ctx, b.cfg.Pool, noRow(briefLocksSQL),
 			oneRow(lockQueueSQL, []any{q.id}).then(func() error { alive = true; return nil }),
 			oneRow(noteConsumersSQL, []any{q.id, broker, len(consumers), consumers[0].request.Exclusive, single, since, connected(consumers)}, &now, &first))
 	}
@@ -239,14 +245,10 @@ func (b *Broker) unregister(c *Consumer) {
 	_ = b.note(ctx, c.use)
 }
 
-// watchedSQL is since when a broker has been running without a break.
-const watchedSQL = `(select coalesce(min(b.since), clock_timestamp()) from leat.brokers b where b.until > clock_timestamp())`
-
 const (
 	// A broker that has just started, or lost its connection, may not be in leat.brokers yet.
 	endDeadUsesSQL = `-- commands.endDeadUses` + leaveSQL + `u.broker <> $1
-  and u.broker not in (select b.id from leat.brokers b where b.until > clock_timestamp())
-  and greatest(u.used_until, ` + watchedSQL + `) < clock_timestamp() - $2::interval`
+  and u.used_until < clock_timestamp() - $2::interval and leat_core.broker_is_dead(u.broker)`
 
 	// Of the uses that are over, only the last one counts, and whether there ever was a consumer.
 	tidyUsesSQL = `-- commands.tidyUses
@@ -277,6 +279,9 @@ type ownUse struct {
 func (b *Broker) watchUses(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()
+	if err := b.reportService(ctx); err != nil {
+		return err
+	}
 	var (
 		broker = b.cfg.Notifier.Broker()
 		rows   []ownUse

@@ -52,7 +52,10 @@ func (b broker) remain(names ...string) {
 	left := func() []string {
 		return texts(b.t.(*testing.T), b.pool, `select name from leat.channels where deleted_at is null order by name`)
 	}
-	require.Eventually(b.t, func() bool { return len(left()) <= len(names) }, patience, 10*time.Millisecond)
+	require.Eventually(b.t, func() bool {
+		age(b.t.(*testing.T), b.pool, "brokers.resumed_at") // a loaded machine causes outages
+		return len(left()) <= len(names)
+	}, patience, 10*time.Millisecond)
 	require.ElementsMatch(b.t, names, left())
 }
 
@@ -145,7 +148,7 @@ func TestExclusiveConsumer(t *testing.T) {
 	var won *commands.Consumer
 	require.Eventually(t, func() bool {
 		exec(t, a.pool, `delete from leat.brokers where id = (select broker from leat.queue_uses where consumers > 0)`)
-		age(t, a.pool, "brokers.since", "queue_uses.used_until")
+		age(t, a.pool, "brokers.since", "brokers.resumed_at", "queue_uses.used_until")
 		won, _ = b.Consume(ctx, alone)
 		return won != nil
 	}, patience, time.Millisecond)
@@ -305,8 +308,8 @@ func TestOrphans(t *testing.T) {
 	}
 	require.Empty(t, orphans(), "after a crash of PostgreSQL, no broker is listed")
 	enter := func(since string) {
-		_, err := b.pool.Exec(ctx, `insert into leat.brokers (id, looks, since, until)
-			values ('other', false, clock_timestamp() - $1::text::interval, clock_timestamp() + interval '1 h')
+		_, err := b.pool.Exec(ctx, `insert into leat.brokers (id, looks, since, until, served_at)
+			values ('other', false, clock_timestamp() - $1::text::interval, clock_timestamp() + interval '1 h', 'infinity')
 			on conflict (id) do update set since = excluded.since`, since)
 		require.NoError(t, err)
 	}

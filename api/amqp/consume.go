@@ -190,7 +190,7 @@ func (c *consumer) outgoing(deliveries []commands.Delivery) []outgoing {
 		d := &deliveries[i]
 		list[i] = outgoing{
 			delivered: delivered{from: &c.source, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers,
-			priority: d.Priority, again: d.Attempt > 1, publishedTo: d.PublishedTo, key: d.RoutingKey, payload: d.Payload,
+			priority: d.Priority, again: d.Redelivered, publishedTo: d.PublishedTo, key: d.RoutingKey, payload: d.Payload,
 		}
 	}
 	return list
@@ -363,9 +363,17 @@ func (c *consumer) lost(err error) {
 	ch := c.channel
 	ch.mu.Lock()
 	delete(ch.consumers, c.tag)
+	// Closing would release what the client holds as if nobody had seen it.
+	holds := c.unsettled > 0 && !isCode(err, eventstore.ChannelNotFound)
+	if holds {
+		ch.cancelled = append(ch.cancelled, c)
+	}
 	ch.mu.Unlock()
 	if c.connection.can("consumer_cancel_notify") {
 		c.connection.reply(ch.id, &codec.BasicCancel{ConsumerTag: c.tag, NoWait: true})
+	}
+	if holds {
+		return
 	}
 	c.temporary = c.temporary && !isCode(err, eventstore.ChannelNotFound) // a new queue may have the same name
 	c.close()
@@ -473,7 +481,7 @@ func (ch *channel) get(m *codec.BasicGet) error {
 		ch.mu.Lock()
 		defer ch.mu.Unlock()
 		b = appendMethod(b, ch.id, &codec.BasicGetOK{
-			DeliveryTag: ch.hand(message.delivered, m.NoAck), Redelivered: d.Attempt > 1,
+			DeliveryTag: ch.hand(message.delivered, m.NoAck), Redelivered: d.Redelivered,
 			Exchange: message.exchange, RoutingKey: d.RoutingKey, MessageCount: left,
 		})
 		return codec.AppendContent(b, ch.id, properties, d.Payload, c.frameMax)

@@ -300,7 +300,7 @@ func (s streams) Subscribe(ctx context.Context, request eventstore.SubscribeRequ
 	if err != nil {
 		return nil, err
 	}
-	used := &usedSubscription{Subscription: subscription, commands: s.commands, stream: request.Stream}
+	used := &usedSubscription{Subscription: subscription, release: s.commands.Use(ctx, request.Stream)}
 	if s.traces != nil {
 		return tracedSubscription{used, s.traces, request.Stream}, nil
 	}
@@ -310,16 +310,11 @@ func (s streams) Subscribe(ctx context.Context, request eventstore.SubscribeRequ
 // usedSubscription notes that its stream is in use.
 type usedSubscription struct {
 	api.Subscription
-	commands *commands.Broker
-	stream   string
-	noted    time.Time
+	release func()
 }
 
-// Next also notes that the stream is in use for the time idle. A stream that is never deleted needs no note.
-func (s *usedSubscription) Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error) {
-	if time.Since(s.noted) > time.Second {
-		s.noted = time.Now()
-		_ = s.commands.Touch(ctx, s.stream, idle) // if this fails, the next one may succeed, or Next tells why not
-	}
-	return s.Subscription.Next(ctx, idle)
+// Close also ends the use.
+func (s *usedSubscription) Close() {
+	s.release()
+	s.Subscription.Close()
 }

@@ -1,0 +1,157 @@
+-- The evidence on which channels are deleted automatically. Missing evidence always keeps a channel:
+-- a crash empties leat.brokers, and idle time only counts while a broker listed there is serving.
+
+-- Brokers report every second. A longer silence than this is an outage.
+create function leat_core.outage_after() returns interval
+language sql immutable as $$
+    select interval '2 s'
+$$;
+
+-- Records a use that ends after lasts. It is recorded for a quarter of delete_after longer, so that
+-- frequent uses rarely write.
+create function leat_core.record_use(channel_ids integer[], lasts interval) returns void
+language plpgsql set search_path = '' as $$
+begin
+    insert into leat.queue_uses (channel_id, used_until)
+    select c.id, clock_timestamp() + lasts + c.delete_after / 4
+    from leat.channels c
+    where c.id = any (channel_ids) and c.deleted_at is null and c.delete_after > '0'
+      and not exists (select from leat.queue_uses u where u.channel_id = c.id and u.used_until > clock_timestamp() + lasts);
+end
+$$;
+
+-- Records a use under the channel's lock, so that a concurrent deletion either sees it or comes first.
+create function leat_core.touch(channel_id integer, lasts interval) returns void
+language plpgsql set search_path = '' as $$
+begin
+    perform pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel_id);
+    perform leat_core.record_use(array[channel_id], lasts);
+end
+$$;
+
+-- Records that a broker is serving, and which channels its clients have waited on since its last
+-- report. interrupted says that the previous report failed.
+create function leat_core.report_service(broker text, used text[], interrupted boolean) returns void
+language plpgsql set search_path = '' as $$
+declare
+    now_ timestamptz := clock_timestamp();
+begin
+    insert into leat.last_crash (position) select s.last_value from leat.position_seq s on conflict do nothing;
+    if exists (select from leat.views_alive) then -- nobody can consume during a rebuild
+        update leat.brokers b
+        set resumed_at = now_, downtime = b.downtime + greatest(now_ - b.served_at, '0')
+        where b.id = broker and (interrupted or b.served_at < greatest(now_ - leat_core.outage_after(), pg_postmaster_start_time()));
+        update leat.brokers b set served_at = now_ where b.id = broker;
+    end if;
+    perform leat_core.record_use(array(
+        select c.id from leat.channels c where c.name = any (used) and c.deleted_at is null
+        union all
+        select m.channel_id from leat.mirrors m), '0');
+end
+$$;
+
+create function leat_core.is_serving(broker leat.brokers) returns boolean
+language sql as $$
+    select broker.until > clock_timestamp()
+        and broker.served_at >= greatest(clock_timestamp() - leat_core.outage_after(), pg_postmaster_start_time())
+$$;
+
+-- Reports whether a broker has failed to renew its row, while another one has served without
+-- interruption for eventstore.BrokerLife.
+create function leat_core.broker_is_dead(broker text) returns boolean
+language plpgsql set search_path = '' as $$
+begin
+    return broker is not null
+        and not exists (select from leat.brokers b where b.id = broker and b.until > clock_timestamp())
+        and exists (
+            select from leat.brokers b
+            where leat_core.is_serving(b) and greatest(b.since, b.resumed_at) < clock_timestamp() - interval '15 s');
+end
+$$;
+
+-- Reports whether clients had the time span, since last_use, to use a channel. After an outage of any
+-- broker they get the whole span again to reconnect, up to a minute.
+create function leat_core.idle_for(last_use timestamptz, span interval) returns boolean
+language plpgsql set search_path = '' as $$
+declare
+    now_ timestamptz := clock_timestamp();
+begin
+    return exists (
+        select from leat.brokers b
+        cross join greatest(last_use, b.since) began
+        where leat_core.is_serving(b) and least(began + b.downtime, greatest(began, b.resumed_at)) < now_ - span
+    ) and not exists (
+        select from leat.brokers b
+        where case
+            when leat_core.is_serving(b) then b.served_at <= last_use or b.resumed_at > now_ - least(span, '1 min')
+            else b.until > now_ - least(span, '1 min') end);
+end
+$$;
+
+-- Returns when a channel was last used. For a stream that includes its last message, and for a queue
+-- the end of its last lease.
+create function leat_core.last_use(channel leat.channels) returns timestamptz
+language plpgsql set search_path = '' as $$
+begin
+    return greatest(channel.declared_at, (select max(u.used_until) from leat.queue_uses u where u.channel_id = channel.id),
+        case when channel.kind = 'stream' then (
+            select e.at from leat.events e
+            where e.channel_id = channel.id and e.stream_offset >= 0
+            order by e.stream_offset desc
+            limit 1
+        ) else (
+            select e.at from leat.events e
+            where e.channel_id = channel.id and e.message_ids is not null
+              and (e.delivery is not null
+                or e.kind in ('message.acked', 'message.released', 'message.retried', 'message.discarded', 'message.lease_expired')
+                or e.kind = 'message.dead_lettered' and e.data ->> 'reason' in ('rejected', 'non_retryable', 'retries_exhausted'))
+            order by e.position desc
+            limit 1
+        ) end);
+end
+$$;
+
+-- Returns how long a channel may be idle, or null if there is no limit now.
+create function leat_core.idle_limit(channel leat.channels) returns interval
+language plpgsql set search_path = '' as $$
+declare
+    expires jsonb := channel.amqp #> '{arguments,x-expires}';
+begin
+    if channel.amqp @> '{"autoDelete": true}' and not channel.amqp @> '{"exclusive": true}' then
+        if jsonb_typeof(expires) = 'number' and channel.delete_after = '40 s' then -- format 2 stored this in place of x-expires
+            return expires::float8 * interval '1 ms';
+        elsif expires is null and not exists (select from leat.queue_uses u where u.channel_id = channel.id and u.broker is not null) then
+            return null; -- it waits for its first consumer
+        end if;
+    end if;
+    return nullif(channel.delete_after, '0');
+end
+$$;
+
+-- Reports whether a channel has a consumer, a mirror or a leased message. Leases of the actor who wants
+-- to delete it do not count. With idle, the channel is also in use until its delete_after has passed,
+-- unless it has reached its Stream-Expires-At or is an exclusive queue of a dead broker.
+--
+-- The result only justifies a deletion under both the row lock and the advisory lock of the channel.
+create function leat_core.channel_in_use(channel leat.channels, idle boolean, actor text default null) returns boolean
+language plpgsql set search_path = '' as $$
+declare
+    span interval := leat_core.idle_limit(channel);
+begin
+    if idle and ((channel.durable_stream ->> 'expiresAt')::timestamptz < clock_timestamp()
+        or leat_core.broker_is_dead(channel.amqp ->> 'owner'))
+    then
+        return false;
+    elsif idle and span is null then
+        return true;
+    elsif exists (select from leat.queue_uses u where u.channel_id = channel.id and u.consumers > 0)
+        or exists (select from leat.mirrors m where m.channel_id = channel.id)
+        or exists (select from leat.queue_runs r where r.state = 2 and r.channel_id = channel.id and (idle or (r.owner = actor) is not true))
+    then
+        return true;
+    elsif not idle then
+        return false;
+    end if;
+    return not leat_core.idle_for(channel.declared_at, span) or not leat_core.idle_for(leat_core.last_use(channel), span);
+end
+$$;

@@ -1,0 +1,129 @@
+package commands_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/eventstore"
+	"leat/migrations/dbtest"
+)
+
+// Each case changes one piece of evidence about channels that have otherwise been idle for twice their DeleteAfter.
+func TestDeletionNeedsProof(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	hour := commands.PolicyPatch{DeleteAfter: new(time.Hour)}
+	b.declare("q", commands.Standard, hour)
+	for _, spec := range []commands.ChannelSpec{
+		{Name: "s", Kind: commands.Stream, Policy: hour},
+		{
+			Name: "format2", Policy: commands.PolicyPatch{DeleteAfter: new(40 * time.Second)},
+			AMQP: []byte(`{"autoDelete": true, "arguments": {"x-expires": 86400000}}`),
+		},
+	} {
+		_, _, err := b.DeclareChannel(ctx, "", spec)
+		require.NoError(t, err)
+	}
+	b.publishTexts("q", "", "1")
+	b.stop()
+	age(t, b.pool, "channels.declared_at")
+	const (
+		join   = `insert into leat.brokers (id, looks, since, until, served_at) values `
+		report = `; update leat.brokers set served_at = 'infinity'`
+		forget = `; delete from leat.queue_uses`
+		mirror = `insert into leat.mirrors (name, channel_id, target, next) select 'm', id, 'nats://127.0.0.1/S', 0 from leat.channels where name = 's'`
+	)
+	exec(t, b.pool, join+`('a', false, now() - interval '2 h', 'infinity', 'infinity')`)
+	for name, c := range map[string]struct{ change, expired string }{
+		"idle":                  {`select`, "q s"},
+		"database crashed":      {`delete from leat.brokers`, ""},
+		"broker frozen":         {`update leat.brokers set served_at = now() - interval '3 s'`, ""},
+		"broker thawed":         {`update leat.brokers set served_at = now() - interval '3 s'; select leat_core.report_service('a', '{}', false)` + report, ""},
+		"report failed":         {`update leat.brokers set served_at = now(); select leat_core.report_service('a', '{}', true)` + report, ""},
+		"after a long outage":   {`update leat.brokers set resumed_at = now() - interval '10 min', downtime = '90 min'`, ""},
+		"after a short outage":  {`update leat.brokers set resumed_at = now() - interval '10 min', downtime = '1 min'`, "q s"},
+		"another broker frozen": {join + `('b', false, now() - interval '2 h', 'infinity', now() - interval '3 s')`, ""},
+		"another broker gone":   {join + `('b', false, now() - interval '2 h', now() - interval '2 min', now() - interval '3 min')`, "q s"},
+		"subscribed":            {`select leat_core.report_service('b', '{s}', false)`, "q"},
+		"leased":                {`select leat.poll('q')` + forget, "s"},
+		"just acked":            {`select leat.ack('q', array[p.receipt]) from leat.poll('q') p` + forget, "s"},
+		"mirrored":              {mirror, "q"},
+		"mirror just deleted":   {mirror + `; select leat_core.report_service('b', '{}', false); delete from leat.mirrors`, "q"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			tx, err := b.pool.Begin(ctx)
+			require.NoError(t, err)
+			defer func() { require.NoError(t, tx.Rollback(ctx)) }()
+			_, err = tx.Exec(ctx, c.change)
+			require.NoError(t, err)
+			var expired string
+			require.NoError(t, tx.QueryRow(ctx, `select coalesce(string_agg(c.name, ' ' order by c.name), '')
+				from leat.channels c where not leat_core.channel_in_use(c, true)`).Scan(&expired))
+			require.Equal(t, c.expired, expired)
+		})
+	}
+}
+
+// A subscriber counts even if its stream gets a DeleteAfter later.
+func TestUseIsReported(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Kind: commands.Stream})
+	require.NoError(t, err)
+	defer b.Use(ctx, "s")()
+	_, err = b.AlterChannel(ctx, "", "s", commands.PolicyPatch{DeleteAfter: new(time.Hour)})
+	require.NoError(t, err)
+	exec(t, b.pool, `delete from leat.queue_uses`)
+	require.Eventually(t, func() bool {
+		return len(texts(t, b.pool, `select used_until::text from leat.queue_uses`)) > 0
+	}, patience, 10*time.Millisecond)
+}
+
+func TestRedeliveredAfterACrash(t *testing.T) {
+	t.Parallel()
+	server := dbtest.Cluster(t, nil)
+	b := wired(t, server.URL())
+	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.publishTexts("q", "", "1", "2")
+	first := b.receive("q", 1)[0]
+	require.False(t, first.Redelivered)
+	b.ack("q", first)
+
+	server.Kill()
+	require.NoError(t, server.Restart(ctx))
+	b.pool.Reset()
+	require.Eventually(t, func() bool {
+		return len(texts(t, b.pool, `select position::text from leat.last_crash, leat.views_alive`)) > 0
+	}, patience, 10*time.Millisecond)
+	b.publishTexts("q", "", "3")
+	got := b.receive("q", 2)
+	require.Equal(t, []string{"2", "3"}, payloads(got))
+	require.True(t, got[0].Redelivered, "the crash may have lost a delivery")
+	require.False(t, got[1].Redelivered)
+}
+
+// Commands that lose their session cannot know whether they committed.
+func TestLostSessionIsUncertain(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	b.publishTexts("q", "", "1", "2")
+	held := settle("q", b.receive("q", 1)...)
+	exec(t, b.pool, `create function public.hang_up() returns trigger language plpgsql as
+			'begin perform pg_terminate_backend(pg_backend_pid()), pg_sleep(60); return null; end';
+		create trigger hang_up after insert on leat.events for each row execute function public.hang_up()`)
+	for name, command := range map[string]func() error{
+		"ack":     func() error { _, err := b.Ack(ctx, held); return err },
+		"release": func() error { _, err := b.Release(ctx, held); return err },
+		"purge":   func() error { _, err := b.Purge(ctx, "", "q"); return err },
+		"declare": func() error { _, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "new"}); return err },
+		"delete":  func() error { return b.DeleteChannel(ctx, "", "q", true) },
+	} {
+		e := refusal(t, command())
+		require.Equal(t, eventstore.DatabaseUnavailable, e.Code, name)
+		require.True(t, e.Uncertain, name)
+	}
+}
