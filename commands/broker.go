@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"leat/commands/internal/core"
+	"leat/commands/internal/routing"
 	"leat/eventstore"
 )
 
@@ -46,6 +47,7 @@ type Broker struct {
 	cfg       Config
 	env       *core.Env
 	channels  channelCache
+	routes    routing.Cache
 	metrics   *metrics
 	producers producerRates
 	uses      uses

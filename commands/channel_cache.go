@@ -11,16 +11,14 @@ import (
 )
 
 // channel is what publishes, polls and acks need to know of a channel. While the id is in
-// use, only plain and the fields behind it can change.
+// use, only linked and the fields behind it can change.
 type channel struct {
-	id       eventstore.ChannelID
-	name     string
-	fifo     bool
-	exchange bool
-	stream   bool
-	// plain says that publishPlain could take messages when the channel was read. It checks
-	// this again.
-	plain        bool
+	id           eventstore.ChannelID
+	name         string
+	fifo         bool
+	exchange     bool
+	stream       bool
+	linked       bool    // some enabled link leads from here
 	expires      bool    // the broker deletes the queue when it is unused
 	limited      bool    // a queue that takes one publish at a time, because it has a limit
 	keysBounded  bool    // an ack may make other messages of its key deliverable
@@ -39,7 +37,7 @@ type channelCache struct {
 }
 
 const findChannelSQL = `-- commands.findChannel
-select c.id, c.mode = 'fifo', c.kind = 'exchange', c.kind = 'stream', c.plain, c.delete_after > '0',
+select c.id, c.mode = 'fifo', c.kind = 'exchange', c.kind = 'stream', c.linked, c.delete_after > '0',
     c.limit_messages + c.limit_bytes > 0, c.key_concurrency > 0, c.publish_rate, c.delivery_rate
 from leat.channels c
 where c.name = $1 and c.deleted_at is null`
@@ -71,7 +69,7 @@ func (c *channelCache) find(ctx context.Context, db querier, name string) (chann
 		return channel{}, channelNotFound(name)
 	}
 	ch.name = name
-	err := queryRow(ctx, db, findChannelSQL, []any{name}, &ch.id, &ch.fifo, &ch.exchange, &ch.stream, &ch.plain, &ch.expires,
+	err := queryRow(ctx, db, findChannelSQL, []any{name}, &ch.id, &ch.fifo, &ch.exchange, &ch.stream, &ch.linked, &ch.expires,
 		&ch.limited, &ch.keysBounded, &ch.publishRate, &ch.deliveryRate)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return channel{}, channelNotFound(name)

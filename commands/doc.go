@@ -9,11 +9,11 @@
 //   - G3: a receipt that is no longer valid changes nothing (projections/settle.sql).
 //   - G4: the messages of a FIFO key are ordered by commit, and only one delivery of a key is
 //     in flight. A publish holds the append lock of the key when it draws positions
-//     (projections/accept.sql, claim.sql).
+//     (projections/write.sql, claim.sql).
 //   - G5: the transaction that dead-letters a message of a FIFO key also opens the circuit of
 //     the key. The rest of the key follows the message (projections/circuits.sql; TestG5…).
 //   - G7: the messages of a stream have gapless offsets in the order of their commits
-//     (projections/accept.sql; TestG7OffsetsInCommitOrder, TestG7RepeatableRead). Publishing to
+//     (projections/write.sql; TestG7OffsetsInCommitOrder, TestG7RepeatableRead). Publishing to
 //     a stream costs no more while a session holds an old snapshot
 //     (TestF40HeldHorizonOfAStream).
 //   - G8: if a message is refused, nothing of its request is stored. Payloads from SQL are
@@ -65,14 +65,10 @@
 // costs more than a message (flow.go). A Consumer, from which the API pushes messages, waits
 // like a poll whenever it has room.
 //
-// Plain messages have no dedup id, priority, delay or time to live, and their channel has no
-// links, no limit and no named producers. Three functions in projections/plain.sql store them at half the cost or less:
-// leat_core.publish_plain in a queue, leat_core.publish_one a lone one in a standard queue, and
-// leat_core.publish_to_stream in a stream. The broker remembers which channels are plain. If
-// a channel has got a link meanwhile, for example, the function stores nothing, and the broker calls
-// leat_core.accept_messages instead (publish_plain.go; TestPlainPublishMeetsChanges). There are
-// such shortcuts for consumers too: leat_core.ack_many settles a message that is alone in its row
-// of leat.queue_runs, and leat_core.claim delivers it with three simple statements.
+// One write path: the broker validates a publish and routes it by its compiled copy of the links
+// (internal/routing). leat_core.write_messages locks, checks what only the database knows, appends and
+// projects. If the copy was stale, that function routes the messages itself, as it does for SQL callers,
+// and the broker reloads (TestPublishMeetsChanges).
 //
 // Streams: a stream is like a FIFO queue with a single key. A publish takes the append lock of
 // the stream and reads the next offset from leat.stream_heads, so a stream has one writer at a
@@ -100,7 +96,7 @@
 //
 // Republishes: a republish publishes a range of the past again. It reads only the log, not the queue
 // views (republish.sql). Each page takes its messages in the order of the log, or of a stream's
-// offsets, and publishes them through leat_core.accept_messages. The same transaction stores in leat.republishes
+// offsets, and publishes them through leat_core.write_messages. The same transaction stores in leat.republishes
 // where the next page begins. That table is the view of the republish.* events. Each resume gives
 // the republish a new run number, and a caller with an older number is refused.
 //
@@ -136,7 +132,7 @@
 //
 // # Reading order
 //
-// channel.sql, publish.sql, settle.sql, republish.sql, erase.sql, surface.sql, relay.sql, then broker.go,
+// channel.sql, surface_publish.sql, settle.sql, republish.sql, erase.sql, surface.sql, relay.sql, then broker.go,
 // coalescer.go, workers.go, gatherer.go, rounds.go, dispatcher.go, waiter.go,
 // fallback_check.go, flow.go, consume.go, uses.go, unused.go, waiting.go, sweeper.go, schedule.go, timetable.go,
 // scheduler.go.

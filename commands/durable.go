@@ -192,16 +192,10 @@ func (b *Broker) publishHeld(ctx context.Context, tx pgx.Tx, stream eventstore.C
 	if job.submission, err = b.preparePublish(ctx, tx, req); err != nil {
 		return job, err
 	}
-	for job.answers == nil {
-		way := publishAll([]*publishJob{&job}, publishWay{})
-		if job.plain {
-			way = b.publishPlain([]*publishJob{&job})
-		}
-		if err := run(ctx, tx, way); err != nil {
-			return job, err
-		}
-		job.settle(job.answers)
+	if err := run(ctx, tx, publishAll([]*publishJob{&job}, publishWay{})); err != nil {
+		return job, err
 	}
+	job.settle(job.answers)
 	if len(job.pending) > 0 && !job.gone {
 		job.giveUp()
 	}
@@ -244,11 +238,11 @@ select case when $2 > 0 then leat_core.append('stream.trimmed', $1, nullif($3, '
 
 	forkSQL = `-- commands.fork
 select count(*)
-from leat_core.accept_messages(array(
+from leat_core.write_copies(array(
     select row(m.stream_offset - $3 + 1, 1, $1, 'stream', null, null, $2, m.message_id, m.origin_id, null, null, null, m.routing_key,
         null, null, nullif($5, ''), m.headers)::leat.arrival
     from leat_core.stream_messages($2, $3, $4) m
-    order by m.stream_offset), null, 'republish', false) a
+    order by m.stream_offset), 'republish', false) a
 where a.status = 0`
 
 	forkPage = 10_000 // messages

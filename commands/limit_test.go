@@ -172,11 +172,9 @@ func TestHeldQueueIsBusy(t *testing.T) {
 	_, err = tx.Exec(ctx, `select leat.publish('q', 'x'::text)`)
 	require.NoError(t, err)
 	require.Equal(t, []string{"q:3", "other:0"}, texts(t, b.pool, `
-		select c.name || ':' || i.status
-		from (select array_agg(c.id order by c.id) as ids from leat.channels c) m
-		cross join leat_core.accept_messages(leat_core.new_messages('{1,2}', m.ids, array['', ''], null, null, null, null, null, null, null, null, null),
-			array['x', 'y']::bytea[], null, false) i
-		join leat.channels c on c.id = i.channel_id
+		select c.name || ':' || coalesce(w.statuses[1], 0)
+		from leat.channels c
+		cross join leat_core.write_messages(c.id, false, array[''], array['x']::bytea[]) w
 		order by c.id`))
 }
 

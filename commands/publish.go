@@ -174,22 +174,24 @@ func (b *Broker) publish(ctx context.Context, p *submission) (PublishResult, err
 		deadline  = time.Now().Add(b.cfg.PublishWait)
 		delay     = minHeldDelay
 		refreshed = false
-		way       = b.publisher(p)
+		held      = false
 	)
 	for len(p.pending) > 0 {
-		job := &publishJob{submission: p}
-		err := way.submit(ctx, job)
-		held := errors.Is(err, &eventstore.Error{Code: eventstore.Busy})
-		if err != nil && !held {
-			return p.fail(publishError(err))
+		routes, err := b.route(ctx, p)
+		if err != nil {
+			return p.fail(err)
 		}
-		if held {
-			way = b.held // no other publish should wait for the lock in the same batch
-		} else {
-			p.settle(job.answers)
-			if job.answers == nil {
-				continue
+		job := &publishJob{submission: p, routes: routes}
+		switch err := b.publisher(job, held).submit(ctx, job); {
+		case errors.Is(err, &eventstore.Error{Code: eventstore.Busy}):
+			held = true
+		case err != nil:
+			return p.fail(publishError(err))
+		default:
+			if job.stale {
+				b.outdate(job)
 			}
+			p.settle(job.answers)
 			b.published(p, job.answers)
 		}
 		if p.gone {
@@ -200,7 +202,7 @@ func (b *Broker) publish(ctx context.Context, p *submission) (PublishResult, err
 			if err := b.refresh(ctx, p); err != nil {
 				return p.fail(err)
 			}
-			way = b.publisher(p)
+			held = false
 			continue
 		}
 		if len(p.pending) == 0 {
@@ -219,11 +221,13 @@ func (b *Broker) publish(ctx context.Context, p *submission) (PublishResult, err
 }
 
 // publisher returns the coalescer for a submission's channel.
-func (b *Broker) publisher(p *submission) *coalescer[*publishJob] {
+func (b *Broker) publisher(p *publishJob, held bool) *coalescer[*publishJob] {
 	switch {
+	case held: // no other publish should wait for the lock in the same batch
+		return b.held
 	case p.channel.stream || p.channel.limited:
 		return b.streams[int(p.channel.id)%len(b.streams)]
-	case p.channel.fifo || p.channel.exchange: // links may lead to a FIFO queue
+	case p.channel.fifo || p.channel.linked && (p.table == nil || p.table.Ordered):
 		return b.fifo
 	default:
 		return b.standard
@@ -262,7 +266,10 @@ func (b *Broker) published(p *submission, answers []publishAnswer) {
 	}
 	ready := map[eventstore.ChannelID]struct{}{}
 	for _, a := range answers {
-		if a.status == stored {
+		if a.status != stored {
+			continue
+		}
+		if !p.channel.exchange {
 			ready[p.channel.id] = struct{}{}
 		}
 		for _, to := range a.routedTo {

@@ -1,13 +1,14 @@
 package commands
 
 import (
+	"cmp"
+	"encoding/json"
 	"errors"
-	"maps"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
 
@@ -15,17 +16,18 @@ import (
 )
 
 const publishSQL = `-- commands.publish
-select i.n, i.target, i.channel_id, i.id, i.status, i.dead, i.stream_offset
-from leat_core.accept_messages(leat_core.new_messages($4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15), $1, null, $2, $3) i`
+select w.ids, w.statuses, w.offsets, w.notes, w.ns, w.channels, w.dead, w.target_ids, w.names, w.stale is true
+from leat_core.write_messages($1, $2, $3, $4, $5, $6::text[]::jsonb[], $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19) w`
 
-// publishJob is a submission in a batch, with the answers to its pending messages. answers
-// is nil if publishPlain could not store them.
+// publishJob is a submission in a batch, with the answers to its pending messages.
 type publishJob struct {
 	*submission
+	routes
 	answers []publishAnswer
+	stale   bool // the database did not use the routes
 }
 
-func (p *publishJob) size() (items, weight int) { return p.items, p.weight }
+func (p *publishJob) size() (items, weight int) { return p.items, p.weight + routeWeight*len(p.copies) }
 
 // publishWay says how a batch waits for other transactions.
 type publishWay struct {
@@ -40,13 +42,15 @@ func (b *Broker) newPublisher(parallel, maxItems int, patience time.Duration) *c
 		maxItems:  maxItems,
 		maxWeight: batchBytes,
 		run: func(jobs []*publishJob) error {
-			plain, others := plainJobs(jobs)
-			statements := make([]statement, 0, len(plain)+1)
-			for _, channel := range slices.Sorted(maps.Keys(plain)) { // two batches lock the channels in the same order
-				statements = append(statements, b.publishPlain(plain[channel]))
-			}
-			if others != nil {
-				statements = append(statements, publishAll(others, publishWay{patience: patience}))
+			// Two batches lock the channels in the same order.
+			slices.SortStableFunc(jobs, func(a, b *publishJob) int { return cmp.Compare(a.channel.id, b.channel.id) })
+			var statements []statement
+			for len(jobs) > 0 {
+				n := 1
+				for n < len(jobs) && jobs[n].channel.id == jobs[0].channel.id && jobs[n].table == jobs[0].table {
+					n++
+				}
+				statements, jobs = append(statements, publishAll(jobs[:n], publishWay{patience: patience})), jobs[n:]
 			}
 			return b.commit(b.metrics.publishCommits, statements...)
 		},
@@ -63,44 +67,74 @@ func separable(err error) bool {
 		!errors.Is(err, &eventstore.Error{Code: eventstore.DiskLow})
 }
 
-// publishAll stores the pending messages of several submissions.
+// publishAll stores the pending messages of submissions that share their channel and their routing table.
 func publishAll(jobs []*publishJob, way publishWay) statement {
 	c := newPublishColumns(jobs)
-	answers := make([]publishAnswer, len(c.requests))
-	read := func(rows pgx.Rows) error {
-		var (
-			n      int
-			target *string // of a copy
-			to     routed
-			one    publishAnswer
-		)
-		_, err := pgx.ForEachRow(rows, []any{&n, &target, &to.id, &one.id, &one.status, &one.dead, &one.offset}, func() error {
-			a := &answers[n-1]
-			switch {
-			case target == nil:
-				one.routedTo = a.routedTo
-				*a = one
-			case one.status == queueFull || one.status == overLimit:
-				a.status, a.refuser = one.status, *target
-			default:
-				to.name, to.dead = *target, one.dead
-				a.routedTo = append(a.routedTo, to)
-			}
-			return nil
-		})
-		return err
-	}
-	return statement{sql: publishSQL, args: c.args(way), read: read}.then(func() error {
-		share(jobs, answers)
+	var w written
+	return oneRow(publishSQL, c.args(way), &w.ids, &w.statuses, &w.offsets, &w.notes, &w.ns, &w.channels, &w.dead,
+		&w.targets, &w.names, &w.stale).then(func() error {
+		answers, err := w.answers(len(c.keys))
+		if err != nil {
+			return err
+		}
+		for _, job := range jobs {
+			n := len(job.pending)
+			job.answers, answers, job.stale = answers[:n:n], answers[n:], w.stale
+		}
 		return nil
 	})
 }
 
-// share gives each job the answers to its messages.
-func share(jobs []*publishJob, answers []publishAnswer) {
-	for _, job := range jobs {
-		n := len(job.pending)
-		job.answers, answers = answers[:n:n], answers[n:]
+// written is the SQL type leat.written.
+type written struct {
+	ids          []int64
+	statuses     []int16
+	offsets      []*eventstore.Offset
+	notes        pgtype.FlatArray[pgtype.Text]
+	ns, channels []int32
+	dead         []bool
+	targets      []int32 // ascending
+	names        []string
+	stale        bool
+}
+
+// answers returns the result message by message.
+func (w *written) answers(messages int) ([]publishAnswer, error) {
+	answers := make([]publishAnswer, messages)
+	for i := range answers {
+		a := &answers[i]
+		a.id, a.status, a.offset = eventstore.MessageID(get(w.ids, i)), publishStatus(get(w.statuses, i)), get(w.offsets, i)
+		if note := get(w.notes, i); a.status != duplicate {
+			a.refuser = note.String
+		} else if note.Valid {
+			var first []struct {
+				Target string
+				Dead   bool
+			}
+			if err := json.Unmarshal([]byte(note.String), &first); err != nil {
+				return nil, fmt.Errorf("read the outcome of message %d: %w", a.id, err)
+			}
+			for _, arrival := range first {
+				a.arrive(routed{name: arrival.Target, dead: arrival.Dead})
+			}
+		}
+	}
+	for i, n := range w.ns {
+		to := routed{id: eventstore.ChannelID(w.channels[i]), dead: get(w.dead, i)}
+		if at, copied := slices.BinarySearch(w.targets, w.channels[i]); copied {
+			to.name = w.names[at]
+		}
+		answers[n-1].arrive(to)
+	}
+	return answers, nil
+}
+
+// arrive notes a copy, or the message itself if to has no name.
+func (a *publishAnswer) arrive(to routed) {
+	if to.name == "" {
+		a.dead = to.dead
+	} else {
+		a.routedTo = append(a.routedTo, to)
 	}
 }
 
@@ -130,105 +164,4 @@ func neverRan(err error) bool {
 	}
 	_, refused := errors.AsType[*pgconn.ConnectError](err)
 	return refused || pgconn.SafeToRetry(err)
-}
-
-// publishColumns are the parameters of leat_core.new_messages, and the payloads. A column is nil
-// if no message uses it.
-type publishColumns struct {
-	requests, channels []int32
-	keys               []string
-	payloads           [][]byte
-	contentTypes       pgtype.FlatArray[pgtype.Text]
-	headers            pgtype.FlatArray[pgtype.Text]
-	priorities         []int16
-	delays, ttls       pgtype.FlatArray[pgtype.Interval]
-	dues, expires      pgtype.FlatArray[pgtype.Timestamptz]
-	dedupIDs, actors   pgtype.FlatArray[pgtype.Text]
-}
-
-func newPublishColumns(jobs []*publishJob) *publishColumns {
-	n := 0
-	for _, p := range jobs {
-		n += len(p.pending)
-	}
-	c := &publishColumns{
-		requests: make([]int32, 0, n),
-		channels: make([]int32, 0, n),
-		keys:     make([]string, 0, n),
-		payloads: make([][]byte, 0, n),
-	}
-	request := int32(0)
-	for _, p := range jobs {
-		request++
-		for _, i := range p.pending {
-			if p.partial {
-				request++
-			}
-			c.add(n, request, p.actor, p.channel.id, &p.messages[i])
-		}
-	}
-	return c
-}
-
-// add appends a message. n is the length of the columns.
-func (c *publishColumns) add(n int, request int32, actor string, channel eventstore.ChannelID, m *Message) {
-	i := len(c.requests)
-	c.requests = append(c.requests, request)
-	c.channels = append(c.channels, int32(channel))
-	c.keys = append(c.keys, m.RoutingKey)
-	payload := m.Payload
-	if payload == nil {
-		payload = []byte{} // nil would become null
-	}
-	c.payloads = append(c.payloads, payload)
-	if m.ContentType != "" && m.ContentType != JSON {
-		set(&c.contentTypes, n, i, text(m.ContentType))
-	}
-	if len(m.Headers) > 0 {
-		set(&c.headers, n, i, text(string(m.Headers)))
-	}
-	if m.Priority != 0 {
-		set(&c.priorities, n, i, int16(m.Priority))
-	}
-	if m.Delay > 0 {
-		set(&c.delays, n, i, span(m.Delay))
-	}
-	if m.TTL > 0 {
-		set(&c.ttls, n, i, span(m.TTL))
-	}
-	if !m.DeliverAt.IsZero() {
-		set(&c.dues, n, i, moment(m.DeliverAt))
-	}
-	if !m.ExpiresAt.IsZero() {
-		set(&c.expires, n, i, moment(m.ExpiresAt))
-	}
-	if m.DedupID != "" {
-		set(&c.dedupIDs, n, i, text(m.DedupID))
-	}
-	if actor != "" {
-		set(&c.actors, n, i, text(actor))
-	}
-}
-
-// set makes the column when the first message uses it. The other values are null, or 0.
-func set[S ~[]T, T any](column *S, n, i int, value T) {
-	if *column == nil {
-		*column = make(S, n)
-	}
-	(*column)[i] = value
-}
-
-func text(s string) pgtype.Text { return pgtype.Text{String: s, Valid: true} }
-
-func span(d time.Duration) pgtype.Interval {
-	return pgtype.Interval{Microseconds: d.Microseconds(), Valid: true}
-}
-
-func moment(t time.Time) pgtype.Timestamptz { return pgtype.Timestamptz{Time: t, Valid: true} }
-
-func (c *publishColumns) args(way publishWay) []any {
-	return []any{
-		c.payloads, way.wait, way.patience.Milliseconds(), c.requests, c.channels, c.keys, c.contentTypes, c.headers,
-		c.priorities, c.delays, c.dues, c.ttls, c.expires, c.dedupIDs, c.actors,
-	}
 }

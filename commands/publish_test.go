@@ -361,9 +361,9 @@ func TestFS8NoDuplicateOfRefused(t *testing.T) {
 	publish := func(requests []int, dedup ...string) (statuses []int16) {
 		n := len(requests)
 		err := b.pool.QueryRow(ctx, `
-			select array_agg(i.status order by i.n)
-			from leat_core.accept_messages(leat_core.new_messages($1, array_fill((select c.id from leat.channels c where c.name = 'f'), array[$2::integer]),
-				array_fill(''::text, array[$2]), null, null, null, null, null, null, null, $3, null), array_fill('x'::bytea, array[$2]), null, false) i`,
+			select coalesce(w.statuses, array_fill(0::smallint, array[$2::integer]))
+			from leat_core.write_messages((select c.id from leat.channels c where c.name = 'f'), false, array_fill(''::text, array[$2::integer]),
+				array_fill('x'::bytea, array[$2]), requests => $1, dedup_ids => $3) w`,
 			requests, n, dedup).Scan(&statuses)
 		require.NoError(t, err)
 		return statuses

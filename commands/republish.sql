@@ -122,6 +122,9 @@ begin
         r := stored;
     end if;
     upto := least(r.next + case when r.by_offset then greatest(size, 1000) else 100000 end - 1, r.last);
+    if not r.by_offset then -- the page counts from the first event, since a restore skips positions
+        upto := least((select min(e.position) from leat.events e where e.position between r.next and r.last) + 99999, r.last);
+    end if;
     select c.* into entry from leat.channels c where c.id = r.target_id;
     if entry.deleted_at is not null then
         raise exception 'The channel % that was republished into has been deleted.', to_json(entry.name) using errcode = 'LE002', column = 'target';
@@ -140,11 +143,13 @@ begin
         places := array(
             select m.n from unnest(page.messages) m where m.mode in ('standard', 'fifo', 'stream')
             union all
-            select c.n from unnest(leat_core.follow_links(page.messages)) c);
+            select unnest((leat_core.route(entry.id, array_agg(m.routing_key), array_agg(m.headers), array_agg(m.origin_id))).ns)
+            from unnest(page.messages) m
+            having count(*) > 0);
     else
         select coalesce(array_agg(i.n) filter (where i.status = 0), '{}'), count(*) filter (where i.dead), bool_or(i.status = 3)
         into places, dead, busy
-        from leat_core.accept_messages(page.messages, null, 'republish', false, patience) i;
+        from leat_core.write_copies(page.messages, 'republish', false, patience) i;
         if busy then
             raise exception 'somebody publishes to where messages from % on go', page.messages[1].parent_id using errcode = '55P03';
         end if;

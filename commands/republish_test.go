@@ -270,9 +270,8 @@ func TestRepublishKeepsTheOrderOfKeys(t *testing.T) {
 			keys, payloads, actors = append(keys, fmt.Sprint(i%2)), append(payloads, fmt.Sprint(round*n+i)), append(actors, fmt.Sprint(i*7%3))
 		}
 		exec(t, b.pool, `
-			select leat_core.accept_messages(leat_core.new_messages(array(select n from generate_series(1, cardinality($1::text[])) n), array_fill(c.id, array[cardinality($1)]), $1,
-				null, null, null, null, null, null, null, null, $3::text[]),
-				array(select convert_to(p, 'UTF8') from unnest($2::text[]) with ordinality u (p, n) order by n), null, true)
+			select leat_core.write_messages(c.id, true, $1::text[],
+				array(select convert_to(p, 'UTF8') from unnest($2::text[]) with ordinality u (p, n) order by n), $3::text[])
 			from leat.channels c where c.name = 'x'`, keys, payloads, actors)
 	}
 	for size := 1; size <= 13; size += 3 {

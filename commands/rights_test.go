@@ -118,7 +118,7 @@ func TestRights(t *testing.T) {
 		{`select nextval('leat.position_seq')`, nil},
 		{`select setval('leat.position_seq', 1)`, nil},
 		{`select leat_core.append('channel.altered', 1, 'sql:other')`, nil},
-		{`select leat_core.publish_one(1, '', 'x', null, null, 'sql:other', true)`, nil},
+		{`select leat_core.write_messages(1, true, '{k}', '{x}', '{sql:other}')`, nil},
 		{`select leat_core.drop_log(1, 1, 1, '{}')`, nil},
 		{`create table leat.mine ()`, nil},
 		{`create function leat.mine() returns int language sql as 'select 1'`, nil},

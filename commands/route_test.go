@@ -13,6 +13,8 @@ import (
 	"pgregory.net/rapid"
 
 	"leat/commands"
+	"leat/commands/internal/routing"
+	"leat/eventstore"
 )
 
 // exchange makes an exchange.
@@ -43,7 +45,7 @@ type letter struct{ channel, key, headers string }
 // copied is a queue that gets a copy, with the routing key of the copy.
 type copied struct{ target, key string }
 
-// routes returns where letters go, with the settings of a publish.
+// routes returns where letters go, with the settings of a publish. Routing in Go has to agree.
 func (b broker) routes(letters ...letter) [][]copied {
 	b.t.Helper()
 	got := make([][]copied, len(letters))
@@ -75,6 +77,26 @@ func (b broker) routes(letters ...letter) [][]copied {
 		})
 		return err
 	}))
+	for i, l := range letters {
+		require.ElementsMatch(b.t, got[i], b.compiledRoutes(l), "SQL and Go route %+v differently", l)
+	}
+	return got
+}
+
+// compiledRoutes returns where a broker's routing table sends a letter.
+func (b broker) compiledRoutes(l letter) (got []copied) {
+	b.t.Helper()
+	var source eventstore.ChannelID
+	require.NoError(b.t, b.pool.QueryRow(ctx, `select max(id) from leat.channels where name = $1`, l.channel).Scan(&source))
+	table, err := routing.Load(ctx, b.pool, source)
+	require.NoError(b.t, err)
+	if table == nil {
+		return nil
+	}
+	router := routing.Router{Table: table}
+	for _, to := range router.Route(l.key, []byte(l.headers)) {
+		got = append(got, copied{texts(b.t, b.pool, `select name from leat.channels where id = $1`, to.Target)[0], to.Key})
+	}
 	return got
 }
 

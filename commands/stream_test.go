@@ -315,9 +315,8 @@ func TestStreamCopiesInOrder(t *testing.T) {
 	b.link("x", "t", commands.Match{})
 	for range 3 {
 		_, err := b.pool.Exec(ctx, `
-			select leat_core.accept_messages(leat_core.new_messages(array[1, 1, 2, 3, 4, 5], array_fill(c.id, '{6}'), '{k,k,k,k,l,k}',
-				null, null, null, null, null, null, null, null, '{a,a,b,a,a,null}'),
-				array(select convert_to(n::text, 'UTF8') from generate_series(1, 6) n), null, true)
+			select leat_core.write_messages(c.id, true, '{k,k,k,k,l,k}',
+				array(select convert_to(n::text, 'UTF8') from generate_series(1, 6) n), '{a,a,b,a,a,null}')
 			from leat.channels c where c.name = 'x'`)
 		require.NoError(t, err)
 	}

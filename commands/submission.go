@@ -18,7 +18,6 @@ type submission struct {
 	pending     []int // indexes of messages that have no outcome yet
 	items       int   // number of pending messages
 	weight      int
-	plain       bool // publishPlain can store it
 	deliverable bool // at least one message is not delayed
 	gone        bool // the channel's id was refused
 	position    eventstore.Position
@@ -26,7 +25,7 @@ type submission struct {
 	stored      int    // number of messages that were stored
 }
 
-// publishStatus is the status of a message in the answer of leat_core.accept_messages.
+// publishStatus is the status of a message in the answer of leat_core.write_messages.
 type publishStatus int16
 
 const (
@@ -88,16 +87,10 @@ func (p *submission) addPending(now time.Time) {
 		p.deliverable = p.deliverable || !p.messages[i].waits(now)
 	}
 	p.items = len(p.pending)
-	p.plain = p.isPlain()
 }
 
-// settle takes the answers of a transaction. Without answers, publishAll has to take the
-// messages.
+// settle takes the answers of a transaction.
 func (p *submission) settle(answers []publishAnswer) {
-	if answers == nil {
-		p.plain = false
-		return
-	}
 	asked, still := p.pending, p.pending[:0:0]
 	for n, i := range asked {
 		if !p.settleOne(i, answers[n]) {

@@ -29,7 +29,7 @@ func exec(t *testing.T, pool *pgxpool.Pool, sql string, args ...any) {
 }
 
 // texts returns the rows of a query with one text column.
-func texts(t *testing.T, pool *pgxpool.Pool, sql string, args ...any) []string {
+func texts(t testing.TB, pool *pgxpool.Pool, sql string, args ...any) []string {
 	t.Helper()
 	rows, err := pool.Query(context.Background(), sql, args...)
 	require.NoError(t, err, sql)

@@ -63,13 +63,13 @@ begin
             where r.ctid = any (runs)
         ) m
         order by m.n);
-    -- leat_core.accept_messages returns a row for each copy, and one for each busy message. A message
+    -- leat_core.write_copies returns a row for each copy, and one for each busy message. A message
     -- without a row has no route.
     select coalesce(range_agg(int8range(d.parent_id, d.parent_id, '[]')) filter (where i.status = 0), '{}'),
         coalesce(range_agg(int8range(d.parent_id, d.parent_id, '[]')) filter (where i.status is null), '{}')
     into ids, unroutable
     from unnest(dead) d
-    left join leat_core.accept_messages(dead, null, case when reason is null then 'redrive' else 'dead_letter' end, reason is not null) i on i.n = d.n;
+    left join leat_core.write_copies(dead, case when reason is null then 'redrive' else 'dead_letter' end, reason is not null) i on i.n = d.n;
     if ids = '{}' or (reason is not null and channel.dead_letter_keep) then
         ids := '{}';
         size := 0;

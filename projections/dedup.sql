@@ -1,83 +1,110 @@
+-- Idempotent publishing, for leat_core.write_messages. These functions run under its settings.
+
 -- Stores the dedup ids of new messages. If two transactions store the same id at once, the unique
--- index makes one of them wait. The message of the waiting transaction is the duplicate. A
--- duplicate gets the id of the first message. Its status is 1 if the content is the same, and 2
--- if the content differs.
+-- index makes one wait, and its message is the duplicate. A duplicate gets the id of the first
+-- message, and the status 1, or 2 if their contents differ.
 create function leat_core.deduplicate(
-    now_     timestamptz,
-    messages leat.arrival[],
-    payloads bytea[],
-    inout ids      bigint[],
-    inout statuses smallint[]
+    entry leat.channels, now_ timestamptz, wait boolean, dedup_ids text[], keys text[], payloads bytea[], content_types text[],
+    headers jsonb[], answers jsonb[], inout ids bigint[], inout statuses smallint[]
 )
-language plpgsql as $$ -- runs under its callers' settings
+language plpgsql as $$
+#variable_conflict use_variable
 declare
-    digests bytea[];
+    stored integer;
+    done   text;
 begin
-    -- The digest begins with the lengths of the fields, so that different messages never have the
-    -- same bytes. The payload comes last, and needs no length. Each try to publish a message has
-    -- its own trace context, which is no content.
-    digests := array(
-        select sha256(convert_to(format('%s %s %s %s%s%s', octet_length(u.k), octet_length(u.t), octet_length(u.h), u.k, u.t, u.h), 'UTF8')
-            || payloads[u.n])
-        from (
-            select m.n, m.routing_key as k, coalesce(m.content_type, 'application/json') as t, (coalesce(m.headers, '{}') - '{traceparent,tracestate}'::text[])::text as h
-            from unnest(messages) m
-        ) u);
+    if not wait then
+        done := set_config('lock_timeout', '100ms', true);
+    end if;
+    loop
+        -- In the order of the dedup ids, so that two batches cannot deadlock.
+        insert into leat.dedup (channel_id, dedup_id, message_id, expires_at, answer)
+        select entry.id, dedup_ids[n] collate "C", ids[n], now_ + entry.dedup_window, answers[n]
+        from (select generate_series(1, cardinality(ids)) as n) m
+        where dedup_ids[n] is not null and coalesce(statuses[n], 0) = 0
+        order by 2, 3
+        on conflict do nothing;
+        get diagnostics stored = row_count;
+        if stored = cardinality(array_remove(dedup_ids, null)) then
+            return;
+        end if;
+        -- The rows in the way may have expired. The lock keeps the sweeper from those that count.
+        delete from leat.dedup d
+        where d.channel_id = entry.id and d.dedup_id = any (dedup_ids) and coalesce(d.expires_at <= now_, false) and d.message_id <> all (ids);
+        perform from generate_series(1, cardinality(ids)) n
+        where dedup_ids[n] is not null and coalesce(statuses[n], 0) = 0
+          and not exists (select from leat.dedup d where d.channel_id = entry.id and d.dedup_id = dedup_ids[n] for key share);
+        exit when not found;
+    end loop;
 
-    -- The rows are stored in the order of their dedup ids, so that two batches never wait for
-    -- each other.
-    insert into leat.dedup as d (channel_id, dedup_id, message_id, digest, expires_at)
-    select distinct on (m.channel_id, m.dedup_id) m.channel_id, m.dedup_id, ids[m.n], digests[m.n], now_ + c.dedup_window
-    from unnest(messages) m
-    join leat.channels c on c.id = m.channel_id
-    where m.dedup_id is not null and statuses[m.n] = 0
-    order by m.channel_id, m.dedup_id, m.n
-    on conflict (channel_id, dedup_id) do update
-        set message_id = excluded.message_id, digest = excluded.digest, expires_at = excluded.expires_at, answer = null
-        where d.expires_at <= now_;
-
-    select array_agg(coalesce(d.message_id, ids[m.n]) order by m.n),
+    select array_agg(coalesce(d.message_id, ids[n]) order by n),
         array_agg(case
-            when statuses[m.n] <> 0 or d.message_id is null or d.message_id = ids[m.n] then statuses[m.n]
-            when d.digest = digests[m.n] or d.digest = '' then 1 -- '': the first message was erased
-            else 2 end order by m.n)
+            when d.message_id is null then coalesce(statuses[n], 0)
+            -- The first message is in the log or in this call. One that was erased equals any message.
+            when leat_core.content(keys[n], content_types[n], headers[n], payloads[n]) <> coalesce(
+                (select leat_core.content(e.routing_key, e.content_type, e.headers, e.payload) from leat.events e where e.position = d.message_id),
+                (select leat_core.content(keys[f], content_types[f], headers[f], payloads[f]) from array_position(ids, d.message_id) f))
+            then 2
+            else 1 end order by n)
     into ids, statuses
-    from unnest(messages) m
-    left join leat.dedup d on d.channel_id = m.channel_id and d.dedup_id = m.dedup_id;
+    from generate_series(1, cardinality(ids)) n
+    left join lateral (
+        select d.message_id from leat.dedup d
+        where d.channel_id = entry.id and d.dedup_id = dedup_ids[n] and d.message_id <> ids[n] and coalesce(statuses[n], 0) = 0
+        limit 1
+    ) d on true;
 end
 $$;
 
--- Returns the statuses after one refused message has refused its whole request. Deletes the dedup
--- ids that the refused requests have stored, but not those of other requests, whose messages are
--- stored. If a message is a duplicate of a message that is refused here, there is no first
--- message any more. Then the duplicate gets the status busy, and the broker tries to publish it
--- again.
-create function leat_core.refuse_requests(messages leat.arrival[], ids bigint[], statuses smallint[]) returns smallint[]
-language plpgsql as $$ -- runs under its callers' settings
+-- Returns what a duplicate has in common with the first message; null without a payload. Each attempt to
+-- publish has its own trace context.
+create function leat_core.content(key text, content_type text, headers jsonb, payload bytea) returns bytea
+language sql stable as $$
+    select convert_to(jsonb_build_array(key, coalesce(content_type, 'application/json'),
+        coalesce(headers, '{}') - '{traceparent,tracestate}'::text[])::text, 'UTF8') || payload
+$$;
+
+-- Returns leat.dedup.answer for each message: an object for each copy, and one without a target if the
+-- message itself was dead-lettered on arrival.
+create function leat_core.answers(
+    size integer, targets leat.channels[], home integer, ns integer[], channels integer[], dead boolean[] default null, out answers jsonb[]
+)
+language plpgsql as $$
 declare
-    refused  integer[] := array(select distinct m.request from unnest(messages) m where statuses[m.n] > 1);
-    orphaned integer[]; -- requests with a duplicate of a refused message
-    undone   bigint[]; -- refused messages that have stored a dedup id, also those of a full queue (6, 7)
+    target leat.channels;
+    alive  jsonb;
+    one    jsonb;
+    i      integer := 1;
 begin
-    loop
-        undone := array(
-            select ids[m.n] from unnest(messages) m where statuses[m.n] in (0, 6, 7) and m.dedup_id is not null and m.request = any (refused));
-        exit when undone = '{}';
-        orphaned := array(
-            select distinct m.request
-            from unnest(messages) m
-            where statuses[m.n] = 1 and ids[m.n] = any (undone) and m.request <> all (refused));
-        statuses := array(
-            select case when statuses[m.n] = 1 and m.request = any (orphaned) and ids[m.n] = any (undone) then 3 else statuses[m.n] end
-            from unnest(messages) m);
-        refused := refused || orphaned;
-        exit when orphaned = '{}';
+    answers := array_fill(null::jsonb, array[size]);
+    foreach target in array targets loop
+        alive := case when target.id <> home then jsonb_build_array(jsonb_build_object('target', target.name)) end;
+        while channels[i] = target.id loop
+            one := case when dead[i] then jsonb_set(coalesce(alive, '[{}]'), '{0,dead}', 'true') else alive end;
+            answers[ns[i]] := coalesce(answers[ns[i]] || one, one);
+            i := i + 1;
+        end loop;
     end loop;
-    if undone <> '{}' then
-        delete from leat.dedup d
-        using unnest(messages) m
-        where d.channel_id = m.channel_id and d.dedup_id = m.dedup_id and d.message_id = ids[m.n] and ids[m.n] = any (undone);
+end
+$$;
+
+-- Records which new messages were dead-lettered on arrival, and completes the result for duplicates with
+-- what became of their first messages.
+create function leat_core.answer_duplicates(inout w leat.written, channel integer, targets leat.channels[], dedup_ids text[])
+language plpgsql as $$
+declare
+    answers jsonb[];
+begin
+    if w.dead is not null then
+        answers := leat_core.answers(cardinality(w.ids), targets, channel, w.ns, w.channels, w.dead);
+        update leat.dedup d
+        set answer = answers[array_position(w.ids, d.message_id)]
+        where d.channel_id = channel and d.dedup_id = any (array(select dedup_ids[a.n] from unnest(w.ns, w.dead) a (n, dead) where a.dead));
     end if;
-    return array(select case when statuses[m.n] <= 1 and m.request = any (refused) then 5 else statuses[m.n] end from unnest(messages) m);
+    select array_agg(case when m.status = 1 then (
+            select d.answer::text from leat.dedup d where d.channel_id = channel and d.dedup_id = m.dedup_id) else m.note end),
+        array_agg(case when m.status = 1 then (select e.stream_offset from leat.events e where e.position = m.id) else m.place end)
+    into w.notes, w.offsets
+    from unnest(w.ids, w.statuses, w.notes, w.offsets, dedup_ids) m (id, status, note, place, dedup_id);
 end
 $$;

@@ -54,8 +54,8 @@
 //
 // # Reading order
 //
-// What happens to a message: accept.sql, routes.sql, dedup.sql, limits.sql, place.sql,
-// copy_dead.sql, plain.sql, claim.sql, settle.sql, runs.sql, waiting.sql, fail.sql, lanes.sql, circuits.sql,
+// What happens to a message: write*.sql, routes.sql, dedup.sql, limits.sql, place.sql,
+// copy_dead.sql, claim.sql, pick_*.sql, settle.sql, runs.sql, waiting.sql, fail.sql, lanes.sql, circuits.sql,
 // dead_letters.sql, erase.sql, sweep.sql. The same from the log: fold.sql, rebuild.sql,
 // streams.sql, retention.sql, durable.go, views.go.
 package projections

@@ -3,9 +3,6 @@
 -- A consumer that still has such a message gets lease_lost or already_settled for it. Each queue
 -- gets a message.purged event with the reason erased.
 --
--- Also removes the digests of the messages, because the digest of a short message would tell its
--- content. A publish with the same dedup id is a duplicate then, whatever its content is.
---
 -- The caller holds the lock erase, so no republish makes more copies. If another transaction moves
 -- a message of these origins meanwhile, the function raises lock_not_available, and the caller
 -- tries again.
@@ -66,17 +63,6 @@ begin
     if queues <> '{}' then
         perform leat_core.wake(queues); -- the next messages of FIFO keys may be ready now
     end if;
-    update leat.dedup d
-    set digest = ''
-    from (
-        select d.channel_id, d.dedup_id
-        from leat.events e
-        join leat.dedup d on d.channel_id = e.channel_id and d.dedup_id = e.data ->> 'dedupId' and d.message_id = e.position
-        where e.position = any (purge_erased.origins) and e.kind = 'message.published'
-        order by d.channel_id, d.dedup_id -- as publishers lock them
-        for update of d
-    ) k
-    where d.channel_id = k.channel_id and d.dedup_id = k.dedup_id;
     return purged;
 end
 $$;

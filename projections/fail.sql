@@ -85,7 +85,7 @@ begin
     if runs = '{}' then
         return;
     end if;
-    runs := (leat_core.move_runs(now_, 'message.dead_lettered', channel.id, actor, runs, data => data)).runs;
+    runs := (leat_core.move_runs(now_, 'message.dead_lettered', channel.id, actor, leat_core.unmix_runs(runs), data => data)).runs;
     if channel.mode = 'fifo' then
         perform leat_core.fail_circuits(channel, now_, actor, reason, runs);
     end if;

@@ -110,10 +110,10 @@ begin
           and (fold.channels is null or e.channel_id = any (fold.channels))
           and (not fold.count or nextval('leat.rebuild_seq') > 0)
         union all
-        select i.id, i.origin, r.channel_id, r.state, r.rank, r.routing_key, r.deliveries, r.delivery, r.due_at, r.expires_at,
+        select i.id, i.origin, r.channel_id, r.state, r.rank, coalesce(r.routing_key, i.key), r.deliveries, r.delivery, r.due_at, r.expires_at,
             r.owner, r.cause, r.died_at, r.headers
         from leat.checkpoint_runs r
-        cross join lateral unnest(r.ids, r.origins) i (id, origin)
+        cross join lateral unnest(r.ids, r.origins, r.keys) i (id, origin, key)
         where r.checkpoint = (select b.position from base b)
           and (fold.channels is null or r.channel_id = any (fold.channels))
     )

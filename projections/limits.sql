@@ -4,52 +4,82 @@
 -- Publishes to such a queue wait for each other, so that the limit holds exactly. All other changes only
 -- add a row to leat.queue_sizes. They need no lock of the queue.
 
--- Decides which requests fit into the queues with a limit. Sets the status of a message to 6 if a queue
--- where it arrives is full, and to 7 if its request is larger than the limit itself. refused_by has
--- the id of that queue at the n of the message. The caller has taken the locks of the queues in an earlier
--- statement.
+-- Decides which requests fit into the targets that have a limit. Sets the status of a message to 6 if a
+-- queue where it arrives is full, and to 7 if its request is larger than the limit itself. refusers names
+-- that queue. The caller has taken the locks of the queues in an earlier statement.
 create function leat_core.check_limits(
-    limited  integer[],
-    arrivals leat.arrival[],
-    payloads bytea[],
-    inout statuses smallint[],
-    out refused_by integer[]
+    targets leat.channels[], alive boolean, wait boolean, ns integer[], channels integer[], requests integer[], payloads bytea[],
+    inout statuses smallint[], out refusers text[]
 )
 language plpgsql as $$ -- runs under its callers' settings
 declare
     queue   leat.channels;
     size    record;
+    merged  boolean;
     request record;
-    large   boolean;
+    status  smallint;
     n       integer;
+    done    text;
 begin
-    for queue in
-        select c.* from leat.channels c
-        -- Another transaction may hold the queue of a busy message.
-        where c.id = any (array(select a.channel_id from unnest(arrivals) a where a.channel_id = any (limited) and statuses[a.n] = 0))
-        order by c.id
-    loop
-        select m.messages, m.bytes into size from leat_core.merge_size(queue.id) m;
+    if not wait then
+        done := set_config('lock_timeout', '100ms', true);
+    end if;
+    foreach queue in array targets loop
+        continue when queue.limit_messages + queue.limit_bytes = 0;
+        merged := false; -- another transaction may hold the queue: then all its messages are busy
         for request in
             select array_agg(a.n) as ns, count(*) as messages, sum(octet_length(payloads[a.n])) as bytes
-            from unnest(arrivals) a
-            where a.channel_id = queue.id and statuses[a.n] = 0
-            group by a.request
-            order by a.request
+            from (select ns[unnest(array_positions(channels, queue.id))] as n) a
+            where coalesce(statuses[a.n], 0) = 0
+            group by requests[a.n]
+            order by requests[a.n]
         loop
-            large := request.messages > nullif(queue.limit_messages, 0) or request.bytes > nullif(queue.limit_bytes, 0);
-            if large or (queue.overflow = 'reject' and (size.messages + request.messages > nullif(queue.limit_messages, 0)
-                or size.bytes + request.bytes > nullif(queue.limit_bytes, 0)))
+            if alive and not merged then
+                size := leat_core.merge_size(queue.id);
+                merged := true;
+            end if;
+            if not alive then -- the sizes are lost with the views
+                status := 3;
+            elsif request.messages > nullif(queue.limit_messages, 0) or request.bytes > nullif(queue.limit_bytes, 0) then
+                status := 7;
+            elsif queue.overflow = 'reject' and (size.messages + request.messages > nullif(queue.limit_messages, 0)
+                or size.bytes + request.bytes > nullif(queue.limit_bytes, 0))
             then
-                foreach n in array request.ns loop
-                    statuses[n] := case when large then 7 else 6 end;
-                    refused_by[n] := queue.id;
-                end loop;
+                status := 6;
             else
                 size.messages := size.messages + request.messages;
                 size.bytes := size.bytes + request.bytes;
+                continue;
             end if;
+            if refusers is null then
+                refusers := array_fill(null::text, array[cardinality(payloads)]);
+                statuses := coalesce(statuses, array_fill(0::smallint, array[cardinality(payloads)]));
+            end if;
+            foreach n in array request.ns loop
+                statuses[n] := status;
+                refusers[n] := queue.name;
+            end loop;
         end loop;
+    end loop;
+end
+$$;
+
+-- Adds the arrivals that are not dead to the sizes of the targets that have a limit. With first, the id of
+-- the first arrival, older messages make room if the overflow policy says so.
+create function leat_core.grow_queues(
+    now_ timestamptz, targets leat.channels[], ns integer[], channels integer[], dead boolean[], origins bigint[], first bigint
+) returns void
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    queue leat.channels;
+begin
+    foreach queue in array targets loop
+        continue when queue.limit_messages + queue.limit_bytes = 0 or queue.id <> all (channels);
+        perform leat_core.add_size(queue.id, 1, array(
+            select origins[ns[i]] from unnest(array_positions(channels, queue.id)) i where dead[i] is not true));
+        if first is not null and queue.overflow <> 'reject' then
+            perform leat_core.drop_oldest(queue.id, now_, first);
+        end if;
     end loop;
 end
 $$;

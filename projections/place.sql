@@ -10,23 +10,73 @@ begin
 end
 $$;
 
--- Adds messages that have arrived in queues to the queue views. A run has neighbouring messages with
--- the same key, priority, due time, expiry, death and headers. So the runs of a priority, and those of
--- a FIFO key, never overlap, and the queue keeps the order. mixed says that messages may differ in
--- these fields. A run has at most 100 ids, because PostgreSQL moves parts of a row beyond 2 kB to
--- another table (TOAST). deaths has the events that say why messages are dead. If the views are
--- lost, the runs wait in leat.unplaced.
-create function leat_core.place(now_ timestamptz, arrivals leat.arrival[], mixed boolean, deaths bigint[], wait boolean) returns void
+-- Returns the runs of the parcels that enter standard queues. The runs of a priority never overlap, so
+-- the queue keeps the order. The planner inlines this function and the next.
+create function leat_core.standard_runs(now_ timestamptz, parcels leat.parcel[])
+returns table (channel_id integer, fifo boolean, first_id bigint, state integer, rank integer, routing_key text, keys text[],
+    due_at timestamptz, expires_at timestamptz, ids bigint[], origins bigint[], headers jsonb)
+language sql immutable as $$
+    select p.channel_id, false, p.ids[low], case when p.due_at > now_ then 1 else 0 end, 9 - coalesce(p.priority, 0),
+        case when p.run_size = 1 then p.keys[low] else p.routing_key end,
+        case when p.run_size > 1 and p.routing_key is null then p.keys[low:low + p.run_size - 1] end,
+        case when p.due_at > now_ then p.due_at end, p.expires_at, p.ids[low:low + p.run_size - 1], p.origins[low:low + p.run_size - 1], p.headers
+    from (select p.*, generate_series(1, cardinality(p.ids), p.run_size) as low from unnest(parcels) p where p.mode = 'standard') p
+$$;
+
+-- Returns the runs of the parcels that enter FIFO queues: one for each key of a parcel, of up to 100 messages.
+create function leat_core.fifo_runs(now_ timestamptz, parcels leat.parcel[])
+returns table (channel_id integer, fifo boolean, first_id bigint, state integer, rank integer, routing_key text,
+    due_at timestamptz, expires_at timestamptz, ids bigint[], origins bigint[], headers jsonb, delivery bigint, cause jsonb, died_at timestamptz)
+language sql immutable as $$
+    select p.channel_id, true, r.ids[1], case when p.death is not null then 3 when p.due_at > now_ then 1 else 0 end, 9, r.key collate "default",
+        case when p.due_at > now_ then p.due_at end, p.expires_at, r.ids, case when p.origins is not null then r.origins end, p.headers,
+        p.death, case when p.death is not null then '{"reason": "circuit_open"}'::jsonb end, case when p.death is not null then now_ end
+    from unnest(parcels) p
+    cross join lateral (
+        select m.key, array_agg(m.id) as ids, array_agg(m.origin) as origins
+        from (
+            select unnest(p.keys) collate "C" as key, (generate_subscripts(p.ids, 1) - 1) / 100 as chunk, unnest(p.ids) as id, unnest(p.origins) as origin
+            order by 1, 2, 3
+        ) m
+        group by m.key, m.chunk
+    ) r
+    where p.mode = 'fifo'
+$$;
+
+-- Adds parcels to their standard queues. Unless the views are alive, the runs wait in leat.unplaced.
+create function leat_core.place_standard(now_ timestamptz, parcels leat.parcel[], alive boolean) returns void
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    if alive then
+        insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, keys, due_at, expires_at, ids, origins, headers)
+        select * from leat_core.standard_runs(now_, parcels);
+    else
+        insert into leat.unplaced (channel_id, fifo, first_id, state, rank, routing_key, keys, due_at, expires_at, ids, origins, headers)
+        select * from leat_core.standard_runs(now_, parcels);
+    end if;
+end
+$$;
+
+-- Adds parcels to their FIFO queues, whose keys the caller has locked. Returns for each id of arrived
+-- whether an open circuit has dead-lettered it, or null if that happened to none.
+create function leat_core.place_fifo(now_ timestamptz, parcels leat.parcel[], queues integer[], arrived bigint[], alive boolean, wait boolean)
+returns boolean[]
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    -- If the transaction is not read committed, its snapshot may not show the lane of a key. Then
-    -- the runs wait in leat.unplaced, too.
-    alive boolean := exists (select from leat.views_alive)
-        and (current_setting('transaction_isolation') = 'read committed'
-            or not exists (select from unnest(arrivals) with ordinality a where a.mode = 'fifo' and deaths[a.ordinality] is null));
-    parts integer[]; -- of each arrival: a new part begins where the messages change
+    seen record;
+    dead boolean[];
 begin
-    if alive and exists (select from leat.unplaced) then
+    select exists (select from leat.circuits c where c.channel_id = any (queues) and c.state <> 'closed') as circuits,
+        exists (select from leat.unplaced) as unplaced
+    into seen;
+    if seen.circuits then
+        parcels := leat_core.apply_circuits(now_, parcels);
+        dead := array(select a in (select unnest(p.ids) from unnest(parcels) p where p.death is not null) from unnest(arrived) a);
+    end if;
+    if current_setting('transaction_isolation') <> 'read committed' then -- the snapshot may not show the lane of a key
+        alive := alive and not exists (select from unnest(parcels) p where p.mode = 'fifo' and p.death is null);
+    end if;
+    if alive and seen.unplaced then
         -- With wait, the transaction may belong to an SQL caller and stay open for long. Such a
         -- transaction must not place the runs of others.
         if not wait then
@@ -36,67 +86,78 @@ begin
         -- wait behind them.
         alive := not exists (
             select from leat.unplaced u
-            join unnest(arrivals) a on a.mode = 'fifo' and a.channel_id = u.channel_id and a.routing_key = u.routing_key);
+            join leat_core.fifo_runs(now_, parcels) r on r.channel_id = u.channel_id and r.routing_key = u.routing_key);
     end if;
-    if mixed then
-        parts := array(
-            select count(*) filter (where a.differs) over (partition by a.channel_id, a.line order by a.ordinality)
-            from (
-                select a.*, a.traits is distinct from lag(a.traits) over (partition by a.channel_id, a.line order by a.ordinality) as differs
-                from (
-                    select a.ordinality, a.channel_id, case when a.mode = 'fifo' then a.routing_key else coalesce(a.priority, 0)::text end as line,
-                        row(a.routing_key, a.due_at, a.expires_at, case when a.source_id is not null then a.headers end) as traits
-                    from unnest(arrivals) with ordinality a
-                ) a
-            ) a
-            order by a.ordinality);
-    end if;
-    with runs as materialized (
-        select m.channel_id, m.fifo, min(m.id) as first_id, m.death,
-            case when m.death is not null then 3 when m.due is not null then 1 else 0 end as state, m.rank, m.routing_key,
-            case when m.death is null then m.due end as due, case when m.death is null then m.expires_at end as expires,
-            array_agg(m.id order by m.id) as ids, case when bool_or(m.origin_id <> m.id) then array_agg(m.origin_id order by m.id) end as origins,
-            m.headers, case when m.death is not null then '{"reason": "circuit_open"}'::jsonb end as cause, case when m.death is not null then now_ end as died_at
-        from (
-            select a.channel_id, a.mode = 'fifo' as fifo, a.id, a.origin_id, a.routing_key, a.expires_at,
-                case when a.mode = 'fifo' then 9 else 9 - coalesce(a.priority, 0) end as rank,
-                case when a.due_at > now_ then a.due_at end as due, case when a.source_id is not null then a.headers end as headers,
-                deaths[a.ordinality] as death, parts[a.ordinality] as part, (a.n - 1) / 100 as chunk
-            from unnest(arrivals) with ordinality a
-            where a.mode in ('standard', 'fifo')
-        ) m
-        group by m.channel_id, m.fifo, m.rank, m.routing_key, m.due, m.expires_at, m.headers, m.death, m.part, m.chunk
-    ), waiting as (
-        insert into leat.unplaced (channel_id, fifo, first_id, state, rank, routing_key, due_at, expires_at, ids, origins,
-            headers, delivery, cause, died_at)
-        select r.channel_id, r.fifo, r.first_id, r.state, r.rank, r.routing_key, r.due, r.expires, r.ids, r.origins,
-            r.headers, r.death, r.cause, r.died_at
-        from runs r
-        where not alive
-    ), lanes as (
+    if alive then
+        with runs as (
+            insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, due_at, expires_at, ids, origins,
+                headers, delivery, cause, died_at)
+            select * from leat_core.fifo_runs(now_, parcels)
+            returning channel_id, routing_key, first_id, state, due_at
+        )
         -- The statement leaves existing lanes alone, so an open publish never locks one.
         insert into leat.lanes (channel_id, routing_key, head_id, state, due_at)
-        select r.channel_id, r.routing_key, r.first_id, r.state, r.due
-        from (
-            select distinct on (r.channel_id, r.routing_key) r.*
-            from runs r
-            where alive and r.fifo and r.state <= 1
-            order by r.channel_id, r.routing_key, r.first_id
-        ) r
-        left join lateral (
-            select l.state from leat.lanes l
-            where l.channel_id = r.channel_id and l.routing_key = r.routing_key
-            order by l.turn desc
-            limit 1
-        ) l on true
-        where coalesce(l.state, 3) = 3
+        select distinct on (r.channel_id, r.routing_key) r.*
+        from runs r
+        where r.state <= 1 and coalesce((
+            select l.state from leat.lanes l where l.channel_id = r.channel_id and l.routing_key = r.routing_key order by l.turn desc limit 1), 3) = 3
+        order by r.channel_id, r.routing_key, r.first_id;
+    else
+        insert into leat.unplaced (channel_id, fifo, first_id, state, rank, routing_key, due_at, expires_at, ids, origins,
+            headers, delivery, cause, died_at)
+        select * from leat_core.fifo_runs(now_, parcels);
+    end if;
+    return case when true = any (dead) then dead end;
+end
+$$;
+
+-- Dead-letters the arrivals whose circuit is not closed, with one event for each queue. Returns the parcels
+-- of FIFO queues, split into the dead messages and the others.
+create function leat_core.apply_circuits(now_ timestamptz, parcels leat.parcel[]) returns leat.parcel[]
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    if current_setting('transaction_isolation') <> 'read committed' then
+        -- An old snapshot may show a circuit that has closed since. A message that died now would
+        -- lose its place in the order of its key. So this statement gets a serialization failure
+        -- then.
+        begin
+            perform from unnest(parcels) p
+            join leat.circuits c on c.channel_id = p.channel_id and c.routing_key = any (p.keys)
+            where c.state <> 'closed'
+            for key share of c skip locked;
+            raise exception 'rolled back, so that nobody waits for this' using errcode = 'LE000';
+        exception
+            when sqlstate 'LE000' then null;
+        end;
+    end if;
+    with parts as materialized (
+        select p.channel_id, p.due_at, p.expires_at, p.headers, s.*
+        from unnest(parcels) p
+        cross join lateral (
+            select c.open is true as dead, array_agg(m.key order by m.id) as keys, array_agg(m.id order by m.id) as ids,
+                array_agg(m.origin order by m.id) filter (where m.origin is not null) as origins
+            from unnest(p.keys, p.ids, p.origins) m (key, id, origin)
+            left join lateral (
+                select c.state <> 'closed' as open from leat.circuits c where c.channel_id = p.channel_id and c.routing_key = m.key limit 1
+            ) c on true
+            group by 1
+        ) s
+        where p.mode = 'fifo'
+    ), died as (
+        insert into leat.events (at, kind, channel_id, actor, message_ids, data)
+        select now_, 'message.dead_lettered', p.channel_id, 'leat', array_agg(i order by i), '{"reason": "circuit_open"}'
+        from parts p
+        cross join lateral unnest(p.ids) i
+        where p.dead
+        group by p.channel_id
+        returning position, channel_id
     )
-    insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, due_at, expires_at, ids, origins,
-        headers, delivery, cause, died_at)
-    select r.channel_id, r.fifo, r.first_id, r.state, r.rank, r.routing_key, r.due, r.expires, r.ids, r.origins,
-        r.headers, r.death, r.cause, r.died_at
-    from runs r
-    where alive;
+    select array_agg(row(p.channel_id, 'fifo', null, null, case when not p.dead then p.due_at end, case when not p.dead then p.expires_at end,
+        null, d.position, null, p.headers, null, p.keys, p.ids, p.origins, null)::leat.parcel)
+    into parcels
+    from parts p
+    left join died d on p.dead and d.channel_id = p.channel_id;
+    return parcels;
 end
 $$;
 
@@ -120,9 +181,9 @@ begin
         delete from leat.unplaced u where not u.fifo returning u.*
     ), moved as (
         insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, due_at, expires_at, ids, origins,
-            headers, delivery, cause, died_at)
+            headers, delivery, cause, died_at, keys)
         select g.channel_id, g.fifo, g.first_id, g.state, g.rank, g.routing_key, g.due_at, g.expires_at, g.ids, g.origins,
-            g.headers, g.delivery, g.cause, g.died_at
+            g.headers, g.delivery, g.cause, g.died_at, g.keys
         from gone g
         join leat.channels c on c.id = g.channel_id and c.deleted_at is null
         returning 1

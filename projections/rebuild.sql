@@ -145,10 +145,10 @@ begin
         where not exists (select from leat.unplaced u where f.id = any (u.ids))
     ), live as materialized (
         select i.id, r.channel_id, jsonb_build_object('state', case when r.state <= 1 then 'waiting' when r.state = 2 then 'in_flight' else 'dead' end,
-            'priority', 9 - r.rank, 'routingKey', r.routing_key, 'attempts', r.deliveries, 'delivery', r.delivery,
+            'priority', 9 - r.rank, 'routingKey', coalesce(r.routing_key, i.key), 'attempts', r.deliveries, 'delivery', r.delivery,
             'dueAt', r.due_at, 'expiresAt', r.expires_at, 'owner', r.owner, 'cause', r.cause, 'diedAt', r.died_at, 'origin', coalesce(i.origin, i.id), 'headers', r.headers) as what
         from leat.queue_runs r
-        cross join lateral unnest(r.ids, r.origins) i (id, origin)
+        cross join lateral unnest(r.ids, r.origins, r.keys) i (id, origin, key)
     )
     select coalesce(f.id, l.id), coalesce(f.channel_id, l.channel_id), f.what, l.what
     from folded f
@@ -211,9 +211,9 @@ begin
         returning position
     )
     insert into leat.checkpoint_runs (checkpoint, channel_id, state, rank, routing_key, deliveries, delivery, due_at,
-        expires_at, owner, cause, died_at, ids, origins, headers)
+        expires_at, owner, cause, died_at, ids, origins, headers, keys)
     select m.position, r.channel_id, r.state, r.rank, r.routing_key, r.deliveries, r.delivery, r.due_at, r.expires_at, r.owner,
-        r.cause, r.died_at, r.ids, r.origins, r.headers
+        r.cause, r.died_at, r.ids, r.origins, r.headers, r.keys
     from made m, leat.queue_runs r;
     if not exists (select from leat.checkpoints c where c.position = settled) then
         return null;

@@ -1,3 +1,55 @@
+-- Routing in SQL, for callers without a broker's compiled routes (commands/internal/routing).
+
+-- Returns the routes of messages that enter a channel, as leat_core.write_messages takes them. The headers
+-- of a copy are laid over those of its origin.
+create function leat_core.route(
+    channel integer, routing_keys text[], headers jsonb[], origins bigint[], out ns integer[], out channels integer[], out keys text[]
+)
+language plpgsql stable as $$ -- runs under its callers' settings
+#variable_conflict use_variable
+begin
+    if origins is not null then
+        headers := array(
+            select coalesce((select e.headers from leat.events e where e.position = m.origin), '{}') || coalesce(m.own, '{}')
+            from unnest(origins, headers) m (origin, own));
+    end if;
+    select array_agg(r.n), array_agg(r.target_id), array_agg(r.routing_key) into ns, channels, keys
+    from (select * from leat_core.routes_of(array_fill(channel, array[cardinality(routing_keys)]), routing_keys, headers) order by 2, 1) r;
+end
+$$;
+
+-- Reports whether a topic pattern matches a routing key. Only the last # takes more words, so the work is
+-- at most the product of their lengths.
+create function leat_core.topic_matches(pattern text, key text) returns boolean
+language plpgsql immutable as $$
+declare
+    wanted text[] := string_to_array(pattern, '.');
+    words  text[] := string_to_array(key, '.');
+    p      integer := 1;
+    w      integer := 1;
+    many   integer; -- the last # that was reached
+    taken  integer; -- the word after those that it has taken
+begin
+    loop
+        if wanted[p] = '#' then
+            many := p;
+            taken := w;
+        elsif w > cardinality(words) then
+            return p > cardinality(wanted);
+        elsif wanted[p] in ('*', words[w]) then
+            w := w + 1;
+        elsif many is null then
+            return false;
+        else
+            taken := taken + 1;
+            w := taken;
+            p := many;
+        end if;
+        p := p + 1;
+    end loop;
+end
+$$;
+
 -- Returns the queues and streams that get copies of messages, and the routing key of each copy.
 -- Message n, from 1, was published to channels[n] with the key keys[n] and the headers headers[n]
 -- (null: none).
@@ -92,17 +144,19 @@ begin
             into channels_, keys_, lengths
             from (select distinct u.channel, u.key from unnest(at_channels, at_keys) u (channel, key)) d;
 
-            with recursive walk (m, prefix, many, word) as (
+            with recursive walk (m, prefix, many, word, hashes) as (
                 -- walk finds the beginnings of patterns that match the first words of a key. prefix
                 -- is such a beginning, with a dot behind each word. word counts the matched words of
                 -- the key, and many says that the beginning ends with #. If several ways lead to the
-                -- same row, union keeps one of them.
-                select k.m::integer, '', false, 0 from unnest(channels_) with ordinality k (channel, m)
+                -- same row, union keeps one of them. Each # multiplies the rows, so the walk ends at
+                -- the second one, and the patterns that begin so are tested one by one.
+                select k.m::integer, '', false, 0, 0 from unnest(channels_) with ordinality k (channel, m)
                 union
                 select w.m, s.*
                 from walk w
                 cross join lateral (
-                    select w.prefix || x.word || '.', x.word = '#', case when x.word = '#' then w.word else w.word + 1 end
+                    select w.prefix || x.word || '.', x.word = '#',
+                        case when x.word <> '#' then w.word + 1 when w.hashes = 0 then w.word end, w.hashes + (x.word = '#')::integer
                     from (
                         select split_part(keys_[w.m], '.', w.word + 1) as word where w.word < lengths[w.m]
                         union all
@@ -120,9 +174,10 @@ begin
                         limit 1
                     ) l
                     union all
-                    select w.prefix, true, w.word + 1
+                    select w.prefix, true, w.word + 1, w.hashes
                     where w.many and w.word < lengths[w.m]
                 ) s
+                where w.hashes < 2
             )
             select found_at || array_agg(a.i::integer), found_links || array_agg(l.id), found_ends || array_agg(l.target_id),
                 found_keys || array_agg(l.rewrite_key)
@@ -131,11 +186,13 @@ begin
             cross join lateral (
                 select l.id, l.target_id, l.rewrite_key
                 from leat.links l
-                where l.source_id = channels_[w.m] and l.match = 'topic' and coalesce(l.pattern, '') = left(w.prefix, -1) and l.enabled
+                where l.source_id = channels_[w.m] and l.match = 'topic' and l.enabled
+                  and coalesce(l.pattern, '') between left(w.prefix, -1) and left(w.prefix, -1) || case when w.hashes = 2 then '/' else '' end
+                  and (w.hashes < 2 or leat_core.topic_matches(l.pattern, keys_[w.m]))
                 offset 0
             ) l
             join unnest(at_channels, at_keys) with ordinality a (channel, key, i) on a.channel = channels_[w.m] and a.key = keys_[w.m]
-            where w.word = lengths[w.m];
+            where w.word = lengths[w.m] or w.hashes = 2;
         end if;
 
         if headed then

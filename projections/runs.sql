@@ -17,9 +17,10 @@ begin
     end if;
     with parts as materialized (
         select p.tid, p.wanted, array_agg(p.id order by p.n) as ids,
-            case when bool_or(p.origin is not null) then array_agg(p.origin order by p.n) end as origins
+            case when bool_or(p.origin is not null) then array_agg(p.origin order by p.n) end as origins,
+            array_agg(p.key order by p.n) filter (where p.key is not null) as keys
         from (
-            select r.ctid as tid, i.id, i.n, r.origins[i.n] as origin, wanted @> i.id as wanted,
+            select r.ctid as tid, i.id, i.n, r.origins[i.n] as origin, r.keys[i.n] as key, wanted @> i.id as wanted,
                 case when r.fifo or r.state < 3 then i.n - row_number() over (partition by r.ctid, wanted @> i.id order by i.n) end as island
             from leat.queue_runs r
             cross join lateral unnest(r.ids) with ordinality i (id, n)
@@ -30,9 +31,9 @@ begin
         select p.tid from parts p group by p.tid having count(*) > 1
     ), made as (
         insert into leat.queue_runs as n (channel_id, fifo, first_id, state, rank, routing_key, deliveries, delivery, due_at,
-            expires_at, owner, cause, died_at, headers, ids, origins)
+            expires_at, owner, cause, died_at, headers, ids, origins, keys)
         select r.channel_id, r.fifo, p.ids[1], r.state, r.rank, r.routing_key, r.deliveries, r.delivery, r.due_at,
-            r.expires_at, r.owner, r.cause, r.died_at, r.headers, p.ids, p.origins
+            r.expires_at, r.owner, r.cause, r.died_at, r.headers, p.ids, p.origins, p.keys
         from split s
         join parts p on p.tid = s.tid
         join leat.queue_runs r on r.ctid = s.tid
@@ -45,6 +46,33 @@ begin
         array(select p.tid from parts p) as seen
     into parts;
     return parts.made || parts.whole || array(select u.tid from unnest(runs) u (tid) where u.tid not in (select s.tid from unnest(parts.seen) s (tid)));
+end
+$$;
+
+-- Splits the mixed ones among locked runs wherever the routing key changes. Returns all runs as they are
+-- then. Whatever selects by key does this first: dead-lettering, polls with a filter, key_concurrency.
+create function leat_core.unmix_runs(inout runs tid[])
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    if runs = '{}' then
+        return;
+    end if;
+    with mixed as (
+        delete from leat.queue_runs r where r.ctid = any (runs) and r.keys is not null returning r.*
+    ), made as (
+        insert into leat.queue_runs as n (channel_id, fifo, first_id, state, rank, routing_key, deliveries, delivery, due_at,
+            expires_at, owner, headers, ids, origins)
+        select r.channel_id, r.fifo, r.ids[p.low], r.state, r.rank, r.keys[p.low], r.deliveries, r.delivery, r.due_at,
+            r.expires_at, r.owner, r.headers, r.ids[p.low:p.high], r.origins[p.low:p.high]
+        from mixed r
+        cross join lateral (
+            select i as low, lead(i - 1, 1, cardinality(r.ids)) over () as high
+            from generate_subscripts(r.ids, 1) i
+            where r.keys[i] is distinct from r.keys[i - 1]
+        ) p
+        returning n.ctid as tid
+    )
+    select array(select r.ctid from leat.queue_runs r where r.ctid = any (runs) and r.keys is null union all select m.tid from made m) into runs;
 end
 $$;
 

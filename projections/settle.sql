@@ -151,13 +151,14 @@ begin
         from (select generate_subscripts(message_ids, 1) except select unnest(settled)) u (n)
         group by 2, 3, 4
     ), listed as materialized (
-        select h.tid, i.id, i.n as place, h.origins[i.n] as origin, a.n
+        select h.tid, i.id, i.n as place, h.origins[i.n] as origin, h.keys[i.n] as key, a.n
         from held h
         cross join lateral unnest(h.ids) with ordinality i (id, n)
         left join asked a on a.channel = h.channel_id and a.delivery = h.delivery and a.id = i.id
     ), left_over as materialized (
         select l.tid, count(l.n) as hits, array_agg(l.id order by l.place) filter (where l.n is null) as ids,
-            array_agg(l.origin order by l.place) filter (where l.n is null and l.origin is not null) as origins
+            array_agg(l.origin order by l.place) filter (where l.n is null and l.origin is not null) as origins,
+            array_agg(l.key order by l.place) filter (where l.n is null and l.key is not null) as keys
         from listed l
         group by l.tid
     ), deleted as (
@@ -167,7 +168,7 @@ begin
         returning o.tid
     ), updated as (
         update leat.queue_runs r
-        set ids = o.ids, first_id = o.ids[1], origins = o.origins
+        set ids = o.ids, first_id = o.ids[1], origins = o.origins, keys = o.keys
         from left_over o
         where r.ctid = o.tid and o.hits > 0 and o.ids is not null
         returning o.tid

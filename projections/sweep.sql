@@ -74,9 +74,10 @@ begin
     more := more or n >= page;
 
     delete from leat.dedup d
-    where (d.channel_id, d.dedup_id) in (
-        select x.channel_id, x.dedup_id from leat.dedup x where x.expires_at <= now_
-        order by x.expires_at limit page for update skip locked);
+    where d.ctid = any (array(
+        select x.ctid from leat.dedup x where x.expires_at <= now_ order by x.expires_at limit 10 * page for update skip locked));
+    get diagnostics n = row_count;
+    more := more or n >= 10 * page;
 
     channels := array(select distinct c from unnest(channels) c order by 1);
     next_due := least(

@@ -32,7 +32,8 @@ begin
                 limit 1
             ) r
             limit 1;
-        else -- the log does not tell the key of a copy so easily
+        end if;
+        if key is null or not found then -- a copy, whose key the log does not tell so easily, or a mixed run
             select r.ctid as tid, r.routing_key into run
             from leat.queue_runs r
             where r.channel_id = queue and r.state <= 1 and r.first_id <= message_id and message_id = any (r.ids)

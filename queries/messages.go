@@ -110,10 +110,10 @@ with runs as (
     (select * from leat.queue_runs r where r.channel_id = $1 and ` + fifoRunsSQL + ` and ` + aheadSQL + `)
     union all
     (select * from leat.queue_runs r where r.channel_id = $1 and ` + deadRunsSQL + ` and ` + aheadSQL + `)
-)` + pageOfMessagesSQL
+)` + messagesOfRunsSQL + pageOfMessagesSQL
 
 // keyMessagesSQL is the same for one routing key. Waiting messages of a key have an index
-// in the order of ids.
+// in the order of ids; mixed runs are searched.
 const keyMessagesSQL = `-- queries.keyMessages
 with runs as (
     (
@@ -125,23 +125,27 @@ with runs as (
             union all
             select * from leat.queue_runs r where r.channel_id = $1 and ` + deadRunsSQL + `
         ) r
-        where r.routing_key = $10 and ` + aroundSQL + `
+        where ` + hasKeySQL + ` and ` + aroundSQL + `
     )
     union all
     (
         select r.*
         from generate_series(0, 9) k (rank)
         cross join lateral (
-            select *
-            from leat.queue_runs r
-            where r.channel_id = $1 and r.routing_key = $10 and ` + waitingRunsSQL + ` and r.rank = k.rank and ` + aheadSQL + `
+            (select * from leat.queue_runs r
+             where r.channel_id = $1 and r.routing_key = $10 and ` + waitingRunsSQL + ` and r.rank = k.rank and ` + aheadSQL + `)
+            union all
+            (select * from leat.queue_runs r
+             where r.channel_id = $1 and r.routing_key is null and $10 = any (r.keys) and ` + waitingRunsSQL + ` and r.rank = k.rank and ` + aheadSQL + `)
         ) r
     )
     union all
-    (select * from leat.queue_runs r where r.channel_id = $1 and r.routing_key = $10 and ` + heldRunsSQL + ` and ` + aheadSQL + `)
+    (select * from leat.queue_runs r where r.channel_id = $1 and ` + hasKeySQL + ` and ` + heldRunsSQL + ` and ` + aheadSQL + `)
     union all
     (select * from leat.queue_runs r where r.channel_id = $1 and r.routing_key = $10 and ` + deadRunsSQL + ` and ` + aheadSQL + `)
-)` + pageOfMessagesSQL
+)` + messagesOfRunsSQL + ` and coalesce(r.routing_key, i.key) = $10` + pageOfMessagesSQL
+
+const hasKeySQL = `(r.routing_key = $10 or $10 = any (r.keys))`
 
 // Conditions of the partial indexes of leat.queue_runs. They also exclude states that the
 // filter does not want.
@@ -173,11 +177,14 @@ const (
 	aheadSQL  = `r.first_id > $2 order by r.first_id limit $3`
 )
 
-const pageOfMessagesSQL = `, page as (
-    select i.id, coalesce(r.origins[i.n], i.id) as origin, r.*, ` + stateSQL + ` as shown
+const messagesOfRunsSQL = `, page as (
+    select i.id, coalesce(i.origin, i.id) as origin, coalesce(r.routing_key, i.key) as routing_key, r.rank, r.deliveries, r.due_at,
+           r.expires_at, r.delivery, r.owner, r.cause, r.died_at, r.headers, ` + stateSQL + ` as shown
     from runs r
-    cross join lateral unnest(r.ids) with ordinality i (id, n)
-    where i.id > $2
+    cross join lateral unnest(r.ids, r.origins, r.keys) i (id, origin, key)
+    where i.id > $2`
+
+const pageOfMessagesSQL = `
     order by i.id
     limit $3
 )` + shownMessagesSQL

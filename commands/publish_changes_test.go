@@ -17,8 +17,8 @@ import (
 	"leat/eventstore"
 )
 
-// The functions for plain messages store the same as leat_core.accept_messages.
-func TestPlainPublishStoresTheSame(t *testing.T) {
+// A message is stored the same alone, in a batch and in a caller's transaction.
+func TestPublishStoresTheSame(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("standard", commands.Standard, commands.PolicyPatch{})
@@ -53,18 +53,18 @@ func TestPlainPublishStoresTheSame(t *testing.T) {
 	b.verify()
 }
 
-// Two brokers and SQL callers publish plain messages. Meanwhile links come and go, and the
+// Two brokers and SQL callers publish messages. Meanwhile links come and go, and the
 // channel is deleted and declared again. No message is lost, or stored in a deleted channel.
-func TestPlainPublishMeetsChanges(t *testing.T) {
+func TestPublishMeetsChanges(t *testing.T) {
 	for _, kind := range []string{commands.Queue, commands.Stream} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			testPlainPublishMeetsChanges(t, commands.ChannelSpec{Name: "q", Kind: kind})
+			testPublishMeetsChanges(t, commands.ChannelSpec{Name: "q", Kind: kind})
 		})
 	}
 }
 
-func testPlainPublishMeetsChanges(t *testing.T, spec commands.ChannelSpec) {
+func testPublishMeetsChanges(t *testing.T, spec commands.ChannelSpec) {
 	b := setup(t)
 	declare := func() {
 		_, _, err := b.DeclareChannel(ctx, "", spec)

@@ -1,0 +1,86 @@
+package routing
+
+import (
+	"context"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"leat/eventstore"
+)
+
+const (
+	loadShare = 10              // reloading a channel whose links keep changing takes at most 1/10 of the time
+	maxPause  = 2 * time.Second // between two reloads; a slow load may only have waited for a connection
+	idleTime  = time.Minute     // after which an unused table may be evicted
+)
+
+// Cache keeps the tables of the channels that a broker publishes to. Its zero value is ready for use.
+type Cache struct {
+	mu      sync.Mutex
+	entries map[eventstore.ChannelID]*entry
+	evicted time.Time
+}
+
+type entry struct {
+	table   *Table
+	current bool
+	loading chan struct{} // closed when the load ends; nil: none runs
+	next    time.Time     // the earliest reload
+	used    time.Time
+}
+
+// Get returns the table of a channel, and loads it if necessary. nil leaves the routing to the database.
+func (c *Cache) Get(ctx context.Context, pool *pgxpool.Pool, source eventstore.ChannelID) (*Table, error) {
+	now := time.Now()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := c.entry(source, now)
+	if loading := e.loading; loading != nil {
+		c.mu.Unlock()
+		select {
+		case <-loading:
+		case <-ctx.Done():
+		}
+		c.mu.Lock()
+		return e.table, ctx.Err()
+	}
+	if e.current || now.Before(e.next) {
+		return e.table, nil
+	}
+	e.loading = make(chan struct{})
+	c.mu.Unlock()
+	table, err := Load(ctx, pool, source)
+	c.mu.Lock()
+	close(e.loading)
+	*e = entry{table: table, current: err == nil, next: now.Add(min(loadShare*time.Since(now), maxPause)), used: now}
+	return table, err
+}
+
+// Outdated drops a result of Get that the database has found stale.
+func (c *Cache) Outdated(source eventstore.ChannelID, table *Table) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e := c.entries[source]; e != nil && e.table == table {
+		e.table, e.current = nil, false
+	}
+}
+
+func (c *Cache) entry(source eventstore.ChannelID, now time.Time) *entry {
+	if now.Sub(c.evicted) > idleTime {
+		maps.DeleteFunc(c.entries, func(_ eventstore.ChannelID, e *entry) bool { return e.used.Before(c.evicted) })
+		c.evicted = now
+	}
+	e := c.entries[source]
+	if e == nil {
+		if c.entries == nil {
+			c.entries = map[eventstore.ChannelID]*entry{}
+		}
+		e = &entry{}
+		c.entries[source] = e
+	}
+	e.used = now
+	return e
+}

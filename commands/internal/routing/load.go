@@ -1,0 +1,85 @@
+package routing
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"leat/eventstore"
+)
+
+// One statement, so that the version belongs to the links.
+const loadSQL = `-- routing.load
+with recursive reached (id) as (
+    select $1::integer
+    union
+    select l.target_id
+    from reached r
+    cross join lateral (select l.target_id from leat.links l where l.source_id = r.id and l.enabled offset 0) l
+)
+select v.version, l.id, l.source_id, l.target_id, l.match, coalesce(l.pattern, ''), l.headers::text, l.header_mode is not distinct from 'any',
+    l.rewrite_key, c.kind <> 'exchange', c.mode in ('fifo', 'stream') or c.limit_messages + c.limit_bytes > 0
+from reached r
+cross join lateral (select * from leat.links l where l.source_id = r.id and l.enabled offset 0) l
+cross join lateral (select * from leat.channels c where c.id = l.target_id and c.deleted_at is null offset 0) c
+join leat.route_versions v on v.channel_id = $1`
+
+type linkRow struct {
+	Version         int64
+	ID              int32
+	Source, Target  eventstore.ChannelID
+	Match, Pattern  string
+	Headers         []byte
+	AnyHeader       bool
+	RewriteKey      *string
+	Stores, Ordered bool
+}
+
+// Load compiles the routes of a channel. It returns nil if no enabled link leads from there.
+func Load(ctx context.Context, pool *pgxpool.Pool, source eventstore.ChannelID) (*Table, error) {
+	rows, _ := pool.Query(ctx, loadSQL, source) // CollectRows returns the error
+	links, err := pgx.CollectRows(rows, pgx.RowToStructByPos[linkRow])
+	if err != nil || len(links) == 0 {
+		return nil, eventstore.FromPg(err)
+	}
+	nodes := map[eventstore.ChannelID]*node{}
+	nodeOf := func(id eventstore.ChannelID) *node {
+		if nodes[id] == nil {
+			nodes[id] = &node{id: id}
+		}
+		return nodes[id]
+	}
+	t := &Table{Version: links[0].Version, source: nodeOf(source)}
+	for _, row := range links {
+		target := nodeOf(row.Target)
+		target.stores = row.Stores
+		nodeOf(row.Source).add(&link{row.ID, target, row.RewriteKey}, &row)
+		t.Ordered = t.Ordered || row.Ordered
+		t.byHeader = t.byHeader || row.Headers != nil
+	}
+	return t, nil
+}
+
+func (n *node) add(l *link, row *linkRow) {
+	n.linked = true
+	switch row.Match {
+	case "all":
+		n.all = append(n.all, l)
+	case "unmatched":
+		n.unmatched = append(n.unmatched, l)
+	case "topic":
+		n.topics.add(row.Pattern, l)
+	case "exact":
+		if n.exact == nil {
+			n.exact = map[string][]*link{}
+		}
+		n.exact[row.Pattern] = append(n.exact[row.Pattern], l)
+	case "headers":
+		compiled := headerLink{link: l, anyOne: row.AnyHeader}
+		for name, value := range decodeObject(row.Headers) {
+			compiled.pairs = append(compiled.pairs, pair{name, value})
+		}
+		n.headers = append(n.headers, compiled)
+	}
+}

@@ -1,0 +1,93 @@
+package routing
+
+import "strings"
+
+// trie holds topic patterns word by word: * matches one word, and # any number of words.
+type trie struct {
+	words     map[string]*trie
+	one, many *trie
+	links     []*link // whose patterns end here
+	nested    bool    // a # behind another #, so a key can get here in several ways
+}
+
+func (t *trie) add(pattern string, l *link) {
+	var last string
+	nested := false
+	for rest, more := pattern, pattern != ""; more; {
+		var word string
+		word, rest, more = strings.Cut(rest, ".")
+		if word != "#" || last != "#" {
+			t = t.child(word, nested)
+		}
+		last, nested = word, nested || word == "#"
+	}
+	t.links = append(t.links, l)
+}
+
+func (t *trie) child(word string, nested bool) *trie {
+	switch word {
+	case "*":
+		if t.one == nil {
+			t.one = &trie{}
+		}
+		return t.one
+	case "#":
+		if t.many == nil {
+			t.many = &trie{nested: nested}
+		}
+		return t.many
+	}
+	if t.words == nil {
+		t.words = map[string]*trie{}
+	}
+	if t.words[word] == nil {
+		t.words[word] = &trie{}
+	}
+	return t.words[word]
+}
+
+// match appends the links whose patterns match a key.
+func (t *trie) match(links []*link, key string) []*link {
+	s := search{links: links}
+	s.walk(t, key, key != "")
+	return s.links
+}
+
+// search visits each node at most once for each word of the key: a # is first entered with the longest
+// rest of the key, which covers every later entry.
+type search struct {
+	links   []*link
+	entered map[*trie]bool
+}
+
+// walk matches the rest of the key below t. more says whether any word is left, since words may be empty.
+func (s *search) walk(t *trie, rest string, more bool) {
+	if t == nil {
+		return
+	}
+	if t.many != nil && !s.entered[t.many] {
+		s.enter(t.many, rest, more)
+	}
+	if !more {
+		s.links = append(s.links, t.links...)
+		return
+	}
+	word, rest, more := strings.Cut(rest, ".")
+	s.walk(t.words[word], rest, more)
+	s.walk(t.one, rest, more)
+}
+
+// enter lets a # take no word, then one, and so on.
+func (s *search) enter(many *trie, rest string, more bool) {
+	if many.nested {
+		if s.entered == nil {
+			s.entered = map[*trie]bool{}
+		}
+		s.entered[many] = true
+	}
+	s.walk(many, rest, more)
+	for more {
+		_, rest, more = strings.Cut(rest, ".")
+		s.walk(many, rest, more)
+	}
+}

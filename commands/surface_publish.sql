@@ -1,0 +1,211 @@
+-- Publishing from SQL, in the caller's transaction. See surface.sql.
+
+-- Returns what is wrong with a message, beginning with the name of the field, or null.
+create function leat_core.message_fault(
+    mode text, payload bytea, key text, headers jsonb, content_type text, priority smallint, deliver_at timestamptz, expires_at timestamptz,
+    dedup_id text
+) returns text
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    fault text := case
+        when octet_length(payload) > 67108864 then 'payload is larger than 64 MiB'
+        when octet_length(key) > 255 then 'routingKey is longer than 255 bytes'
+        when octet_length(content_type) not between 1 and 255 then 'contentType must have 1 to 255 bytes'
+        when octet_length(dedup_id) not between 1 and 255 then 'dedupId must have 1 to 255 bytes'
+        end;
+begin
+    if headers <> '{}' then
+        fault := coalesce(fault, case
+            when jsonb_typeof(headers) <> 'object' then 'headers must be a JSON object, not of type ' || jsonb_typeof(headers)
+            when jsonb_path_exists(headers, 'strict $.**{32} ? (@.type() == "object" || @.type() == "array")')
+                then 'headers must not have more than 32 levels'
+            when octet_length(headers::text) > 32768 then 'headers is larger than 32 KiB'
+            end);
+    end if;
+    if priority <> 0 or coalesce(deliver_at, expires_at) is not null then
+        fault := coalesce(fault, case
+            when priority not between 0 and 9 then 'priority must be from 0 to 9'
+            when deliver_at not between clock_timestamp() - interval '24 hours' and clock_timestamp() + interval '10 years'
+                then 'deliverAt must be at most 24 h ago and at most 10 years ahead'
+            when expires_at not between clock_timestamp() and clock_timestamp() + interval '10 years'
+                then 'expiresAt must be in the future and at most 10 years ahead'
+            when mode = 'fifo' and priority <> 0 then 'priority must be 0 in a FIFO queue'
+            when mode = 'stream' and priority <> 0 then 'priority cannot be given for a stream'
+            when mode = 'stream' and deliver_at is not null then 'deliverAt cannot be given for a stream'
+            when mode = 'stream' and expires_at is not null then 'expiresAt cannot be given for a stream'
+            end);
+    end if;
+    return fault;
+end
+$$;
+
+-- Returns the ids of messages that were written, or raises the reason why they were not.
+create function leat_core.confirm(w leat.written, channel text, actor text) returns bigint[]
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    conflict integer;
+    shut     text;
+begin
+    if w.statuses is null and w.dead is null then
+        return w.ids;
+    end if;
+    conflict := array_position(w.statuses, 2::smallint) - 1;
+    if conflict is not null then
+        raise exception '%dedupId was used for a message with other content', case when cardinality(w.ids) > 1 then format('message %s: ', conflict) else '' end
+            using errcode = 'LE006', column = 'dedupId', constraint = conflict;
+    elsif 4 = any (w.statuses) then
+        raise exception 'There is no channel %.', to_json(channel) using errcode = 'LE002';
+    elsif 8 = any (w.statuses) then
+        raise exception 'Channel % does not take messages of the producer %.', channel, split_part(actor, '/', 1) using errcode = 'LE090';
+    elsif 7 = any (w.statuses) then
+        raise exception 'The messages exceed the limit of the queue %, even if it were empty.', w.notes[array_position(w.statuses, 7::smallint)]
+            using errcode = 'LE091';
+    elsif 6 = any (w.statuses) then
+        raise exception 'The queue % is full.', w.notes[array_position(w.statuses, 6::smallint)] using errcode = 'LE092';
+    end if;
+    select string_agg(distinct coalesce(d.name, channel), ', ') into shut
+    from (
+        select w.names[array_position(w.target_ids, a.id)] from unnest(w.channels, w.dead) a (id, dead) where a.dead
+        union all
+        select o ->> 'target' from unnest(w.notes) answer, jsonb_array_elements(answer::jsonb) o where o -> 'dead' = 'true'
+    ) d (name);
+    if shut is not null then
+        raise notice 'Messages went to the dead letters of % at once: the circuit of their routing key is open.', shut
+            using hint = 'leat.circuits says why, and leat.close_circuit(queue, routing_key, recover => true) lets the key go on.';
+    end if;
+    return w.ids;
+end
+$$;
+
+-- Checks and publishes messages of one channel. An array other than payloads may be null. A fault begins
+-- with the name of its field.
+--
+-- Payloads of type text and json keep every character as it was written. Their parameter is polymorphic, so
+-- that PostgreSQL reads a literal or a parameter without a type as text. In a literal of type bytea a
+-- backslash is an escape, which would change JSON.
+create function leat_core.publish_batch(
+    channel       text,
+    payloads      anycompatiblearray,
+    routing_keys  text[] default null,
+    headers       jsonb[] default null,
+    content_types text[] default null,
+    priorities    smallint[] default null,
+    deliver_ats   timestamptz[] default null,
+    expires_ats   timestamptz[] default null,
+    dedup_ids     text[] default null,
+    actor         text default null
+) returns bigint[]
+language plpgsql set search_path = '' as $$
+declare
+    entry  leat.channels := leat_core.live_channel(channel);
+    count  integer := coalesce(cardinality(payloads), 0);
+    type   text := left(pg_typeof(payloads)::text, -2);
+    bytes  bytea[];
+    bad    record;
+begin
+    if exists (
+        select from unnest(array[array_dims(payloads), array_dims(routing_keys), array_dims(headers), array_dims(content_types),
+            array_dims(priorities), array_dims(deliver_ats), array_dims(expires_ats), array_dims(dedup_ids)]) d
+        where d !~ '^\[1:[0-9]+\]$') -- the functions below read them by index
+    then
+        raise exception 'arrays must have one dimension and begin at index 1' using errcode = 'LE003';
+    elsif count not between 1 and 10000 then
+        raise exception 'payloads must hold 1 to 10,000 messages, not %', count using errcode = 'LE003', column = 'payloads';
+    end if;
+    if type = 'bytea' then
+        bytes := payloads;
+    elsif type = 'jsonb' then
+        raise exception 'payload must not be jsonb, which does not keep JSON as it was written: use json, or cast it to text'
+            using errcode = 'LE003', column = 'payload';
+    elsif type not in ('text', 'character varying', 'json') then
+        raise exception 'payload must be text, json or bytea, not %: cast it', type using errcode = 'LE003', column = 'payload';
+    else -- a text that is written like a bytea becomes null
+        bytes := array(
+            select case when not starts_with(u, E'\\x') or u !~ E'^\\\\x[[:xdigit:][:space:]]*$' then convert_to(u, 'UTF8') end
+            from unnest(payloads::text[]) u);
+    end if;
+    select u.n - 1 as index, u.fault into bad
+    from (
+        select u.n, case
+            when u.n > count then 'payloads has fewer elements than another array'
+            when u.given is null then 'payload must not be null'
+            when u.payload is null then 'payload is text, but written like a bytea, as hex digits: cast it, as in $1::bytea'
+            else leat_core.message_fault(entry.mode, u.payload, u.key, u.header, u.content_type, u.priority, u.deliver_at, u.expires_at, u.dedup_id)
+            end as fault
+        from unnest(payloads, bytes, routing_keys, headers, content_types, priorities, deliver_ats, expires_ats, dedup_ids)
+            with ordinality u (given, payload, key, header, content_type, priority, deliver_at, expires_at, dedup_id, n)
+    ) u
+    where u.fault is not null
+    order by u.n
+    limit 1;
+    if found then
+        -- Programs get the index of the message as the constraint's name. psql shows that name only in
+        -- verbose mode.
+        raise exception '%', case when count > 1 then format('message %s: ', bad.index) else '' end || bad.fault
+            using errcode = 'LE003', column = split_part(bad.fault, ' ', 1), constraint = bad.index;
+    end if;
+
+    routing_keys := array_replace(routing_keys || array_fill(null::text, array[count - coalesce(cardinality(routing_keys), 0)]), null, '');
+    return leat_core.confirm(leat_core.write_messages(entry.id, true, routing_keys, bytes, array_fill(actor, array[count]), headers,
+        content_types, priorities, deliver_ats, expires_ats, dedup_ids), channel, actor);
+end
+$$;
+
+create function leat.publish_batch(
+    channel       text,
+    payloads      anycompatiblearray,
+    routing_keys  text[] default null,
+    headers       jsonb[] default null,
+    content_types text[] default null,
+    priorities    smallint[] default null,
+    deliver_ats   timestamptz[] default null,
+    expires_ats   timestamptz[] default null,
+    dedup_ids     text[] default null,
+    actor         text default null
+) returns bigint[]
+language sql security definer set search_path = '' as $$
+    select leat_core.publish_batch(channel, payloads, routing_keys, headers, content_types, priorities, deliver_ats, expires_ats,
+        dedup_ids, leat_core.sql_actor(actor))
+$$;
+comment on function leat.publish_batch is 'Publishes payloads of type text, json or bytea into a channel, all or none, and returns the message ids in their order. An array other than payloads may be null: then each message has the default. actor is a name that the log keeps beside the role.';
+
+-- Publishes one message. leat_core.publish_batch converts the less common types of payloads, and reports
+-- invalid messages. Each setting of a function costs time at each call, so this function has only the
+-- search path that keeps objects of the caller out (see migrations).
+create function leat.publish(
+    channel      text,
+    payload      anycompatible,
+    routing_key  text default '',
+    headers      jsonb default '{}',
+    content_type text default 'application/json',
+    priority     smallint default 0,
+    deliver_at   timestamptz default null,
+    expires_at   timestamptz default null,
+    dedup_id     text default null
+) returns bigint
+language plpgsql security definer set search_path = pg_temp as $$
+declare
+    actor text := ('sql:' || session_user) collate "default";
+    entry record;
+    bytes bytea;
+begin
+    -- The type of the payload is checked before the payload is read as text. A cast of the caller's
+    -- own type would run with the rights of the owner.
+    if pg_typeof(payload) = any ('{text,json}'::regtype[]) and not starts_with(payload::text, E'\\x') then
+        bytes := convert_to(payload::text, 'UTF8');
+        select c.id, c.mode into entry from leat.channels c where c.name = channel and c.deleted_at is null;
+        if found and leat_core.message_fault(entry.mode, bytes, routing_key, headers, content_type, priority, deliver_at, expires_at, dedup_id) is null then
+            return (leat_core.confirm(leat_core.write_messages(entry.id, true, array[coalesce(routing_key, '')], array[bytes], array[actor],
+                case when headers <> '{}' then array[headers] end,
+                case when content_type <> 'application/json' then array[content_type] end,
+                case when priority <> 0 then array[priority] end,
+                case when deliver_at is not null then array[deliver_at] end,
+                case when expires_at is not null then array[expires_at] end,
+                case when dedup_id is not null then array[dedup_id] end), channel, actor))[1];
+        end if;
+    end if;
+    return (leat_core.publish_batch(channel, array[payload], array[routing_key], array[headers], array[content_type], array[priority],
+        array[deliver_at], array[expires_at], case when dedup_id is not null then array[dedup_id] end, actor))[1];
+end
+$$;
+comment on function leat.publish is 'Publishes one payload of type text, json or bytea, and returns the message id.';

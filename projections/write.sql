@@ -1,0 +1,256 @@
+-- The write path. Every message enters its channel here: publishes of brokers and SQL callers, copies
+-- along links, and messages that are dead-lettered to another channel, redriven or republished.
+--
+-- Starting a statement costs as much as writing several messages. So each feature has its own
+-- statements behind a condition, and bookkeeping is done in expressions.
+
+-- Appends messages to one channel, copies them along its links, and projects them into the queues.
+-- An array has an element for each message, or is null if no message uses it. The status of a
+-- message (see leat.written) is one of:
+--
+--   0 stored       1 duplicate          2 dedup id used for other content
+--   3 busy         4 no such channel    5 refused with its request
+--   6 queue full   7 request larger than the queue's limit    8 producer not allowed
+--
+-- With wait, the function waits for locks. Otherwise a message is busy if another transaction holds
+-- its channel or key. Streams and queues with a limit are held all the time, so it waits up to
+-- patience milliseconds for those.
+--
+-- A broker passes the routes that it has decided, sorted by channel and message, with their version
+-- in leat.route_versions. Without the current version, the routes are decided here.
+create function leat_core.write_messages(
+    channel       integer,
+    wait          boolean,
+    routing_keys  text[],
+    payloads      bytea[],                    -- null: the messages are copies, see cause
+    actors        text[] default null,
+    headers       jsonb[] default null,       -- of copies: laid over those of their origins
+    content_types text[] default null,
+    priorities    smallint[] default null,
+    due_ats       timestamptz[] default null,
+    expires_ats   timestamptz[] default null,
+    dedup_ids     text[] default null,
+    delays        interval[] default null,
+    ttls          interval[] default null,
+    requests      integer[] default null,     -- equal numbers are stored or refused together; null: all are
+    patience      integer default 0,
+    version       bigint default null,
+    ns            integer[] default null,     -- of each route: its message,
+    channels      integer[] default null,     -- its queue or stream,
+    keys          text[] default null,        -- and the routing key there
+    cause         text default null,          -- of copies: dead_letter, redrive or republish
+    source        integer default null,       -- of copies: their former channel,
+    parents       bigint[] default null,      -- their ids there,
+    origins       bigint[] default null       -- and the messages that hold the payloads
+) returns leat.written
+language plpgsql
+set search_path = ''
+set plan_cache_mode = force_generic_plan -- a new plan would cost more than the call
+-- Queue tables are empty at one time and full at another. The plan must not change with them.
+set enable_seqscan = off
+set enable_bitmapscan = off as $$
+#variable_conflict use_variable
+declare
+    size     integer := cardinality(routing_keys);
+    w        leat.written;
+    known    record;
+    step     record;
+    entry    leat.channels;
+    target   leat.channels;
+    targets  leat.channels[]; -- where messages arrive, in the order of the arrivals
+    fifos    integer[];       -- the targets that are FIFO queues,
+    streams  integer[];       -- streams,
+    limited  integer[];       -- and queues with a limit
+    reached  integer[];
+    names    text[];          -- of reached: the targets of links
+    own      integer[];
+    ids      bigint[];
+    statuses smallint[];
+    offsets  bigint[];
+    arrived  bigint[];        -- the id of each arrival
+    parcels  leat.parcel[];
+    now_     timestamptz;
+    done     text;
+begin
+    -- The lock keeps the channel, and every channel that its links reach, from being deleted. The
+    -- next statement sees any deletion that the lock has waited for.
+    if wait then
+        done := pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel);
+    elsif not pg_try_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel) then
+        w.statuses := array_fill(3, array[size]);
+        return w;
+    end if;
+    select c as entry, (select coalesce(v.low_until > clock_timestamp(), false) from leat.views_alive v) as disk_low -- null: the views are lost
+    into known
+    from leat.channels c
+    where c.id = channel and c.deleted_at is null;
+    if not found then
+        w.statuses := array_fill(4, array[size]);
+        return w;
+    elsif known.disk_low and cause is null then
+        raise exception 'The disk of the database is almost full, so publishes are refused. Acks and recoveries go on. leat status tells how much space is missing.' using errcode = 'LE080',
+            hint = 'Give the database more space, or set a retention of the log.';
+    end if;
+    entry := known.entry;
+
+    -- Route. From here on ns, channels and keys list all arrivals, the channel's own first.
+    if entry.linked or version is not null then
+        select array(select c from leat.channels c where c.id = any (channels) order by c.id) into targets
+        from leat.route_versions v
+        where v.channel_id = channel and v.version = version;
+        if not found then
+            w.stale := true;
+            select r.ns, r.channels, r.keys, array(select c from leat.channels c where c.id = any (r.channels) order by c.id)
+            into ns, channels, keys, targets
+            from leat_core.route(channel, routing_keys, headers, origins) r;
+        end if;
+        foreach target in array targets loop
+            reached := reached || target.id;
+            names := names || target.name;
+        end loop;
+        w.target_ids := reached;
+        w.names := names;
+    end if;
+    if entry.kind <> 'exchange' then
+        for n in 1 .. size loop
+            own[n] := n;
+        end loop;
+        ns := own || ns;
+        channels := array_fill(channel, array[size]) || channels;
+        keys := routing_keys || keys;
+        targets := entry || targets;
+    end if;
+    foreach target in array coalesce(targets, '{}') loop
+        if target.mode = 'fifo' then
+            fifos := fifos || target.id;
+        elsif target.mode = 'stream' then
+            streams := streams || target.id;
+        end if;
+        if target.limit_messages + target.limit_bytes > 0 then
+            limited := limited || target.id;
+        end if;
+    end loop;
+
+    -- Lock, and then draw ids, so that they follow the commit order within a key or stream.
+    if coalesce(fifos, streams, limited) is not null then
+        statuses := leat_core.hold_keys(size, ns, channels, keys, fifos, streams || case when cause is null then limited end, wait, patience);
+    end if;
+    if current_setting('transaction_isolation') <> 'read committed' then
+        perform leat_core.check_snapshot(channel || channels);
+    end if;
+    done := leat_core.fence();
+    now_ := clock_timestamp();
+
+    -- Admit.
+    if cause is null then
+        for n in 1 .. size loop
+            ids[n] := nextval('leat.position_seq');
+        end loop;
+        if entry.producers <> '{}' then -- before dedup, so that a refused producer cannot use up an id
+            statuses := leat_core.check_producers(entry.producers, size, actors, statuses);
+        end if;
+        if dedup_ids is not null then
+            step := leat_core.deduplicate(entry, now_, wait, dedup_ids, routing_keys, payloads, content_types, headers,
+                case when names is not null then leat_core.answers(size, targets, channel, ns, channels) end, ids, statuses);
+            ids := step.ids;
+            statuses := step.statuses;
+        end if;
+        if limited is not null then
+            if wait and known.disk_low is null then -- such a caller takes no busy for an answer
+                perform leat_core.need_views();
+                known.disk_low := false;
+            end if;
+            step := leat_core.check_limits(targets, known.disk_low is not null, wait, ns, channels, requests, payloads,
+                leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses));
+            statuses := step.statuses;
+            w.notes := step.refusers;
+        end if;
+        origins := ids;
+    end if;
+    if statuses is not null then
+        statuses := leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses);
+        w.statuses := statuses;
+        select array_agg(a.n), array_agg(a.channel), array_agg(a.key) into ns, channels, keys
+        from unnest(ns, channels, keys) a (n, channel, key)
+        where statuses[a.n] = 0;
+    end if;
+    if coalesce(delays, ttls) is not null then
+        for n in 1 .. size loop
+            due_ats[n] := coalesce(due_ats[n], now_ + delays[n]);
+            expires_ats[n] := coalesce(expires_ats[n], now_ + ttls[n]);
+        end loop;
+    end if;
+
+    -- Append.
+    if ns is not null then
+        step := leat_core.pack(now_, targets, case when cause is null then channel end, ns, channels, keys,
+            origins, parents, actors, case when cause is not null then headers end, priorities, due_ats, expires_ats, payloads);
+        parcels := step.parcels;
+        arrived := step.ids;
+        if entry.kind = 'stream' then
+            offsets := array_fill(null::bigint, array[size]);
+            for i in 1 .. cardinality(ns) loop
+                exit when channels[i] <> channel;
+                offsets[ns[i]] := parcels[1].first_offset + i - 1;
+            end loop;
+        end if;
+    end if;
+    if (coalesce(ids[1], arrived[1]) - 1) / 65536 <> greatest(ids[size], arrived[cardinality(arrived)]) / 65536 then
+        perform leat_core.make_partitions(ahead => 2); -- brokers make more ahead, but perhaps none is running
+    end if;
+    if cause is null then
+        done := leat_core.log_published(now_, entry, statuses, ids, offsets, routing_keys, payloads, actors, headers, content_types,
+            priorities, due_ats, expires_ats, dedup_ids);
+    end if;
+
+    -- Project.
+    if parcels is not null then
+        if cause is not null or names is not null then
+            done := leat_core.log_copies(now_, coalesce(cause, 'link'), coalesce(source, channel), parcels);
+        end if;
+        if fifos is not null then
+            w.dead := leat_core.place_fifo(now_, parcels, fifos, arrived, known.disk_low is not null, wait);
+        end if;
+        if coalesce(cardinality(fifos || streams), 0) < cardinality(targets) then
+            done := leat_core.place_standard(now_, parcels, known.disk_low is not null);
+        end if;
+        if limited is not null then
+            done := leat_core.grow_queues(now_, targets, ns, channels, w.dead, origins, case when cause is null then arrived[1] end);
+        end if;
+        if wait or cause is not null then -- a broker announces its own publishes
+            if exists (select from leat.listeners) then
+                done := leat_core.wake(channels);
+            end if;
+        end if;
+    end if;
+    w.ids := ids;
+    w.offsets := offsets;
+    w.ns := ns;
+    w.channels := channels;
+    if dedup_ids is not null and (w.dead is not null or 1 = any (statuses)) then
+        return leat_core.answer_duplicates(w, channel, targets, dedup_ids);
+    end if;
+    return w;
+end
+$$;
+
+-- Writes copies of messages that share their source and their channel. Returns a row for each arrival,
+-- and one for each message that was not stored.
+create function leat_core.write_copies(messages leat.arrival[], cause text, wait boolean, patience integer default 0)
+returns table (n integer, status smallint, dead boolean)
+language plpgsql set search_path = '' as $$
+declare
+    w leat.written;
+begin
+    w := (
+        select leat_core.write_messages(messages[1].channel_id, wait, array_agg(m.routing_key), null, array_agg(m.actor), array_agg(m.headers),
+            priorities => array_agg(m.priority), expires_ats => array_agg(m.expires_at), requests => array_agg(m.request), patience => patience,
+            cause => cause, source => messages[1].source_id, parents => array_agg(m.parent_id), origins => array_agg(m.origin_id))
+        from unnest(messages) m
+        having count(*) > 0);
+    return query
+    select a.n, 0::smallint, a.dead is true from unnest(w.ns, w.dead) a (n, dead)
+    union all
+    select s.n::integer, s.status, false from unnest(w.statuses) with ordinality s (status, n) where s.status <> 0;
+end
+$$;

@@ -1,0 +1,211 @@
+-- How leat_core.write_messages appends what it has admitted. These functions run under its settings.
+
+-- Gives arrivals their ids and offsets, applies the TTL and priority bound of their channels, and groups
+-- them into parcels. Arrivals in the channel home are the messages themselves; all others are copies.
+create function leat_core.pack(
+    now_ timestamptz, targets leat.channels[], home integer,
+    ns integer[], channels integer[], keys text[], -- of each arrival; the other arrays are of each message
+    origins bigint[], parents bigint[], actors text[], headers jsonb[], priorities smallint[], due_ats timestamptz[],
+    expires_ats timestamptz[], payloads bytea[],
+    out parcels leat.parcel[],
+    out ids     bigint[] -- of each arrival
+)
+language plpgsql as $$
+declare
+    target    leat.channels;
+    p         leat.parcel;
+    varied    boolean := num_nonnulls(priorities, due_ats, expires_ats, headers) > 0;
+    copies    boolean;
+    low       integer;      -- the first arrival of the target,
+    high      integer := 0; -- and its last
+    turns     integer[];    -- its arrivals in the order of their parcels; null: in their own order
+    head      bigint;       -- the offset of the next parcel
+    i         integer;
+    n         integer;
+    m         integer;      -- the message after n
+    p_ids     bigint[];     -- variables grow in place, fields of p would not
+    p_keys    text[];
+    p_origins bigint[];
+    p_parents bigint[];
+begin
+    foreach target in array targets loop
+        low := high + 1;
+        copies := target.id is distinct from home;
+        while channels[high + 1] = target.id loop
+            high := high + 1;
+            if copies then
+                ids[high] := nextval('leat.position_seq');
+            else
+                ids[high] := origins[ns[high]];
+            end if;
+        end loop;
+        continue when high < low;
+        head := null;
+        turns := null;
+        if target.mode = 'stream' then
+            head := leat_core.take_offset(target.id, high - low + 1, leat_core.payload_bytes(ns[low:high], payloads, origins));
+        elsif priorities is not null and high > low and target.mode = 'standard' then
+            turns := array(select a from generate_series(low, high) a order by least(coalesce(priorities[ns[a]], 0), target.max_priority), a);
+        end if;
+
+        for k in low .. high loop
+            i := coalesce(turns[k - low + 1], k);
+            n := ns[i];
+            p_ids := p_ids || ids[i];
+            p_keys := p_keys || keys[i];
+            if copies then
+                p_origins := p_origins || origins[n];
+                if parents is not null then
+                    p_parents := p_parents || parents[n];
+                end if;
+            end if;
+            if k < high and cardinality(p_ids) < 1000 then
+                continue when not (copies or varied);
+                m := ns[coalesce(turns[k - low + 2], k + 1)];
+                continue when (not copies or actors[m] is not distinct from actors[n]) and (not varied or
+                    (priorities[m], due_ats[m], expires_ats[m], headers[m]) is not distinct from (priorities[n], due_ats[n], expires_ats[n], headers[n]));
+            end if;
+
+            -- A run stays below the 2 kB from which PostgreSQL compresses a row.
+            p := row(target.id, target.mode, case when copies then 100 else 200 end, head, null, null, null, null, actors[n], headers[n],
+                keys[i], p_keys, p_ids, p_origins, nullif(p_parents, p_origins))::leat.parcel;
+            if keys[i] <> any (p_keys) then
+                p.routing_key := null;
+                p.run_size := case when target.key_concurrency > 0 then 1
+                    else 1600 / (1600 / p.run_size + pg_column_size(p.keys) / cardinality(p_keys)) end;
+            end if;
+            if head is not null then
+                head := head + cardinality(p_ids);
+            elsif varied or target.message_ttl > '0' then
+                p.due_at := due_ats[n];
+                p.expires_at := leat_core.expiry(now_, due_ats[n], expires_ats[n], target.message_ttl);
+                p.priority := case when target.mode = 'standard' then nullif(least(coalesce(priorities[n], 0), target.max_priority), 0) end;
+            end if;
+            parcels := parcels || p;
+            exit when k = cardinality(ns);
+            p_ids := null;
+            p_keys := null;
+            p_origins := null;
+            p_parents := null;
+        end loop;
+    end loop;
+end
+$$;
+
+-- Returns when a message expires in a queue whose TTL is ttl. That TTL starts when the message is due.
+create function leat_core.expiry(now_ timestamptz, due_at timestamptz, expires_at timestamptz, ttl interval) returns timestamptz
+language sql stable as $$
+    select least(expires_at, greatest(now_, due_at) + nullif(ttl, '0'))
+$$;
+
+-- Returns the total payload size of the messages ns. Copies have their payloads in the log.
+create function leat_core.payload_bytes(ns integer[], payloads bytea[], origins bigint[], out bytes bigint)
+language plpgsql stable as $$
+declare
+    n integer;
+begin
+    if payloads is null then
+        select coalesce(sum((select octet_length(e.payload) from leat.events e where e.position = origins[u])), 0) into bytes from unnest(ns) u;
+        return;
+    end if;
+    bytes := 0;
+    foreach n in array ns loop
+        bytes := bytes + octet_length(payloads[n]);
+    end loop;
+end
+$$;
+
+-- Moves the end of a stream, and returns the offset of the first new message. The caller has taken
+-- the lock of the stream in an earlier statement. So offsets are in the order of the commits. They
+-- have no gaps, because a transaction that rolls back gives its offsets back.
+--
+-- The search for the greatest offset finds the current row first, even if a held snapshot keeps
+-- many old versions. A transaction whose own snapshot is old finds an old version, and gets a
+-- serialization failure. If the stream is closed, there is no row to change.
+create function leat_core.take_offset(stream integer, messages bigint, bytes bigint) returns bigint
+language plpgsql as $$ -- runs under its callers' settings
+#variable_conflict use_variable
+declare
+    head bigint;
+begin
+    update leat.stream_heads h
+    set next_offset = h.next_offset + messages, bytes = h.bytes + bytes
+    where h.channel_id = stream
+      and h.next_offset = (select s.next_offset from leat.stream_heads s where s.channel_id = stream order by s.next_offset desc limit 1)
+      and not h.closed
+    returning h.next_offset into head;
+    if not found then
+        raise exception 'The stream % is closed: it takes no more messages.', (select to_json(c.name) from leat.channels c where c.id = stream)
+            using errcode = 'LE038';
+    end if;
+    return head - messages;
+end
+$$;
+
+-- Appends a message.published event for each new message that is stored.
+create function leat_core.log_published(
+    now_ timestamptz, entry leat.channels, statuses smallint[], ids bigint[], offsets bigint[], keys text[], payloads bytea[], actors text[],
+    headers jsonb[], content_types text[], priorities smallint[], due_ats timestamptz[], expires_ats timestamptz[], dedup_ids text[]
+) returns void
+language plpgsql as $$
+#variable_conflict use_variable
+declare
+    data jsonb[];
+begin
+    if dedup_ids is not null or priorities is not null or entry.message_ttl > '0' then
+        for n in 1 .. cardinality(ids) loop
+            if dedup_ids[n] is not null then
+                data[n] := jsonb_object(array['dedupId', dedup_ids[n]]);
+            end if;
+            if priorities[n] > entry.max_priority then
+                data[n] := coalesce(data[n], '{}') || jsonb_build_object('priority', entry.max_priority);
+            end if;
+            if entry.message_ttl > '0' then
+                expires_ats[n] := leat_core.expiry(now_, due_ats[n], expires_ats[n], entry.message_ttl);
+            end if;
+        end loop;
+    end if;
+    insert into leat.events (position, at, kind, channel_id, stream_offset, routing_key, payload, content_type, headers,
+        priority, due_at, expires_at, actor, data)
+    select ids[n], now_, 'message.published', entry.id, offsets[n], keys[n], payloads[n], nullif(content_types[n], 'application/json'),
+        nullif(headers[n], '{}'), nullif(priorities[n], 0), due_ats[n], expires_ats[n], actors[n], data[n]
+    from (select generate_series(1, cardinality(ids)) as n) m
+    where coalesce(statuses[n], 0) = 0;
+end
+$$;
+
+-- Appends a message.copied event for each parcel of copies, and for each actor a message.routed event
+-- that names the parents and these events.
+create function leat_core.log_copies(now_ timestamptz, cause text, source integer, parcels leat.parcel[]) returns void
+language plpgsql as $$
+declare
+    one    leat.parcel;
+    actors text[];
+    routed bigint[]; -- of each actor: the position of its event
+    copies leat.parcel[];
+    froms  bigint[]; -- of each parcel of copies: the position of its actor's event,
+    places bigint[]; -- and that of its own
+begin
+    foreach one in array parcels loop
+        continue when one.origins is null;
+        if array_position(actors, one.actor) is null then
+            actors := actors || one.actor;
+            routed := routed || nextval('leat.position_seq');
+        end if;
+        copies := copies || one;
+        froms := froms || routed[array_position(actors, one.actor)];
+        places := places || nextval('leat.position_seq');
+    end loop;
+    insert into leat.events (position, at, kind, channel_id, actor, message_ids, data,
+        stream_offset, routing_key, priority, due_at, expires_at, headers, origin_ids)
+    select routed[a], now_, 'message.routed'::leat.event_kind, source, actors[a],
+        array(select distinct unnest(coalesce(copies[i].parents, copies[i].origins)) from (select unnest(r.own) as i) o order by 1),
+        jsonb_build_object('cause', cause, 'to', array(select places[unnest(r.own)])), null, null, null, null, null, null, null
+    from (select a, array_positions(froms, routed[a]) as own from (select generate_subscripts(routed, 1) as a) s) r
+    union all
+    select places[p.ordinality], now_, 'message.copied', p.channel_id, p.actor, p.ids,
+        jsonb_strip_nulls(jsonb_build_object('from', froms[p.ordinality], 'parents', p.parents, 'keys', case when p.routing_key is null then p.keys end)),
+        p.first_offset, p.routing_key, p.priority, p.due_at, p.expires_at, p.headers, p.origins
+    from unnest(copies) with ordinality p;
+end
+$$;
