@@ -80,6 +80,11 @@ func (b *Broker) Erase(ctx context.Context, req EraseRequest) (Erasure, error) {
 			return done, err
 		}
 	}
+	if !req.DryRun {
+		if err := eventstore.New(b.cfg.Pool).PrepareErasure(ctx); err != nil {
+			return done, err
+		}
+	}
 	for {
 		if err := b.erasePage(ctx, &req, &done); err != nil {
 			return done, err

@@ -41,7 +41,9 @@ const canonicalColumns = `e.position,
 // Columns of canonicalColumns that Go code reads.
 const (
 	positionColumn = 0
+	kindColumn     = 7
 	headersColumn  = 12
+	dataColumn     = 15
 	payloadColumn  = 16
 	columnCount    = 18
 )

@@ -58,7 +58,7 @@ select s.to_position,
 from sealed s`
 
 const appendSealSQL = `-- eventstore.appendSeal
-select set_config('synchronous_commit', 'on', true),
+select set_config('synchronous_commit', replace(current_setting('synchronous_commit'), 'off', 'on'), true),
        leat_core.append('log.sealed', null, 'leat', '{}', $1)`
 
 // Seal appends one seal if there are many new events, or if one of them is older than age.

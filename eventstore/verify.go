@@ -286,23 +286,17 @@ func (p *ChainPage) fault(f ChainFault) { p.Faults = append(p.Faults, f) }
 
 // verifyEvents digests the events of consecutive seals.
 func (p *ChainPage) verifyEvents(ctx context.Context, tx pgx.Tx, seals []Seal) error {
-	var (
-		b       blockHasher
-		pending []sealedBlock
-	)
-	for i := range seals {
-		from := seals[i].From
-		for _, block := range seals[i].Blocks {
-			pending = append(pending, sealedBlock{block, from, seals[i].Position})
-			from = block.To + 1
-		}
-	}
+	var b blockHasher
+	pending := blocksOf(seals)
 	next := func() {
 		p.compare(pending[0], b.end(pending[0].To))
 		pending = pending[1:]
 	}
 	erased, err := readErasures(ctx, tx, seals[0].From-1, seals[len(seals)-1].To)
 	if err != nil {
+		return err
+	}
+	if err := markFormat1(ctx, tx, pending, erased); err != nil {
 		return err
 	}
 	err = readRange(ctx, tx, seals[0].From-1, seals[len(seals)-1].To, 0, func(row [][]byte) error {
@@ -317,7 +311,11 @@ func (p *ChainPage) verifyEvents(ctx context.Context, tx pgx.Tx, seals []Seal) e
 		if fault != "" {
 			p.fault(ChainFault{Kind: FaultChanged, From: position, To: position, Seal: pending[0].seal, Sealed: 1, Found: 1, Detail: fault})
 		}
-		b.add(row, c)
+		if pending[0].format1 {
+			b.addFormat1(row)
+		} else {
+			b.add(row, c)
+		}
 		p.Events++
 		return nil
 	})
@@ -334,8 +332,20 @@ func (p *ChainPage) verifyEvents(ctx context.Context, tx pgx.Tx, seals []Seal) e
 // sealedBlock is a block as its seal describes it.
 type sealedBlock struct {
 	Block
-	from Position
-	seal Position
+	from    Position
+	seal    Position
+	format1 bool // the digest has the form of format 1
+}
+
+func blocksOf(seals []Seal) (blocks []sealedBlock) {
+	for i := range seals {
+		from := seals[i].From
+		for _, block := range seals[i].Blocks {
+			blocks = append(blocks, sealedBlock{Block: block, from: from, seal: seals[i].Position})
+			from = block.To + 1
+		}
+	}
+	return blocks
 }
 
 // compare compares a sealed block with a block of the events in the log.

@@ -5,25 +5,27 @@
 //
 //   - Many brokers may call Run at the same time on an empty database, and all of them succeed
 //     (TestRunConcurrently).
-//   - If a broker is killed, only complete steps remain (TestRunKilled). A migration and its
-//     version row are one transaction. So are the replacement of all functions and its digest.
-//   - A database that a newer binary has migrated is refused and stays unchanged
-//     (TestRunRefusesNewerDatabase).
+//   - An upgrade is one transaction. If it fails or is killed, the earlier release still runs on
+//     the database (TestRunKilled, and TestUpgrade in cmd/leat).
+//   - A database of a newer release, or of none, is refused and stays unchanged
+//     (TestRunRefusesNewerDatabase, TestUnknownSchemaIsRefused).
+//   - Released migrations never change (TestReleasedMigrationsAreFrozen).
 //
 // # How it works
 //
-//	check server  →  read state  →  nothing to do? return, no lock taken
-//	                      │
-//	                  bootstrap      schemas leat and leat_core, leat.schema_versions, leat.sql_functions
-//	                      │
-//	                    goose        00001_*.sql and up, each in a transaction
-//	                      │
-//	                  functions      drop all, create all, record the digest
+//	check server → identify schema → nothing to do? return, no lock taken
+//	                    │
+//	               add enum values   committed first, so that migrations can use them
+//	                    │
+//	               one transaction   lock tables, convert format 1, apply migrations,
+//	                                 replace functions, call leat_core.after_migration_N()
 //
-// Each of the three steps holds an advisory lock in the session that does the work. So a step
-// never outlives its lock. A statement that waits for an advisory lock would hold a snapshot,
-// and cause a deadlock with a migration that runs CREATE INDEX CONCURRENTLY. So each session
-// tries the lock again and again without waiting.
+// Both transactions hold an advisory lock. A schema is identified by the checksums of its
+// migrations. Formats 1 and 2 recorded none, and are identified by the fingerprints in releases/.
+// A database converted from format 1 has some columns in another order, so statements name them.
+//
+// If migration N needs the new functions to convert data, a function file defines
+// leat_core.after_migration_N(). It is not called on a new database.
 //
 // # Functions
 //
@@ -32,10 +34,8 @@
 // functions of both schemas are dropped, and all files run again in one transaction. So a
 // changed signature needs no migration.
 //
-// A function is kept if another object depends on it, such as a trigger, default, index, view,
-// policy, or a function outside of both schemas. Members of extensions are kept too. Such
-// functions belong into a numbered migration, or must be written as "create or replace".
-// Privileges on a function survive if its signature stays the same.
+// A function keeps its identity if another object depends on it, such as a view or a function
+// of the application (dependents.go). Members of extensions are left alone. Privileges survive.
 //
 // Every function with settings of its own also gets jit = off and random_page_cost = 1.1, so
 // that it has the same plans on every server (TestFunctionsArePlannedAlike). Its search path
@@ -51,15 +51,12 @@
 // A role that does not own the schema can use it if its version is right
 // (TestRunWithoutOwnership).
 //
-// During a rolling upgrade, brokers of two versions may share a database. If both have the same
-// schema version, the functions of the broker that started last are in force. If older brokers
-// cannot call the functions of a release, the release therefore has a numbered migration. After
-// it, older binaries are refused at their start.
+// # Mixed versions
 //
-// # What it does not do
+// A release that changes a function also adds a migration, if only an empty one; TestUpgrade
+// enforces this. Older brokers then refuse to start, and so never restore their own functions.
+// Running ones stop (Watch). There are no down migrations.
 //
-// There are no down migrations. Run needs a direct connection: the goose step holds a session
-// lock, which a transaction pooler (PgBouncer) would leave behind on a shared connection.
-//
-// Reading order: migrations.go, state.go, lock.go, functions.go, rights.go.
+// Reading order: migrations.go, state.go, releases.go, upgrade.go, functions.go, dependents.go,
+// rights.go, format1.go.
 package migrations

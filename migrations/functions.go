@@ -8,10 +8,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// ownFunctionsSQL finds the functions that may be dropped. A function is kept if any object
+// ownFunctionsSQL finds the functions of Leat. A function is kept if any object
 // except such a function depends on it. A kept function also keeps the functions on which
 // it depends.
 const ownFunctionsSQL = `-- migrations.ownFunctions
@@ -40,19 +39,15 @@ with recursive own as (
     join uses u on u.by_function = k.oid
 )
 select p.oid::pg_catalog.regprocedure::text as signature,
-       coalesce((
-           select pg_catalog.array_agg(
-                      pg_catalog.format(
-                          'grant execute on routine %s to %s%s',
-                          p.oid::pg_catalog.regprocedure,
-                          case when a.grantee = 0 then 'public' else pg_catalog.quote_ident(pg_catalog.pg_get_userbyid(a.grantee)) end,
-                          case when a.is_grantable then ' with grant option' else '' end))
+       pg_catalog.format('%s.%s', p.pronamespace::pg_catalog.regnamespace, p.proname) as name,
+       array(
+           select case when a.grantee = 0 then 'public' else a.grantee::pg_catalog.regrole::text end
+               || case when a.is_grantable then ' with grant option' else '' end
            from pg_catalog.aclexplode(p.proacl) a
-           where a.grantee <> p.proowner), '{}') as grants,
-       p.proacl is not null as restricted
+           where a.grantee <> p.proowner) as grantees,
+       own.oid in (select oid from kept) as kept
 from own
 join pg_catalog.pg_proc p using (oid)
-where own.oid not in (select oid from kept)
 order by 1`
 
 // secureSQL runs after the files. It takes the right to call the functions from the public.
@@ -88,11 +83,12 @@ begin
 end
 $$`
 
-// function is an existing function that will be dropped.
+// function is an existing function.
 type function struct {
-	Signature  string
-	Grants     []string // statements that grant the same privileges again
-	Restricted bool     // its privileges are not the defaults
+	Signature string
+	Name      string   // with its schema
+	Grantees  []string // as they follow "grant execute ... to"
+	Kept      bool     // another object depends on it
 }
 
 const recordSQL = `-- migrations.record
@@ -102,89 +98,89 @@ on conflict (singleton) do update
 set digest = excluded.digest,
     at = clock_timestamp()`
 
-// replaceFunctions replaces the functions in one transaction, unless another broker has
-// done it meanwhile.
-func replaceFunctions(ctx context.Context, pool *pgxpool.Pool, want target) (bool, error) {
-	tx, err := lockTx(ctx, pool)
-	if err != nil {
-		return false, err
-	}
-	defer rollback(ctx, tx)
-	have, err := readState(ctx, tx)
-	if err != nil {
-		return false, err
-	}
-	if err := have.refuseNewer(want.version); err != nil {
-		return false, err
-	}
-	if have.digest == want.digest {
-		return false, nil
-	}
-	if err := remakeFunctions(ctx, tx, want.functions); err != nil {
-		return false, err
-	}
-	if _, err := tx.Exec(ctx, recordSQL, want.digest); err != nil {
-		return false, err
-	}
-	return true, tx.Commit(ctx)
-}
-
-func remakeFunctions(ctx context.Context, tx pgx.Tx, files []sqlFile) error {
+// replaceFunctions replaces the functions, and records their digest.
+func replaceFunctions(ctx context.Context, tx pgx.Tx, want target) error {
 	// A body may name functions of a later file. With the empty search path, a file fails
 	// if it does not name its schema.
 	if _, err := tx.Exec(ctx, `set local check_function_bodies = off; set local search_path = ''`); err != nil {
 		return err
 	}
-	dropped, err := dropFunctions(ctx, tx)
+	before, err := ownFunctions(ctx, tx)
 	if err != nil {
 		return err
 	}
-	for _, f := range files {
+	if err := dropFunctions(ctx, tx, before); err != nil {
+		return err
+	}
+	aside, err := setAside(ctx, tx, want.functions)
+	if err != nil {
+		return err
+	}
+	for _, f := range want.functions {
 		if _, err := tx.Exec(ctx, f.text); err != nil {
 			return fmt.Errorf("%s: %w", place(f, err), err)
 		}
 	}
-	if err := restoreGrants(ctx, tx, dropped); err != nil {
+	if err := reattach(ctx, tx, aside); err != nil {
 		return err
 	}
-	return grantRights(ctx, tx)
+	if err := restoreGrants(ctx, tx, before); err != nil {
+		return err
+	}
+	if err := grantRights(ctx, tx); err != nil {
+		return err
+	}
+	_, err = tx.Exec(ctx, recordSQL, want.digest)
+	return err
 }
 
-// dropFunctions drops the functions in one statement, so that their order does not matter.
-func dropFunctions(ctx context.Context, tx pgx.Tx) ([]function, error) {
+func ownFunctions(ctx context.Context, tx pgx.Tx) ([]function, error) {
 	rows, err := tx.Query(ctx, ownFunctionsSQL)
 	if err != nil {
 		return nil, err
 	}
-	own, err := pgx.CollectRows(rows, pgx.RowToStructByName[function])
-	if err != nil || len(own) == 0 {
-		return nil, err
-	}
-	signatures := make([]string, len(own))
-	for i, f := range own {
-		signatures[i] = f.Signature
-	}
-	_, err = tx.Exec(ctx, "drop routine "+strings.Join(signatures, ", "))
-	return own, err
+	return pgx.CollectRows(rows, pgx.RowToStructByName[function])
 }
 
-// restoreGrants gives each function that exists again its old privileges.
-func restoreGrants(ctx context.Context, tx pgx.Tx, dropped []function) error {
-	for _, f := range dropped {
-		if !f.Restricted {
-			continue
+// dropFunctions drops the functions in one statement, so that their order does not matter.
+func dropFunctions(ctx context.Context, tx pgx.Tx, own []function) error {
+	var signatures []string
+	for _, f := range own {
+		if !f.Kept {
+			signatures = append(signatures, f.Signature)
 		}
-		var exists bool
-		if err := tx.QueryRow(ctx, `select to_regprocedure($1) is not null`, f.Signature).Scan(&exists); err != nil {
-			return err
+	}
+	if len(signatures) == 0 {
+		return nil
+	}
+	_, err := tx.Exec(ctx, "drop routine "+strings.Join(signatures, ", "))
+	return err
+}
+
+// restoreGrants gives each function its old privileges. One with a new signature inherits those of
+// the functions that had its name.
+func restoreGrants(ctx context.Context, tx pgx.Tx, before []function) error {
+	now, err := ownFunctions(ctx, tx)
+	if err != nil {
+		return err
+	}
+	bySignature, byName := map[string][]string{}, map[string][]string{}
+	for _, f := range before {
+		bySignature[f.Signature] = f.Grantees
+		byName[f.Name] = append(byName[f.Name], f.Grantees...)
+	}
+	var script strings.Builder
+	for _, f := range now {
+		grantees, existed := bySignature[f.Signature]
+		if !existed {
+			grantees = byName[f.Name]
 		}
-		if !exists {
-			continue
+		for _, grantee := range grantees {
+			fmt.Fprintf(&script, "grant execute on routine %s to %s;\n", f.Signature, grantee)
 		}
-		statements := append([]string{"revoke all on routine " + f.Signature + " from public"}, f.Grants...)
-		if _, err := tx.Exec(ctx, strings.Join(statements, "; ")); err != nil {
-			return fmt.Errorf("restore privileges of %s: %w", f.Signature, err)
-		}
+	}
+	if _, err := tx.Exec(ctx, script.String()); err != nil {
+		return fmt.Errorf("restore privileges: %w", err)
 	}
 	return nil
 }

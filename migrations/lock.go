@@ -2,7 +2,6 @@ package migrations
 
 import (
 	"context"
-	"database/sql"
 	"fmt"
 	"math/rand/v2"
 	"time"
@@ -14,16 +13,8 @@ import (
 // lockKey is the key of the migration lock: "leat.mig" in ASCII.
 const lockKey int64 = 0x6c6561742e6d6967
 
-const (
-	tryLockTxSQL = `-- migrations.tryLockTx
+const tryLockTxSQL = `-- migrations.tryLockTx
 select pg_try_advisory_xact_lock($1)`
-
-	tryLockSQL = `-- migrations.tryLock
-select pg_try_advisory_lock($1)`
-
-	unlockSQL = `-- migrations.unlock
-select pg_advisory_unlock($1)`
-)
 
 // querier is a pool or a transaction.
 type querier interface {
@@ -32,7 +23,7 @@ type querier interface {
 
 // lockTx begins a transaction that holds the migration lock until its end.
 func lockTx(ctx context.Context, pool *pgxpool.Pool) (pgx.Tx, error) {
-	tx, err := pool.Begin(ctx)
+	tx, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
 	if err != nil {
 		return nil, err
 	}
@@ -53,32 +44,6 @@ func rollback(ctx context.Context, tx pgx.Tx) {
 	defer cancel()
 	// An error means that the connection is gone, and its transaction with it.
 	_ = tx.Rollback(ctx)
-}
-
-// sessionLocker takes the migration lock for the session of goose.
-type sessionLocker struct{}
-
-// SessionLock implements lock.SessionLocker of goose. The lock timeout keeps other
-// transactions from waiting long behind a migration that waits for a table.
-func (sessionLocker) SessionLock(ctx context.Context, conn *sql.Conn) error {
-	if _, err := conn.ExecContext(ctx, `set lock_timeout = '1s'`); err != nil {
-		return err
-	}
-	return poll(ctx, func() (locked bool, err error) {
-		err = conn.QueryRowContext(ctx, tryLockSQL, lockKey).Scan(&locked)
-		return locked, err
-	})
-}
-
-// SessionUnlock implements lock.SessionLocker of goose.
-func (sessionLocker) SessionUnlock(ctx context.Context, conn *sql.Conn) error {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
-	if _, err := conn.ExecContext(ctx, `reset lock_timeout`); err != nil {
-		return err
-	}
-	var held bool
-	return conn.QueryRowContext(ctx, unlockSQL, lockKey).Scan(&held)
 }
 
 // poll calls try until it answers true, with random pauses.

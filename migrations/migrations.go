@@ -3,19 +3,16 @@ package migrations
 import (
 	"context"
 	"embed"
-	"errors"
 	"fmt"
 	"io/fs"
-	"path"
+	"log/slog"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/jackc/pgx/v5/stdlib"
-	"github.com/pressly/goose/v3"
 )
 
-// versionTable is where goose records the applied migrations.
-const versionTable = "leat.schema_versions"
+//go:embed bootstrap.sql
+var bootstrapSQL string
 
 //go:embed *.sql
 var files embed.FS
@@ -40,16 +37,20 @@ func (r Result) CreateRoles() string {
 // and then the SQL functions of the given folders, which have *.sql files at their root.
 // Several processes may call it at the same time.
 //
-// The pool must reach the server directly, not through a transaction pooler. Its role must
-// own schema leat, or be allowed to create it. Another role can only use a database that has
-// the right version; otherwise the error is an *OwnerError. The error is a *NewerError if a
-// newer binary has migrated the database, and an *UnsupportedError if Leat cannot use the
-// server.
+// The role of the pool must own schema leat, or be allowed to create it. Another role can only
+// use a database that has the right version; otherwise the error is an *OwnerError. The error is
+// a *NewerError if a newer binary has migrated the database, an *UnknownSchemaError if the schema
+// matches no release, and an *UnsupportedError if Leat cannot use the server.
 func Run(ctx context.Context, pool *pgxpool.Pool, functions ...fs.FS) (Result, error) {
-	return run(ctx, pool, files, functions)
+	return Upgrade(ctx, pool, slog.New(slog.DiscardHandler), functions...)
 }
 
-func run(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions []fs.FS) (Result, error) {
+// Upgrade is Run with a logger for the progress of long steps.
+func Upgrade(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, functions ...fs.FS) (Result, error) {
+	return run(ctx, pool, logger, files, functions)
+}
+
+func run(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, numbered fs.FS, functions []fs.FS) (Result, error) {
 	want, res, err := inspect(ctx, pool, numbered, functions)
 	if err != nil {
 		return res, err
@@ -59,7 +60,8 @@ func run(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions []fs
 		if res.Owner != "" {
 			return res, nil // brokers of both versions can run together
 		}
-		if err := update(ctx, pool, numbered, want, &res); err != nil {
+		u := upgrade{pool: pool, logger: logger, want: want, result: &res}
+		if err := u.run(ctx); err != nil {
 			return res, err
 		}
 	}
@@ -86,14 +88,11 @@ func inspect(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions 
 	if err := checkServer(ctx, pool); err != nil {
 		return want, res, err
 	}
-	have, err := readState(ctx, pool)
+	have, err := identify(ctx, pool, &want)
 	if err != nil {
 		return want, res, err
 	}
-	if err := have.refuseNewer(want.version); err != nil {
-		return want, res, err
-	}
-	res = Result{From: have.version, To: want.version, Functions: have != want.state}
+	res = Result{From: have.version, To: want.version, Functions: have.state != want.state}
 	if !res.Functions {
 		return want, res, nil
 	}
@@ -104,69 +103,4 @@ func inspect(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions 
 		return want, res, &OwnerError{Owner: res.Owner, Database: have.version, Binary: want.version}
 	}
 	return want, res, nil
-}
-
-// update makes the steps from the state of the database to the wanted one.
-func update(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, want target, res *Result) (err error) {
-	if err := bootstrap(ctx, pool); err != nil {
-		return fmt.Errorf("create schema leat: %w", err)
-	}
-	if res.Applied, err = migrate(ctx, pool, numbered); err != nil {
-		return err
-	}
-	if res.Functions, err = replaceFunctions(ctx, pool, want); err != nil {
-		return fmt.Errorf("replace functions: %w", err)
-	}
-	return nil
-}
-
-// bootstrap creates the schema and the tables of this package.
-func bootstrap(ctx context.Context, pool *pgxpool.Pool) error {
-	text, err := files.ReadFile("bootstrap.sql")
-	if err != nil {
-		return err
-	}
-	tx, err := lockTx(ctx, pool)
-	if err != nil {
-		return err
-	}
-	defer rollback(ctx, tx)
-	if _, err := tx.Exec(ctx, string(text)); err != nil {
-		return err
-	}
-	return tx.Commit(ctx)
-}
-
-// migrate applies the numbered migrations and returns their file names.
-func migrate(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS) (applied []string, err error) {
-	db := stdlib.OpenDBFromPool(pool)
-	defer func() { err = errors.Join(err, db.Close()) }()
-	provider, err := goose.NewProvider(goose.DialectPostgres, db, numbered,
-		goose.WithTableName(versionTable),
-		goose.WithSessionLocker(sessionLocker{}),
-		goose.WithDisableGlobalRegistry(true),
-	)
-	if errors.Is(err, goose.ErrNoMigrations) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read migrations: %w", err)
-	}
-	results, err := provider.Up(ctx)
-	if partial, ok := errors.AsType[*goose.PartialError](err); ok {
-		name := path.Base(partial.Failed.Source.Path)
-		return names(partial.Applied), fmt.Errorf("apply migration %s: %w", name, partial.Err)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("apply migrations: %w", err)
-	}
-	return names(results), nil
-}
-
-func names(results []*goose.MigrationResult) []string {
-	out := make([]string, 0, len(results))
-	for _, r := range results {
-		out = append(out, path.Base(r.Source.Path))
-	}
-	return out
 }

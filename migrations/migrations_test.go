@@ -109,7 +109,7 @@ func TestRunConcurrently(t *testing.T) {
 // TestRunKilled ends the session of a run during each kind of step.
 func TestRunKilled(t *testing.T) {
 	t.Parallel()
-	const hang = "select pg_advisory_xact_lock(42);"
+	const hang = "set local lock_timeout = 0; select pg_advisory_xact_lock(42);"
 	steps := map[string]struct{ numbered, functions fs.FS }{
 		"migration": {sqlFiles("00001_words.sql", "-- +goose Up\ncreate table leat.words (word text);\n"+hang), functions},
 		"functions": {
@@ -133,8 +133,7 @@ func TestRunKilled(t *testing.T) {
 			}()
 			terminate(t, pool)
 			require.Error(t, <-killed)
-			require.Equal(t, "true", text(t, pool, `select (to_regproc('leat.half') is null
-				and (to_regclass('leat.words') is not null) = exists (select from leat.schema_versions where version_id = 1))::text`))
+			require.Equal(t, "true", text(t, pool, `select (to_regnamespace('leat') is null)::text`))
 
 			require.NoError(t, blocker.Rollback(t.Context()))
 			res, err := run(t, pool, step.numbered, step.functions)
@@ -229,7 +228,7 @@ func TestRunNamesTheBrokenMigration(t *testing.T) {
 	broken := sqlFiles("00001_good.sql", "-- +goose Up\ncreate table leat.good (id int);", "00002_bad.sql", "-- +goose Up\ncreate table leat.bad (id nothing);")
 	res, err := run(t, pool, broken)
 	require.ErrorContains(t, err, "apply migration 00002_bad.sql: ")
-	require.Equal(t, []string{"00001_good.sql"}, res.Applied)
+	require.Empty(t, res.Applied)
 }
 
 // A migration that waits for a reader gives up soon, so that other sessions do not wait for

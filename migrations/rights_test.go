@@ -88,7 +88,7 @@ func TestRunWithoutOwnership(t *testing.T) {
 	require.Equal(t, text(t, admin, "select current_user::text"), res.Owner)
 	require.Equal(t, "1", text(t, server, "select leat.publish()::text"))
 
-	newer := sqlFiles("00001_words.sql", "-- +goose Up\nselect 1;", "00003_new.sql", "-- +goose Up\nselect 1;")
+	newer := withMigration("00003_new.sql")
 	_, err = run(t, server, newer, functions)
 	var refused *migrations.OwnerError
 	require.ErrorAs(t, err, &refused)

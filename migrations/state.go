@@ -7,9 +7,10 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/pressly/goose/v3"
 )
 
 // MinServerVersion is the oldest server_version_num that Leat runs on.
@@ -64,25 +65,47 @@ type state struct {
 	digest  string // of the functions; "" if there are none yet
 }
 
-func (s state) refuseNewer(known int64) error {
-	if s.version > known {
-		return &NewerError{Database: s.version, Binary: known}
+// found is the state of a database.
+type found struct {
+	state
+	checksums map[int64]string // of the applied migrations
+	format    *format          // set by identify for a release that recorded no checksums
+}
+
+// identify reads the state of a database, and refuses one that this binary cannot upgrade.
+func identify(ctx context.Context, db querier, want *target) (found, error) {
+	have, err := readState(ctx, db)
+	if err != nil {
+		return have, err
 	}
-	return nil
+	if have.version == 0 || len(have.checksums) > 0 {
+		return have, want.compare(have.version, have.checksums)
+	}
+	if have.format, err = recognize(ctx, db, have.version); err != nil {
+		// Another broker may have committed its upgrade between the two statements.
+		if now, failed := readState(ctx, db); failed == nil && now.state != have.state {
+			return identify(ctx, db, want)
+		}
+	}
+	return have, err
 }
 
 const (
+	// Not to_regclass: its cache may predate the wait for the migration lock.
 	bootstrappedSQL = `-- migrations.bootstrapped
-select to_regclass('leat.schema_versions') is not null
-   and to_regclass('leat.sql_functions') is not null`
+select count(*) = 2
+from pg_catalog.pg_class c
+join pg_catalog.pg_namespace n on n.oid = c.relnamespace
+where n.nspname = 'leat' and c.relname in ('schema_versions', 'sql_functions')`
 
 	stateSQL = `-- migrations.state
 select coalesce((select max(version_id) from leat.schema_versions), 0),
-       coalesce((select digest from leat.sql_functions), '')`
+       coalesce((select digest from leat.sql_functions), ''),
+       (select jsonb_strip_nulls(jsonb_object_agg(v.version_id, to_jsonb(v) -> 'checksum')) from leat.schema_versions v)`
 )
 
 // readState reads the state of a database, which may be empty.
-func readState(ctx context.Context, db querier) (s state, err error) {
+func readState(ctx context.Context, db querier) (s found, err error) {
 	var bootstrapped bool
 	if err := db.QueryRow(ctx, bootstrappedSQL).Scan(&bootstrapped); err != nil {
 		return s, fmt.Errorf("look for schema leat: %w", err)
@@ -90,7 +113,7 @@ func readState(ctx context.Context, db querier) (s state, err error) {
 	if !bootstrapped {
 		return s, nil
 	}
-	if err := db.QueryRow(ctx, stateSQL).Scan(&s.version, &s.digest); err != nil {
+	if err := db.QueryRow(ctx, stateSQL).Scan(&s.version, &s.digest, &s.checksums); err != nil {
 		return s, fmt.Errorf("read schema version: %w", err)
 	}
 	return s, nil
@@ -99,10 +122,30 @@ func readState(ctx context.Context, db querier) (s state, err error) {
 // target is the state that this binary needs, with the functions to reach it.
 type target struct {
 	state
-	functions []sqlFile
+	migrations []migration // by version
+	functions  []sqlFile
 }
 
-// sqlFile is one file of functions.
+// upTo returns the migrations that a database of this version has.
+func (t *target) upTo(version int64) []migration {
+	if i := slices.IndexFunc(t.migrations, func(m migration) bool { return m.version > version }); i >= 0 {
+		return t.migrations[:i]
+	}
+	return t.migrations
+}
+
+// after returns the migrations that a database of this version lacks.
+func (t *target) after(version int64) []migration { return t.migrations[len(t.upTo(version)):] }
+
+// migration is a numbered file.
+type migration struct {
+	sqlFile
+	version int64
+}
+
+func (m migration) checksum() string { return fmt.Sprintf("%x", sha256.Sum256([]byte(m.text))) }
+
+// sqlFile is one file of SQL.
 type sqlFile struct {
 	name string
 	text string
@@ -117,11 +160,21 @@ func wanted(numbered fs.FS, folders []fs.FS) (t target, err error) {
 	}
 	slices.Sort(paths)
 	for _, p := range paths {
-		version, err := goose.NumericComponent(p)
+		number, _, _ := strings.Cut(p, "_")
+		version, err := strconv.ParseInt(number, 10, 64)
 		if err != nil {
 			continue // bootstrap.sql and rights.sql
 		}
-		t.version = max(t.version, version)
+		if version <= t.version {
+			return t, fmt.Errorf("migration %s does not have a higher number than the one before", p)
+		}
+		text, err := fs.ReadFile(numbered, p)
+		if err != nil {
+			return t, err
+		}
+		// A checkout may have changed the line endings.
+		file := sqlFile{name: p, text: strings.ReplaceAll(string(text), "\r\n", "\n")}
+		t.version, t.migrations = version, append(t.migrations, migration{file, version})
 	}
 	if t.functions, err = readFunctions(folders); err != nil {
 		return t, err

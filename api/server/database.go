@@ -117,7 +117,7 @@ func open(ctx context.Context, config Config) (*pgxpool.Pool, error) {
 // Migrate brings the schema to the version of this binary.
 func Migrate(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger) (result migrations.Result, err error) {
 	err = untilUnused(ctx, pool, logger, func() (err error) {
-		result, err = migrations.Run(ctx, pool, Functions()...)
+		result, err = migrations.Upgrade(ctx, pool, logger, Functions()...)
 		return err
 	})
 	if err != nil {

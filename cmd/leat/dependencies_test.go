@@ -36,7 +36,6 @@ var homes = map[string][]string{
 	"github.com/gin-gonic/":                  {"api/http"},
 	"github.com/danielgtaylor/huma/":         {"api/http"},
 	"net/http":                               {"api", "cmd"},
-	"github.com/pressly/goose/":              {"migrations"},
 	"go.opentelemetry.io/":                   {"api/server", "commands"},
 	"github.com/prometheus/":                 {"api/http", "api/server", "commands"},
 	"github.com/jackc/pglogrepl":             {"replication"},

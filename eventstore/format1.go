@@ -1,0 +1,156 @@
+package eventstore
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// Seals of format 1 digest payloads and headers themselves rather than their checksums, and know
+// some kinds by other names. They are verified in that form, so that a digest noted at the time
+// still proves the events. An erasure makes this impossible for its block. So before the first
+// erasure, log.resealed events record the digests of all intact blocks in the current form.
+
+const format1EndSQL = `-- eventstore.format1End
+select coalesce(max(f.last_position), 0) from leat.format1_log f`
+
+// addFormat1 adds an event to the block as format 1 did.
+func (b *blockHasher) addFormat1(row [][]byte) {
+	old := [columnCount][]byte(row)
+	if rest, renamed := bytes.CutPrefix(row[kindColumn], []byte("republish.")); renamed {
+		old[kindColumn] = append([]byte("replay."), rest...)
+	} else if bytes.HasPrefix(textOf(row[dataColumn]), []byte(`{"to":`)) {
+		// Swapped, so that changing one kind into the other still breaks the seal.
+		switch Kind(row[kindColumn]) {
+		case MessageRedriven:
+			old[kindColumn] = []byte(MessageRecovered)
+		case MessageRecovered:
+			old[kindColumn] = []byte(MessageRedriven)
+		}
+	}
+	b.add(old[:], contents{payload: row[payloadColumn], headers: row[headersColumn]})
+}
+
+// resealed is the data of a log.resealed event.
+type resealed struct {
+	Seal   Position `json:"seal"` // the last log.sealed event that it covers
+	Blocks []Block  `json:"blocks"`
+}
+
+const resealedBlockSQL = `-- eventstore.resealedBlock
+select b.block
+from (
+    select e.data
+    from leat.events e
+    where e.channel_id is null and e.message_ids is not null and e.position > $1
+      and e.kind = 'log.resealed' and (e.data ->> 'seal')::bigint >= $2
+    order by e.channel_id, e.position
+    limit 1
+) e
+cross join lateral jsonb_array_elements(e.data -> 'blocks') b (block)
+where (b.block ->> 'to')::bigint = $3`
+
+// markFormat1 marks the blocks that are verified in the old form. An old block with an erased
+// message gets the digest of its log.resealed event instead.
+func markFormat1(ctx context.Context, tx pgx.Tx, blocks []sealedBlock, erased erasures) error {
+	var end Position
+	if err := tx.QueryRow(ctx, format1EndSQL).Scan(&end); err != nil {
+		return err
+	}
+	for i := range blocks {
+		b := &blocks[i]
+		if b.format1 = b.seal <= end; !b.format1 || !erased.within(b.from, b.To) {
+			continue
+		}
+		var current Block
+		switch err := tx.QueryRow(ctx, resealedBlockSQL, end, b.seal, b.To).Scan(&current); {
+		case err == nil:
+			b.format1, b.Digest = false, current.Digest
+		case !errors.Is(err, pgx.ErrNoRows):
+			return err
+		}
+	}
+	return nil
+}
+
+func (all erasures) within(from, to Position) bool {
+	for position := range all {
+		if position >= from && position <= to {
+			return true
+		}
+	}
+	return false
+}
+
+// PrepareErasure makes sure that the chain still verifies after messages are erased. Its first
+// call on a log with seals of format 1 reads the events of those seals; it resumes after an error.
+func (s *Store) PrepareErasure(ctx context.Context) error {
+	for more := true; more; {
+		err := s.inLog(ctx, func(tx pgx.Tx) (err error) {
+			more, err = resealTx(ctx, tx)
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("reseal the log of format 1: %w", FromPg(err))
+		}
+	}
+	return nil
+}
+
+const notResealedSQL = `-- eventstore.notResealed
+select e.data, e.position
+from leat.events e
+where exists (select from leat.format1_log)
+  and e.channel_id is null and e.message_ids is not null and e.kind = 'log.sealed'
+  and e.position <= (select f.last_position from leat.format1_log f)
+  and e.position > coalesce((
+      select (r.data ->> 'seal')::bigint
+      from leat.events r
+      where r.channel_id is null and r.message_ids is not null and r.kind = 'log.resealed'
+      order by r.channel_id desc, r.position desc
+      limit 1), 0)
+order by e.channel_id, e.position
+limit 16`
+
+const appendResealedSQL = `-- eventstore.appendResealed
+select leat_core.append('log.resealed', null, 'leat', '{}', $1)`
+
+// resealTx appends a log.resealed event for the next seals, and reports whether there were any.
+// If two sessions do this at once, the first event counts.
+func resealTx(ctx context.Context, tx pgx.Tx) (bool, error) {
+	rows, err := tx.Query(ctx, notResealedSQL)
+	if err != nil {
+		return false, err
+	}
+	seals, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (s Seal, err error) {
+		err = row.Scan(&s, &s.Position)
+		return s, err
+	})
+	if err != nil || len(seals) == 0 {
+		return false, err
+	}
+	event := resealed{Seal: seals[len(seals)-1].Position, Blocks: []Block{}}
+	for _, block := range blocksOf(seals) {
+		var old, current blockHasher
+		err := readRange(ctx, tx, block.from-1, block.To, 0, func(row [][]byte) error {
+			old.addFormat1(row)
+			current.add(row, contentsOf(row))
+			return nil
+		})
+		if err != nil {
+			return false, err
+		}
+		if old.end(block.To) == block.Block { // a changed block stays a fault
+			event.Blocks = append(event.Blocks, current.end(block.To))
+		}
+	}
+	data, err := json.Marshal(event)
+	if err == nil {
+		_, err = tx.Exec(ctx, appendResealedSQL, string(data))
+	}
+	return true, err
+}

@@ -1,0 +1,68 @@
+package migrations
+
+import (
+	"context"
+	_ "embed" // for the scripts of the conversion
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+var (
+	//go:embed releases/format1_before.sql
+	format1BeforeSQL string
+	//go:embed releases/format1_after.sql
+	format1AfterSQL string
+)
+
+// format1Kinds returns the statements that add the event kinds of format 2. The conversion gets
+// republish.* by renaming replay.*.
+func format1Kinds() (statements []string) {
+	for _, member := range format2.members() {
+		if kind, ok := strings.CutPrefix(member, "event_kind "); ok && !strings.HasPrefix(kind, "republish.") {
+			statements = append(statements, fmt.Sprintf("alter type leat.event_kind add value if not exists '%s';", kind))
+		}
+	}
+	return statements
+}
+
+var (
+	// statementPattern is good enough for the frozen migrations of format 2.
+	statementPattern = regexp.MustCompile(`(?ms)^create function .*?^\$\$;$|^[a-z].*?;(?: --[^\n]*)?$`)
+	// emptyLogPattern matches the statements that set up an empty log.
+	emptyLogPattern = regexp.MustCompile(`^select nextval|^insert into leat\.views_alive|leat\.events_1\b`)
+)
+
+const ifAbsentSQL = `do $outer$
+begin
+    execute $inner$%s$inner$;
+exception when duplicate_table or duplicate_object then
+    null;
+end
+$outer$;
+`
+
+// convertFormat1 turns format 1 into format 2. It alters the objects that both formats have, and
+// takes all others from the migrations of format 2.
+func (u *upgrade) convertFormat1(ctx context.Context) error {
+	if err := u.exec(ctx, "convert the tables of format 1", format1BeforeSQL); err != nil {
+		return err
+	}
+	for _, m := range u.want.upTo(format2.version) {
+		var script strings.Builder
+		for _, statement := range statementPattern.FindAllString(m.text, -1) {
+			if !emptyLogPattern.MatchString(statement) {
+				fmt.Fprintf(&script, ifAbsentSQL, strings.Replace(statement, "create function", "create or replace function", 1))
+			}
+		}
+		if err := u.exec(ctx, "create the missing tables and indexes of "+m.name, script.String()); err != nil {
+			return err
+		}
+	}
+	return u.exec(ctx, "convert the data of format 1", format1AfterSQL)
+}
+
+// finishFormat1SQL needs the current tables and functions.
+const finishFormat1SQL = `-- migrations.finishFormat1
+insert into leat.format1_log (last_position) select s.last_value from leat.position_seq s;
+select leat_core.rebuild_views()`

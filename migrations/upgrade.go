@@ -1,0 +1,203 @@
+package migrations
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+// upgrade takes a database to the wanted state.
+type upgrade struct {
+	pool   *pgxpool.Pool
+	logger *slog.Logger
+	want   target
+	result *Result
+
+	// The current transaction, and the state that it found under the migration lock.
+	tx   pgx.Tx
+	have found
+}
+
+// run changes tables and functions in one transaction. Only new enum values are committed before
+// it, because PostgreSQL cannot use them in the transaction that adds them. No release is
+// disturbed by unused values.
+func (u *upgrade) run(ctx context.Context) error {
+	for _, phase := range []func(context.Context) error{u.addEnumValues, u.change} {
+		before := *u.result
+		if err := u.locked(ctx, phase); err != nil {
+			*u.result = before
+			return err
+		}
+	}
+	return nil
+}
+
+// The lock timeout keeps other transactions from queueing behind an upgrade that waits for a
+// table. The connection check releases the locks of an upgrade that was killed in a long statement.
+const upgradeSettingsSQL = `-- migrations.upgradeSettings
+set local lock_timeout = '1s';
+set local statement_timeout = 0;
+do $$
+begin
+    set local client_connection_check_interval = '1s';
+exception when invalid_parameter_value then
+    null; -- not on every operating system
+end
+$$`
+
+// locked runs a phase in a transaction, unless another broker has finished the upgrade meanwhile.
+func (u *upgrade) locked(ctx context.Context, phase func(context.Context) error) error {
+	err := u.step(ctx, "wait for the migration lock", func() (err error) {
+		u.tx, err = lockTx(ctx, u.pool)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	defer rollback(ctx, u.tx)
+	if u.have, err = identify(ctx, u.tx, &u.want); err != nil || u.have.state == u.want.state {
+		return err
+	}
+	if _, err := u.tx.Exec(ctx, upgradeSettingsSQL); err != nil {
+		return err
+	}
+	if err := phase(ctx); err != nil {
+		return err
+	}
+	return u.tx.Commit(ctx)
+}
+
+var addValuePattern = regexp.MustCompile(`(?m)^(alter type \S+ add value) (?:if not exists )?([^;]+;)`)
+
+func (u *upgrade) addEnumValues(ctx context.Context) error {
+	pending := u.want.after(u.have.version)
+	first := slices.IndexFunc(pending, func(m migration) bool { return addValuePattern.MatchString(m.text) })
+	if first < 0 {
+		return nil
+	}
+	if u.have.version == 0 { // the enum does not exist yet
+		if err := u.apply(ctx, pending[:first]); err != nil {
+			return err
+		}
+	}
+	var statements []string
+	if u.have.format == format1 {
+		statements = format1Kinds()
+	}
+	for _, m := range pending {
+		for _, match := range addValuePattern.FindAllStringSubmatch(m.text, -1) {
+			statements = append(statements, match[1]+" if not exists "+match[2])
+		}
+	}
+	return u.exec(ctx, "add event kinds", strings.Join(statements, "\n"))
+}
+
+// All locks are taken first, so that no long step has to be repeated because a later one found a
+// table in use. Commands read views_alive and channels before they touch other tables.
+const lockTablesSQL = `-- migrations.lockTables
+do $$
+begin
+    execute (
+        select 'lock table ' || string_agg(c.oid::regclass::text, ', ' order by c.relname not in ('views_alive', 'channels'), c.oid)
+        from pg_catalog.pg_class c
+        where c.relnamespace = 'leat'::regnamespace and c.relkind in ('r', 'p') and not c.relispartition
+          and pg_has_role(c.relowner, 'usage'));
+end
+$$`
+
+func (u *upgrade) change(ctx context.Context) error {
+	pending := u.want.after(u.have.version)
+	inUse := u.have.digest != "" // without functions, no broker has written to it
+	if inUse && len(pending) > 0 {
+		if err := u.exec(ctx, "lock the tables", lockTablesSQL); err != nil {
+			return err
+		}
+	}
+	if err := u.apply(ctx, pending); err != nil {
+		return err
+	}
+	if err := u.step(ctx, "replace functions", func() error { return replaceFunctions(ctx, u.tx, u.want) }); err != nil {
+		return err
+	}
+	u.result.Functions = true
+	if !inUse {
+		return nil
+	}
+	return u.finish(ctx, pending)
+}
+
+const recordMigrationSQL = `-- migrations.recordMigration
+with known as (
+    update leat.schema_versions set checksum = $2 where version_id = $1 returning id
+)
+insert into leat.schema_versions (version_id, is_applied, checksum)
+select $1, true, $2
+where not exists (select from known)`
+
+// apply applies migrations, and records their checksums and those of all earlier ones.
+func (u *upgrade) apply(ctx context.Context, pending []migration) error {
+	if len(pending) == 0 && u.have.version > 0 {
+		return nil
+	}
+	if err := u.exec(ctx, "create schema leat", bootstrapSQL); err != nil {
+		return err
+	}
+	if u.have.format == format1 {
+		if err := u.convertFormat1(ctx); err != nil {
+			return err
+		}
+	}
+	var last int64
+	for _, m := range pending {
+		if err := u.exec(ctx, "apply migration "+m.name, addValuePattern.ReplaceAllString(m.text, "")); err != nil {
+			return err
+		}
+		u.result.Applied, last = append(u.result.Applied, m.name), m.version
+	}
+	for _, m := range u.want.upTo(last) {
+		if _, err := u.tx.Exec(ctx, recordMigrationSQL, m.version, m.checksum()); err != nil {
+			return fmt.Errorf("record migration %s: %w", m.name, err)
+		}
+	}
+	return nil
+}
+
+// finish runs the parts of migrations that need the new functions.
+func (u *upgrade) finish(ctx context.Context, applied []migration) error {
+	for _, m := range applied {
+		hook := fmt.Sprintf("leat_core.after_migration_%d()", m.version)
+		var exists bool
+		if err := u.tx.QueryRow(ctx, `select to_regprocedure($1) is not null`, hook).Scan(&exists); err != nil {
+			return err
+		}
+		if !exists {
+			continue
+		}
+		if err := u.exec(ctx, "finish migration "+m.name, "select "+hook); err != nil {
+			return err
+		}
+	}
+	if u.have.format == format1 {
+		return u.exec(ctx, "rebuild the queues from the log", finishFormat1SQL)
+	}
+	return nil
+}
+
+// exec runs a script as one step.
+func (u *upgrade) exec(ctx context.Context, name, script string) error {
+	return u.step(ctx, name, func() error {
+		_, err := u.tx.Exec(ctx, script)
+		if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Detail != "" {
+			return fmt.Errorf("%w: %s", err, pg.Detail) // names the object that is in the way
+		}
+		return err
+	})
+}

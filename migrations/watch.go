@@ -1,0 +1,35 @@
+package migrations
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+// watchEvery bounds how long a broker keeps serving after another release has upgraded its database.
+const watchEvery = time.Second
+
+const versionSQL = `-- migrations.version
+select max(version_id) from leat.schema_versions`
+
+// Watch blocks until a newer release has upgraded the database, and returns a *NewerError. The
+// caller must then stop using the database. Watch returns nil when ctx ends.
+func Watch(ctx context.Context, pool *pgxpool.Pool) error {
+	want, err := wanted(files, nil)
+	if err != nil {
+		return err
+	}
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(watchEvery):
+		}
+		// The readiness check reports a database that is down.
+		var version int64
+		if pool.QueryRow(ctx, versionSQL).Scan(&version) == nil && version > want.version {
+			return &NewerError{Database: version, Binary: want.version}
+		}
+	}
+}
