@@ -20,6 +20,7 @@ import (
 	"leat/api/mirrors"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/migrations"
 	"leat/migrations/pgserver"
 	"leat/projections"
 	"leat/projections/async"
@@ -31,6 +32,7 @@ import (
 type broker struct {
 	logger    *slog.Logger
 	version   string
+	pool      *pgxpool.Pool
 	store     *eventstore.Store
 	tasks     *eventstore.Tasks
 	retention *eventstore.Retention
@@ -58,6 +60,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	b := &broker{
 		logger: logger, version: config.Version, scheme: config.scheme(),
 		tasks: &eventstore.Tasks{Logger: logger},
+		pool:  pool,
 		store: eventstore.New(pool),
 		views: projections.New(pool, logger),
 	}
@@ -161,6 +164,7 @@ func (b *broker) run(ctx context.Context, config Config) error {
 	group.Go(func() error { return b.points.Run(failed) })
 	group.Go(func() error { return b.async.Run(failed) })
 	group.Go(func() error { return b.access.Run(failed) })
+	group.Go(func() error { return migrations.Watch(failed, b.pool) })
 	if config.MetricsListen != "" {
 		group.Go(func() error { return b.serveMetrics(failed, config.MetricsListen) })
 	}
