@@ -73,8 +73,14 @@ func startProcess(t *testing.T, args ...string) *process {
 // startWithin starts the real main with these environment variables only.
 func startWithin(t *testing.T, environment []string, args ...string) *process {
 	t.Helper()
-	p := &process{t: t, cmd: exec.CommandContext(t.Context(), os.Args[0], args...), done: make(chan struct{})}
-	p.cmd.Env = append(slices.Clip(environment), mainEnv+"=1")
+	return startProgram(t, os.Args[0], append(slices.Clip(environment), mainEnv+"=1"), args...)
+}
+
+// startProgram starts any build of leat.
+func startProgram(t *testing.T, program string, environment []string, args ...string) *process {
+	t.Helper()
+	p := &process{t: t, cmd: exec.CommandContext(t.Context(), program, args...), done: make(chan struct{})}
+	p.cmd.Env = environment
 	p.cmd.Dir = "/"
 	p.cmd.Cancel = func() error { return p.cmd.Process.Signal(syscall.SIGTERM) }
 	p.cmd.WaitDelay = patience
