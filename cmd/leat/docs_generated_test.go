@@ -115,7 +115,7 @@ func commandRows(*testing.T) string {
 		rows = append(rows, []string{code(usage), cmd.Short, strings.Join(flags, " ")})
 	}
 	add(root(&cli{}))
-	return tableOf([]string{"command", "what it does", "flags"}, rows)
+	return tableOf([]string{"Command", "Description", "Flags"}, rows)
 }
 
 // settingRows lists the flags of leat serve.
@@ -129,7 +129,7 @@ func settingRows(*testing.T) string {
 		}
 		rows = append(rows, []string{code("--" + f.Name), code(strings.Join(variables, " ")), code(f.DefValue), about})
 	})
-	return tableOf([]string{"flag", "variable", "default", "what it sets"}, rows)
+	return tableOf([]string{"Flag", "Variable", "Default", "Description"}, rows)
 }
 
 // policyRows lists the fields of a channel's policy, as the HTTP API names them.
@@ -147,7 +147,7 @@ func policyRows(*testing.T) string {
 		}
 	}
 	add(reflect.TypeFor[api.PolicyPatch](), "")
-	return tableOf([]string{"field", "what it sets"}, rows)
+	return tableOf([]string{"Field", "Description"}, rows)
 }
 
 // routeRows lists the routes of the HTTP API, from its own description.
@@ -167,7 +167,7 @@ func routeRows(t *testing.T) string {
 	}
 	path := func(row []string) string { return strings.Trim(strings.SplitN(row[0], " ", 2)[1], "`") }
 	slices.SortFunc(rows, func(a, b []string) int { return cmp.Or(cmp.Compare(path(a), path(b)), cmp.Compare(a[0], b[0])) })
-	return tableOf([]string{"route", "what it does"}, rows)
+	return tableOf([]string{"Route", "Description"}, rows)
 }
 
 // problemRows lists the codes of refusals.
@@ -177,19 +177,19 @@ func problemRows(*testing.T) string {
 		rows = append(rows, []string{fmt.Sprint(status.Status), code(string(c)), status.Title})
 	}
 	slices.SortFunc(rows, slices.Compare)
-	return tableOf([]string{"status", "code", "meaning"}, rows)
+	return tableOf([]string{"Status", "Code", "Meaning"}, rows)
 }
 
-// stateRows lists the SQLSTATEs of the functions that users call.
+// stateRows lists the SQLSTATEs that map to an error code.
 func stateRows(*testing.T) string {
 	var rows [][]string
-	for n := range 30 {
+	for n := range 1000 {
 		state := fmt.Sprintf("LE%03d", n)
 		if e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(&pgconn.PgError{Code: state})); ok && e.Code != eventstore.Internal {
 			rows = append(rows, []string{code(state), code(string(e.Code)), api.Codes()[e.Code].Title})
 		}
 	}
-	return tableOf([]string{"SQLSTATE", "code of the API", "meaning"}, rows)
+	return tableOf([]string{"SQLSTATE", "API code", "Meaning"}, rows)
 }
 
 // closeRows lists the codes with which the broker closes WebSockets.
@@ -198,7 +198,7 @@ func closeRows(*testing.T) string {
 	for _, c := range api.CloseCodes() {
 		rows = append(rows, []string{fmt.Sprint(c.Code), c.Meaning})
 	}
-	return tableOf([]string{"code", "why"}, rows)
+	return tableOf([]string{"Code", "Meaning"}, rows)
 }
 
 // eventRows lists the kinds of events: what kind.go says of each, and what leat.effects
@@ -241,5 +241,5 @@ func eventRows(t *testing.T) string {
 		list = append(list, append([]string{code(kind), strings.TrimSpace(value.Comment.Text())}, effect...))
 		return true
 	})
-	return tableOf([]string{"kind", "what happened", "message is now", "attempts"}, list)
+	return tableOf([]string{"Kind", "Meaning", "New state", "Attempts"}, list)
 }
