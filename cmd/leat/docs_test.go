@@ -124,7 +124,7 @@ func TestDocsNameTests(t *testing.T) {
 }
 
 // Links between pages and to files lead somewhere, files that a page names exist, and the
-// README leads to each page.
+// index leads to each page.
 func TestDocsLinks(t *testing.T) {
 	t.Parallel()
 	texts := documentation(t)
@@ -149,9 +149,18 @@ func TestDocsLinks(t *testing.T) {
 			}
 		}
 	}
-	from := slices.Concat(linked["../../README.md"], linked["../../docs/internals/architecture.md"])
+	from := append(linked["../../docs/README.md"], "../../docs/README.md")
 	for page := range texts {
-		require.True(t, filepath.Dir(page) == "../.." || slices.Contains(from, page), "no link leads to %s", page)
+		require.True(t, filepath.Dir(page) == "../.." || slices.Contains(from, page), "docs/README.md does not list %s", page)
+	}
+}
+
+// The examples run under set -e, which ignores the status of a negated command.
+func TestDocsExamplesCanFail(t *testing.T) {
+	t.Parallel()
+	negated := regexp.MustCompile(`(?m)(^|&&|;) *! .*`)
+	for page, text := range documentation(t) {
+		require.Empty(t, negated.FindAllString(text, -1), "%s: assert with grep error_code <(command 2>&1)", page)
 	}
 }
 

@@ -169,8 +169,11 @@ class Check(TypedDict):
 
 class Circuit(TypedDict):
     coolDown: str
+    """time after which an open circuit tries one message; 0s: never. A new value holds for circuits that open later"""
     enabled: bool
+    """whether dead letters open the circuit of their routing key, which sends all other messages of the key to the dead letters"""
     threshold: int
+    """number of dead letters in a row that open the circuit of a routing key"""
 
 
 class CircuitPage(TypedDict):
@@ -655,11 +658,11 @@ class Latencies(TypedDict):
 
 class Limit(TypedDict):
     bytes: int
-    """of payloads; 0: no limit"""
+    """how many bytes of payloads may wait in a queue; 0: no limit"""
     messages: int
-    """0: no limit"""
+    """how many messages may wait in a queue; 0: no limit"""
     overflow: Literal["reject", "deadLetterOldest", "dropOldest"]
-    """what a full queue does"""
+    """what a full queue does: reject refuses publishes; deadLetterOldest makes dead letters of its oldest messages; dropOldest removes them, or sends them to deadLetterTo"""
 
 
 class LimitPatch(TypedDict):
@@ -995,43 +998,49 @@ PointStart = TypedDict(
 
 class Policy(TypedDict):
     audited: bool
-    """whether the log has events of requests that read messages"""
+    """whether the log has events of requests that read messages without taking them; only operators may change this"""
     circuit: NotRequired[Circuit]
     """circuits of a FIFO queue"""
     deadLetterExpired: NotRequired[bool]
+    """whether expired messages become dead letters"""
     deadLetterKeep: NotRequired[bool]
     """whether a dead letter stays in the queue when deadLetterTo has a copy of it"""
     deadLetterKey: NotRequired[str]
-    """\"\": copies of dead letters keep their routing key"""
+    """routing key of the copies in deadLetterTo; \"\": they keep theirs"""
     deadLetterRetention: NotRequired[str]
-    """0s: for ever"""
+    """how long the queue keeps dead letters; 0s: for ever"""
     deadLetterTo: NotRequired[str]
-    """\"\": no channel"""
+    """channel that gets copies of new dead letters; \"\": no channel"""
     dedupWindow: str
+    """how long the channel remembers a dedupId"""
     deleteAfter: NotRequired[str]
-    """of a queue or stream: it is deleted after this time without use; 0s: never"""
+    """the queue or stream is deleted after this time without use; 0s: never"""
     deliveryRate: NotRequired[float]
-    """messages per second; 0: no limit"""
+    """messages per second that a queue delivers; 0: no limit"""
     keyConcurrency: NotRequired[int]
-    """messages of a routing key in flight at once, in a standard queue; 0: no limit"""
+    """messages of one routing key that a standard queue has in flight at once; 0: no limit"""
     lease: NotRequired[str]
+    """lease of a delivery, unless the poll names another one"""
     limit: NotRequired[Limit]
-    """bounds of the messages that wait"""
+    """bounds of the messages that wait in a queue"""
     maxDeliveries: NotRequired[int]
-    """0: no limit"""
+    """number of failed attempts after which a message becomes a dead letter; 0: never"""
     maxPriority: NotRequired[int]
+    """highest priority in a standard queue: a message with a higher one counts as one with this"""
     messageTtl: NotRequired[str]
-    """0s: messages need not expire"""
+    """messages expire so long after they came to the queue, unless they expire earlier; 0s: never"""
     nonRetryable: NotRequired[list[str]]
+    """error classes that make a message a dead letter at once"""
     paused: NotRequired[str]
-    """why the queue delivers no messages now; \"\": it delivers them"""
+    """why the queue delivers no messages now, such as the bank is down; \"\": it delivers them"""
     priorityAgeing: NotRequired[str]
+    """a message gains one level of priority each time that it has waited so long; 0s: never"""
     producers: list[str]
-    """producers that may publish; if the list is empty, everybody may"""
+    """names that may publish to the channel: users, or else names that clients give themselves; none: everybody"""
     publishRate: float
-    """messages per second of each producer; 0: no limit"""
+    """messages per second that each producer may publish to the channel; 0: no limit"""
     retention: NotRequired[Retention]
-    """bounds of a stream"""
+    """bounds of a stream; the oldest messages that exceed a bound are removed"""
     retry: NotRequired[Retry]
 
 
@@ -1397,11 +1406,11 @@ class Restored(TypedDict):
 
 class Retention(TypedDict):
     age: str
-    """how long messages are kept; 0s: for ever"""
+    """how long a stream keeps messages; 0s: for ever"""
     bytes: int
-    """bytes of payloads; 0: no bound"""
+    """how many bytes of payloads a stream keeps; 0: no bound"""
     messages: int
-    """number of messages; 0: no bound"""
+    """how many messages a stream keeps; 0: no bound"""
 
 
 class RetentionPatch(TypedDict):
@@ -1415,9 +1424,13 @@ class RetentionPatch(TypedDict):
 
 class Retry(TypedDict):
     baseDelay: str
+    """delay before the first retry"""
     jitter: float
+    """share of the delay that is random, from 0 to 1"""
     maxDelay: str
+    """longest delay before a retry"""
     strategy: Literal["exponential", "fixed"]
+    """exponential doubles the delay after each attempt, fixed keeps it"""
 
 
 class RetryPatch(TypedDict):
