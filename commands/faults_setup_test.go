@@ -13,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 	"leat/projections"
 )
 
@@ -45,7 +46,7 @@ func wired(t testing.TB, url string) broker {
 // connect opens a pool of 10 connections, unless adapt says otherwise.
 func connect(t testing.TB, url string, adapt ...func(*pgxpool.Config)) *pgxpool.Pool {
 	t.Helper()
-	config, err := pgxpool.ParseConfig(url)
+	config, err := dbtest.PoolConfig(url)
 	require.NoError(t, err)
 	config.MaxConns = 10
 	eventstore.Survive(&config.ConnConfig.Config)

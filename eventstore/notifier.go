@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"leat/eventstore/pgsession"
 	"leat/eventstore/supervise"
 )
 
@@ -55,7 +56,7 @@ const (
 
 // NotifierConfig says how a Notifier reaches other brokers.
 type NotifierConfig struct {
-	// URL must lead to PostgreSQL itself: LISTEN does not work through a transaction pooler.
+	// URL should lead to PostgreSQL itself: LISTEN does not work through a transaction pooler.
 	URL string
 	// Broker is the id of this broker in leat.brokers. Default: a random text.
 	Broker string
@@ -185,22 +186,19 @@ func (n *Notifier) LookEvery() time.Duration {
 // Run listens and notifies until ctx ends. After a lost connection it connects again. It
 // returns an error only if the URL cannot be parsed.
 func (n *Notifier) Run(ctx context.Context) error {
-	config, err := pgx.ParseConfig(n.config.URL)
+	config, err := pgsession.Parse(n.config.URL)
 	if err != nil {
 		return fmt.Errorf("parse URL of the notifier: %w", err)
 	}
-	Survive(&config.Config)
-	Writable(&config.Config)
-	config.RuntimeParams["application_name"] = "leat notifier"
-	config.RuntimeParams["synchronous_commit"] = "off" // its table may lose changes
+	config.Set("synchronous_commit", "off") // its table may lose changes
 	task := supervise.Task{Name: "notifications", Logger: n.config.Logger, Backoff: supervise.Backoff{Min: reconnectMin, Max: reconnectMax}}
 	task.Restart(ctx, func(ctx context.Context) error { return n.connect(ctx, config, &task) })
 	return nil
 }
 
 // connect opens a connection and uses it until it breaks.
-func (n *Notifier) connect(ctx context.Context, config *pgx.ConnConfig, task *supervise.Task) error {
-	conn, err := pgx.ConnectConfig(ctx, config)
+func (n *Notifier) connect(ctx context.Context, config *pgsession.Config, task *supervise.Task) error {
+	conn, err := config.Connect(ctx, "leat notifier")
 	if err != nil {
 		return err
 	}
@@ -212,7 +210,25 @@ func (n *Notifier) connect(ctx context.Context, config *pgx.ConnConfig, task *su
 		}
 		_ = conn.Close(closing) // the connection is not used again, even after an error
 	}()
+	if err := n.register(ctx, config, conn); err != nil {
+		return err
+	}
 	return n.serve(ctx, conn, task)
+}
+
+// register runs LISTEN, unless a transaction pooler would pass the notifications to its other clients.
+func (n *Notifier) register(ctx context.Context, config *pgsession.Config, conn *pgx.Conn) error {
+	bounded, cancel := answering(ctx)
+	defer cancel()
+	own, err := config.KeepsSession(bounded, conn)
+	if own {
+		return exec(ctx, conn, "listen leat; listen leat_brokers")
+	}
+	if err == nil {
+		n.config.Logger.Warn("LISTEN does not work through a transaction pooler: set --direct-url, " +
+			"or messages of other brokers and of SQL callers arrive up to a second later")
+	}
+	return err
 }
 
 // serve renews the broker's row, notifies other brokers, and listens.
@@ -357,7 +373,7 @@ const leaveSQL = `-- eventstore.leave
 delete from leat.brokers
 where id = $1`
 
-// enter renews the broker's row, and listens. Earlier commits are not heard.
+// enter renews the broker's row.
 func (n *Notifier) enter(ctx context.Context, conn *pgx.Conn, looks bool) error {
 	bounded, cancel := answering(ctx)
 	defer cancel()
@@ -371,7 +387,7 @@ func (n *Notifier) enter(ctx context.Context, conn *pgx.Conn, looks bool) error 
 		clear(n.pending)
 	}
 	n.mu.Unlock()
-	return exec(ctx, conn, "listen leat; listen leat_brokers")
+	return nil
 }
 
 // answering bounds the time of a statement. The end of ctx does not cancel the statement,

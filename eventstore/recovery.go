@@ -1,66 +1,15 @@
 package eventstore
 
 import (
-	"context"
-	"net"
-	"slices"
-	"time"
-
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"leat/eventstore/pgsession"
 )
 
-const (
-	// connectWithin bounds the connection to one host, if the URL has no connect_timeout. Another host is tried then.
-	connectWithin = 5 * time.Second
-	// deadAfter is how long a machine may not answer before its connections end.
-	deadAfter = 10 * time.Second
-)
+// Survive is [pgsession.Survive].
+func Survive(config *pgconn.Config) { pgsession.Survive(config) }
 
-// Survive makes connections survive the failover of a server. All connections of a broker use it.
-//
-//   - A machine that died without a word is noticed after some seconds, and not after minutes.
-//   - A session that can no longer write ends, and so does one that did not commit as safely as it should.
-func Survive(config *pgconn.Config) {
-	config.OnPgError, config.OnNotice = keep, doubt
-	if config.ConnectTimeout == 0 {
-		config.ConnectTimeout = connectWithin
-	}
-	dialer := net.Dialer{
-		Timeout:         config.ConnectTimeout,
-		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadAfter / 2, Interval: deadAfter / 4, Count: 3},
-		Control:         giveUpAfter(deadAfter),
-	}
-	config.DialFunc = dialer.DialContext
-}
+// Writable is [pgsession.Writable].
+func Writable(config *pgconn.Config) { pgsession.Writable(config) }
 
-// Writable chooses the writable one of several hosts, unless the URL has target_session_attrs.
-func Writable(config *pgconn.Config) {
-	several := slices.ContainsFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool {
-		return f.Host != config.Host || f.Port != config.Port // otherwise the same server without TLS
-	})
-	if several && config.ValidateConnect == nil {
-		config.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
-	}
-}
-
-// recovering reports whether a server refused a statement because it is a standby. A
-// standby has no unlogged tables. The routine distinguishes this error from others with the
-// same code.
-func recovering(pg *pgconn.PgError) bool {
-	return pg.Code == "0A000" && pg.Routine == "get_relation_info"
-}
-
-// keep reports whether the session can go on after an error. After a failover, the address may
-// lead to another server, but the pool would keep connections to the old one.
-func keep(_ *pgconn.PgConn, err *pgconn.PgError) bool {
-	return err.SeverityUnlocalized != "FATAL" && err.Code != "25006" && !recovering(err)
-}
-
-// doubt closes a session if an operator has cancelled its wait for the synchronous standby. PostgreSQL
-// only warns, and reports success. The caller then gets the error of a lost connection, which says that
-// the outcome is not known.
-func doubt(conn *pgconn.PgConn, notice *pgconn.Notice) {
-	if notice.Routine == "SyncRepWaitForLSN" {
-		_ = conn.Close(context.Background()) // it only fails if the connection is lost
-	}
-}
+func recovering(pg *pgconn.PgError) bool { return pgsession.Recovering(pg) }

@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"testing"
 
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/migrations/dbtest"
@@ -18,7 +17,7 @@ func TestDurableViewsSurviveACrash(t *testing.T) {
 	t.Parallel()
 	ctx := context.Background()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"}) // only the server crashes, not the machine
-	pool, err := pgxpool.New(ctx, server.URL())
+	pool, err := dbtest.Connect(ctx, server.URL())
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
 	views := projections.New(pool, slog.New(slog.DiscardHandler))

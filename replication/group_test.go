@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
@@ -471,7 +470,7 @@ func (g *group) work(l lab, m replication.Member, at map[int]int, n int) {
 func TestF28MembersComeBackAfterCrash(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, nil)
-	pool, err := pgxpool.New(ctx, server.URL())
+	pool, err := dbtest.Connect(ctx, server.URL())
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
 	declareStream(t, pool)

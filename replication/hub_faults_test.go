@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -20,7 +19,7 @@ import (
 func TestF28DatabaseAway(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, nil)
-	pool, err := pgxpool.New(ctx, server.URL())
+	pool, err := dbtest.Connect(ctx, server.URL())
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
 	hub := startHub(t, replication.HubConfig{Pool: pool})

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
@@ -101,7 +100,7 @@ func TestNothingReplaced(t *testing.T) {
 func TestF28EarlierCopy(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
-	pool, err := pgxpool.New(ctx, server.URL())
+	pool, err := dbtest.Connect(ctx, server.URL())
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
 	hub := startHub(t, replication.HubConfig{Pool: pool})

@@ -32,7 +32,7 @@ func often(c *replication.TailConfig) {
 func on(t *testing.T, settings map[string]string) (*pgxpool.Pool, string) {
 	t.Helper()
 	server := dbtest.Cluster(t, settings)
-	pool, err := pgxpool.New(ctx, server.URL())
+	pool, err := dbtest.Connect(ctx, server.URL())
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
 	return pool, server.URL()

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"strings"
 	"sync"
@@ -70,14 +69,6 @@ func openSession(ctx context.Context, t *Tail, config *pgconn.Config) (_ *sessio
 }
 
 func (s *session) connect(ctx context.Context, config *pgconn.Config) (err error) {
-	config = config.Copy()
-	maps.Copy(config.RuntimeParams, map[string]string{
-		"replication":      "database",
-		"application_name": "leat tail",
-		// wal2json's output depends on these settings.
-		"timezone":  "UTC",
-		"datestyle": "ISO",
-	})
 	config.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
 		s.wire = r
 		return pgproto3.NewFrontend(bufio.NewReaderSize(s, readBuffer), w)

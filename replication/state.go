@@ -84,6 +84,7 @@ func (t *Tail) State() State {
 
 // lastingCodes are the SQLSTATEs of errors that an operator has to solve.
 var lastingCodes = map[string]bool{
+	"08P01": true, // protocol_violation: a pooler refuses replication connections
 	"0A000": true, // feature_not_supported
 	"22023": true, // invalid_parameter_value: an older plugin, or another plugin with the same name
 	"28000": true, // invalid_authorization_specification: no entry in pg_hba.conf

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"leat/eventstore"
+	"leat/eventstore/pgsession"
 	"leat/eventstore/supervise"
 )
 
@@ -102,12 +102,10 @@ func NewTail(cfg TailConfig) *Tail {
 // Run reads until ctx ends, and connects again after each failure. It returns an error only
 // if the configuration is not valid.
 func (t *Tail) Run(ctx context.Context) error {
-	config, err := pgconn.ParseConfig(t.cfg.URL)
+	config, err := pgsession.Parse(t.cfg.URL)
 	if err != nil {
 		return fmt.Errorf("parse URL of the tail: %w", err)
 	}
-	eventstore.Survive(config)
-	eventstore.Writable(config)
 	if _, err := newDecoder(t.cfg.Decoder); err != nil {
 		return err
 	}
@@ -120,7 +118,7 @@ func (t *Tail) Run(ctx context.Context) error {
 		if !t.awaitWanted(ctx) {
 			return 0, nil
 		}
-		s, err := openSession(ctx, t, config)
+		s, err := openSession(ctx, t, config.Replication("leat tail"))
 		if err != nil {
 			return t.unable(ctx, err)
 		}

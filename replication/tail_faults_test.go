@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
@@ -85,7 +84,7 @@ func TestF32SlotInvalidated(t *testing.T) {
 func TestF28TailAfterRestart(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
-	pool, err := pgxpool.New(ctx, server.URL())
+	pool, err := dbtest.Connect(ctx, server.URL())
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
 	tl := startTail(t, pool, server.URL(), nil)

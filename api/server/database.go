@@ -6,14 +6,13 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"maps"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/pgsession"
 	"leat/migrations"
 	"leat/projections"
 	"leat/replication"
@@ -24,73 +23,18 @@ func Functions() []fs.FS {
 	return []fs.FS{eventstore.SQL, projections.SQL, commands.SQL, replication.SQL}
 }
 
-// planning has the settings with which PostgreSQL plans Leat's statements. They are the
-// same as for Leat's functions (see migrations), and do not depend on the server.
-var planning = map[string]string{"jit": "off", "random_page_cost": "1.1"}
-
-// poolConfig makes the configuration of a pool from a URL and Leat's defaults.
-func poolConfig(url string) (*pgxpool.Config, error) {
-	if err := checkDatabaseURL(url); err != nil {
-		return nil, fmt.Errorf("parse database URL: %w", err)
-	}
-	config, err := pgxpool.ParseConfig(url)
-	if err != nil {
-		return nil, fmt.Errorf("parse database URL: %w", withoutURL(err))
-	}
-	config.MaxConns = max(config.MaxConns, 16)
-	// Under load, many connections are opened at the same time. Without jitter, all of them
-	// would end at the same time an hour later. New sessions have to plan the functions
-	// again, which takes some tenths of a second.
-	if config.MaxConnLifetimeJitter == 0 {
-		config.MaxConnLifetimeJitter = config.MaxConnLifetime
-	}
-	eventstore.Survive(&config.ConnConfig.Config)
-	if config.ConnConfig.RuntimeParams["application_name"] == "" {
-		config.ConnConfig.RuntimeParams["application_name"] = "leat"
-	}
-	for name, value := range planning {
-		if config.ConnConfig.RuntimeParams[name] == "" {
-			config.ConnConfig.RuntimeParams[name] = value
-		}
-	}
-	return config, nil
-}
-
-// Connect makes a pool and waits until the server answers.
+// Connect makes a pool and waits until the server answers. Its sessions have the settings of package pgsession.
 func Connect(ctx context.Context, url string) (*pgxpool.Pool, error) {
-	config, err := poolConfig(url)
-	if err != nil {
-		return nil, err
-	}
-	eventstore.Writable(&config.ConnConfig.Config)
-	pool, err := dial(ctx, config)
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code == "08P01" {
-		// PgBouncer refuses a session with parameters that it does not know.
-		maps.DeleteFunc(config.ConnConfig.RuntimeParams, func(name, _ string) bool { return planning[name] != "" })
-		return dial(ctx, config)
-	}
-	return pool, err
-}
-
-func dial(ctx context.Context, config *pgxpool.Config) (*pgxpool.Pool, error) {
-	pool, err := pgxpool.NewWithConfig(ctx, config)
-	if err != nil {
-		return nil, fmt.Errorf("connect to database: %w", err)
-	}
-	if err := pool.Ping(ctx); err != nil {
-		pool.Close()
-		return nil, fmt.Errorf("connect to database: %w", err)
-	}
-	return pool, nil
+	return pgsession.Open(ctx, url)
 }
 
 // openReplica prepares the connections to the replica. It may be away: the broker starts without it.
 func openReplica(ctx context.Context, primary *pgxpool.Pool, config Config) (*eventstore.Replica, error) {
-	standby, err := poolConfig(config.ReplicaURL)
+	standby, err := pgsession.ParseStandby(config.ReplicaURL)
 	if err != nil {
 		return nil, fmt.Errorf("prepare the replica: %w", err)
 	}
-	return eventstore.NewReplica(ctx, primary, standby, config.Logger)
+	return eventstore.NewReplica(ctx, primary, standby.Pool, config.Logger)
 }
 
 // open connects to the database, and brings its schema to the version of this binary.

@@ -14,6 +14,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/pgsession"
 	"leat/migrations"
 	"leat/projections"
 	"leat/queries"
@@ -23,8 +24,6 @@ const (
 	clockSlack  = time.Second        // difference of two clocks that does no harm
 	diskWarning = 3 * 24 * time.Hour // as in the alert LeatDiskFillsUp
 	heldLong    = 10 * time.Minute   // age of a transaction that holds others up
-	// ownConnections is how many connections a broker has besides its pool.
-	ownConnections = 2
 )
 
 // doctor examines a database, and says how to mend what is wrong.
@@ -197,7 +196,7 @@ func (d *doctor) maintenance() {
 }
 
 func (d *doctor) database(ctx context.Context) {
-	faults, err := d.queries.Examine(ctx, int(d.pool.Config().MaxConns)+ownConnections, d.held)
+	faults, err := d.queries.Examine(ctx, int(d.pool.Config().MaxConns)+pgsession.BesidePool, d.held)
 	guarantee, failed := d.queries.Guarantee(ctx)
 	if err = errors.Join(err, failed); err != nil {
 		d.wrong("database", "", "%v", err)

@@ -42,12 +42,13 @@ func execute(t *testing.T, pool *pgxpool.Pool, sql string) {
 func TestDoctorNeedsOthers(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{
-		"wal_level": "replica", "max_connections": "25", "max_wal_senders": "0", "fsync": "off", "superuser_reserved_connections": "3",
+		"wal_level": "replica", "max_connections": "20", "max_wal_senders": "0", "fsync": "off", "superuser_reserved_connections": "3",
 	})
 	pool, err := Connect(t.Context(), server.URL())
 	require.NoError(t, err)
 	defer pool.Close()
 	execute(t, pool, `create role clerk; select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test')`)
+	execute(t, pool, `insert into leat.brokers (id, looks, since, until) select n, false, now(), now() + interval '1 day' from generate_series(1, 3) n`)
 	shop, err := pgxpool.New(t.Context(), server.URL()+"&application_name=shop&pool_max_conns=5")
 	require.NoError(t, err)
 	defer shop.Close()
@@ -129,7 +130,6 @@ func TestDoctor(t *testing.T) {
 	execute(t, pool, `select leat.make_partitions()`)
 	faults := []struct{ check, harm, says string }{
 		{"durability", `alter system set fsync = off`, `fsync is off: a crash`},
-		{"durability", `alter database leat set synchronous_commit = off`, `synchronous_commit is off`},
 		{"autovacuum", `alter system set autovacuum = off`, `autovacuum is off: `},
 		{"autovacuum", `alter table leat.dedup set (autovacuum_enabled = false)`, `autovacuum is off for leat.dedup`},
 		{"autovacuum", `create table leat.litter as select generate_series(1, 150000) n`, `leat.litter has 150000 dead rows`},

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/coder/websocket"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -164,7 +163,7 @@ func TestConsumerOutlastsLostViews(t *testing.T) {
 func TestF28ConsumerOutlastsDatabase(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
-	pool, err := pgxpool.New(t.Context(), server.URL())
+	pool, err := dbtest.Connect(t.Context(), server.URL())
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
 	rebuilding, cancel := context.WithCancel(context.Background())

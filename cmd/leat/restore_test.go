@@ -52,7 +52,7 @@ func (u tools) run(name string, args ...string) {
 // newDatabase creates a database and returns its URL.
 func newDatabase(t *testing.T, server, name string) string {
 	t.Helper()
-	admin, err := pgxpool.New(t.Context(), server)
+	admin, err := dbtest.Connect(t.Context(), server)
 	require.NoError(t, err)
 	defer admin.Close()
 	_, err = admin.Exec(t.Context(), `create database `+name+` template template0`)
@@ -278,7 +278,7 @@ func goesOn(t *testing.T, p *process, address string, known past) {
 	require.Equal(t, "bad", string(deliver(p, "strict").Bytes()))
 	require.Contains(t, p.leat("dead-letters", "list", "jobs"), "rejected")
 
-	pool, err := pgxpool.New(t.Context(), address)
+	pool, err := dbtest.Connect(t.Context(), address)
 	require.NoError(t, err)
 	defer pool.Close()
 	_, err = pool.Exec(t.Context(), writeRows)

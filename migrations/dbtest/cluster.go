@@ -48,6 +48,9 @@ func Cluster(t testing.TB, settings map[string]string) *pgserver.Server {
 	defer pool.Close()
 	_, err = migrations.Run(t.Context(), pool, shared.functions...)
 	require.NoError(t, err)
+	if hostile() {
+		MakeHostile(t, pool)
+	}
 	return server
 }
 

@@ -174,6 +174,9 @@ func (e *environment) clone(t testing.TB, template string) *pgxpool.Pool {
 	pool, err := e.connect(t.Context(), name)
 	require.NoError(t, err)
 	t.Cleanup(func() { closePool(t, pool) })
+	if hostile() {
+		MakeHostile(t, pool)
+	}
 	return pool
 }
 
@@ -207,7 +210,7 @@ func (e *environment) connect(ctx context.Context, database string) (*pgxpool.Po
 		return nil, err
 	}
 	address.Path = "/" + database
-	config, err := pgxpool.ParseConfig(address.String())
+	config, err := PoolConfig(address.String())
 	if err != nil {
 		return nil, err
 	}

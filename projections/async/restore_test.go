@@ -70,7 +70,7 @@ func restore(t testing.TB, from *pgxpool.Pool, address, server string) *pgxpool.
 	}
 	dump := filepath.Join(t.TempDir(), "dump.sql")
 	tool(t, filepath.Join(bin, "pg_dump"), "--no-owner", "--file", dump, address)
-	admin, err := pgxpool.New(t.Context(), server)
+	admin, err := dbtest.Connect(t.Context(), server)
 	require.NoError(t, err)
 	defer admin.Close()
 	do(t, admin, `create database restored template template0`)
@@ -78,7 +78,7 @@ func restore(t testing.TB, from *pgxpool.Pool, address, server string) *pgxpool.
 	require.NoError(t, err)
 	target.Path = "/restored"
 	tool(t, filepath.Join(bin, "psql"), "--quiet", "--set", "ON_ERROR_STOP=1", "--file", dump, target.String())
-	pool, err := pgxpool.New(t.Context(), target.String())
+	pool, err := dbtest.Connect(t.Context(), target.String())
 	require.NoError(t, err)
 	t.Cleanup(func() { closePool(t, pool) })
 	return pool

@@ -1,0 +1,153 @@
+package pgsession
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+// defaultApplication lets the schema tell this release from earlier ones, whose sessions are named "leat".
+const defaultApplication = "leat/3"
+
+// Config describes connections to one database. Change it only before the first connection.
+type Config struct {
+	// Pool is the configuration for pgx. Its BeforeConnect and ConnConfig.AfterConnect pin the settings.
+	Pool *pgxpool.Config
+
+	pins     settings
+	sized    bool                     // the URL has pool_max_conns
+	prepares bool                     // the URL asks for named prepared statements, even through a pooler
+	preamble atomic.Pointer[preamble] // nil until a pooler is detected
+}
+
+// Parse reads a URL or a keyword/value string, which may have the parameters of pgx and its pool. Of several hosts, it
+// chooses the writable one.
+func Parse(url string) (*Config, error) {
+	c, err := ParseStandby(url)
+	if err == nil {
+		Writable(&c.Pool.ConnConfig.Config)
+	}
+	return c, err
+}
+
+// ParseStandby is Parse for a server that need not be writable.
+func ParseStandby(url string) (*Config, error) {
+	c, err := parse(url)
+	if err != nil {
+		return nil, fmt.Errorf("parse database URL: %w", redact(err))
+	}
+	pool, conn := c.Pool, &c.Pool.ConnConfig.Config
+	pool.MaxConns = max(pool.MaxConns, minPool)
+	if !c.sized {
+		pool.MaxConns = max(pool.MaxConns, defaultPool)
+	}
+	// Connections that were opened together must not expire together: each new session has to plan the functions again.
+	pool.MaxConnLifetimeJitter = cmp.Or(pool.MaxConnLifetimeJitter, pool.MaxConnLifetime)
+	pool.BeforeConnect = func(_ context.Context, config *pgx.ConnConfig) error {
+		c.adapt(config)
+		return nil
+	}
+	Survive(conn)
+	c.pins = takeSettings(conn.RuntimeParams)
+	if name := conn.RuntimeParams["application_name"]; name == "" || name == "leat" {
+		conn.RuntimeParams["application_name"] = defaultApplication
+	}
+	conn.AfterConnect = c.pin(direct)
+	return c, nil
+}
+
+func parse(url string) (*Config, error) {
+	url, err := normalize(url)
+	if err != nil {
+		return nil, err
+	}
+	raw, err := pgconn.ParseConfig(url) // still has the parameters that pgx and the pool consume
+	if err != nil {
+		return nil, err
+	}
+	if misread(raw) {
+		return nil, errMalformed
+	}
+	c := &Config{
+		sized:    raw.RuntimeParams["pool_max_conns"] != "",
+		prepares: raw.RuntimeParams["default_query_exec_mode"] == "cache_statement",
+	}
+	c.Pool, err = pgxpool.ParseConfig(url)
+	return c, err
+}
+
+// Set pins another setting, or changes the value of one. name is a lower-case constant.
+func (c *Config) Set(name, value string) { c.pins[name] = value }
+
+// Connect opens a single connection with an application_name.
+func (c *Config) Connect(ctx context.Context, application string) (*pgx.Conn, error) {
+	for {
+		config := c.Pool.ConnConfig.Copy()
+		config.RuntimeParams["application_name"] = application
+		c.adapt(config)
+		if conn, err := pgx.ConnectConfig(ctx, config); !errors.Is(err, errPooler) {
+			return conn, err
+		}
+	}
+}
+
+// Replication returns the configuration of a logical replication connection with an application_name.
+func (c *Config) Replication(application string) *pgconn.Config {
+	config := c.Pool.ConnConfig.Config.Copy()
+	config.RuntimeParams["application_name"], config.RuntimeParams["replication"] = application, "database"
+	config.AfterConnect = c.pin(dedicated)
+	return config
+}
+
+// route is what a connection assumes about its session.
+type route int
+
+const (
+	direct    route = iota // it owns the session, unless it finds a pooler
+	dedicated              // it owns the session, even through a proxy
+	shared                 // it has a session for one transaction at a time
+)
+
+var errPooler = errors.New("found a connection pooler; the next connection adapts to it")
+
+func (c *Config) pin(way route) pgconn.AfterConnectFunc {
+	return func(ctx context.Context, conn *pgconn.PgConn) error {
+		// The pool connects without a deadline. A busy pooler may queue the first query.
+		ctx, cancel := context.WithTimeout(ctx, max(c.Pool.ConnConfig.ConnectTimeout, IdleTimeout))
+		defer cancel()
+		pins, pooled, err := c.pins.resolve(ctx, conn)
+		switch {
+		case err != nil:
+			return err
+		case way == dedicated, way == direct && !pooled:
+			return conn.Exec(ctx, "set statement_timeout = 0; "+pins.join("set %s = %s", "; ")).Close()
+		}
+		if err := c.setPreamble(pins); err != nil || way == shared {
+			return err
+		}
+		return errPooler
+	}
+}
+
+// adapt prepares a new connection for the pooler, if there is one.
+func (c *Config) adapt(config *pgx.ConnConfig) {
+	if c.preamble.Load() == nil {
+		return
+	}
+	if !c.prepares {
+		config.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe
+	}
+	config.AfterConnect = c.pin(shared)
+	config.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
+		wire := newPooledWire(r, w, &c.preamble)
+		return pgproto3.NewFrontend(wire, wire)
+	}
+}

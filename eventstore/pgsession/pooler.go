@@ -1,0 +1,150 @@
+package pgsession
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"io"
+	"regexp"
+	"slices"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgproto3"
+)
+
+// preamble pins the settings for one transaction, in each of PostgreSQL's query protocols.
+type preamble struct {
+	// simple takes no snapshot, so a BEGIN after it can still choose its isolation level. pgx sends BEGIN as a simple
+	// query, except in Batch.BeginTx.
+	simple     string
+	statements int32 // in simple
+	// extended has two statements and no Sync, so it shares the transaction of what follows. SET LOCAL would log a
+	// warning here.
+	extended []byte
+}
+
+func (c *Config) setPreamble(pins settings) (err error) {
+	p := &preamble{simple: readCommitted + ";" + pins.join("set local %s = %s;", ""), statements: int32(len(pins)) + 1}
+	for _, sql := range []string{readCommitted, "select " + pins.join("set_config('%s', %s, true)", ", ")} {
+		for _, message := range []pgproto3.FrontendMessage{&pgproto3.Parse{Query: sql}, &pgproto3.Bind{}, &pgproto3.Execute{}} {
+			if p.extended, err = message.Encode(p.extended); err != nil {
+				return err
+			}
+		}
+	}
+	c.preamble.Store(p)
+	return nil
+}
+
+// header is the size of a protocol message's type and length. The length counts itself, but not the type.
+const header = 5
+
+// vacuum cannot share a transaction with other statements.
+var vacuum = regexp.MustCompile(`(?i)^(\s|--.*\n)*vacuum\b`)
+
+// pooledWire sits between pgx and a pooler. It sends the preamble with each request that begins a transaction, and
+// hides the responses to it. pgx has no hook for this, and here no caller of the pool can forget it.
+//
+// It relies on pgx to write whole requests, and to wait for ReadyForQuery before the next one.
+type pooledWire struct {
+	r        *bufio.Reader
+	w        io.Writer
+	preamble *atomic.Pointer[preamble]
+
+	idle    atomic.Bool  // the next request begins a transaction
+	pending atomic.Int32 // statements of the preamble that have not completed
+	left    int          // unread bytes of the current message
+	hidden  bool         // whether that message responds to the preamble
+}
+
+func newPooledWire(r io.Reader, w io.Writer, p *atomic.Pointer[preamble]) *pooledWire {
+	return &pooledWire{r: bufio.NewReaderSize(r, 32<<10), w: w, preamble: p}
+}
+
+func (w *pooledWire) Write(request []byte) (int, error) {
+	if !w.idle.Swap(false) {
+		return w.w.Write(request)
+	}
+	p, out := w.preamble.Load(), request
+	switch kind := request[0]; {
+	case kind == 'Q' && !vacuum.Match(request[header:]): // Query
+		out = slices.Concat(request[:header], []byte(p.simple), request[header:])
+		binary.BigEndian.PutUint32(out[1:], binary.BigEndian.Uint32(request[1:])+uint32(len(p.simple)))
+		w.pending.Store(p.statements)
+	case kind == 'P', kind == 'B': // Parse, Bind
+		out = slices.Concat(p.extended, request)
+		w.pending.Store(2)
+	}
+	n, err := w.w.Write(out)
+	return min(n, len(request)), err
+}
+
+// Read can be resumed after a timeout.
+func (w *pooledWire) Read(into []byte) (n int, err error) {
+	for err == nil {
+		switch {
+		case w.left == 0:
+			err = w.next()
+		case w.hidden:
+			n, err = w.r.Discard(w.left)
+			w.left -= n
+		default:
+			n, err = w.r.Read(into[:min(len(into), w.left)])
+			w.left -= n
+			return n, err
+		}
+	}
+	return 0, err
+}
+
+// next classifies the next message without consuming it.
+func (w *pooledWire) next() error {
+	head, err := w.r.Peek(header)
+	if err != nil {
+		return err
+	}
+	w.hidden = false
+	switch head[0] {
+	case 'Z': // ReadyForQuery; after an error, the rest of the preamble was skipped
+		if head, err = w.r.Peek(header + 1); err != nil {
+			return err
+		}
+		w.pending.Store(0)
+		w.idle.Store(head[header] == 'I')
+	case '1', '2', 'D': // ParseComplete, BindComplete, DataRow
+		w.hidden = w.pending.Load() > 0
+	case 'C': // CommandComplete
+		if w.hidden = w.pending.Load() > 0; w.hidden {
+			w.pending.Add(-1)
+		}
+	}
+	w.left = 1 + int(binary.BigEndian.Uint32(head[1:]))
+	return nil
+}
+
+// KeepsSession reports whether a connection of Connect keeps its session between transactions, as LISTEN requires. It
+// does through a proxy or a session pooler, but not through a transaction pooler.
+func (c *Config) KeepsSession(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	if c.preamble.Load() == nil {
+		return true, nil
+	}
+	other, err := c.Connect(ctx, defaultApplication)
+	if err != nil {
+		return false, err
+	}
+	defer other.Close(ctx)
+	// A transaction pooler reuses the last session or rotates them. Either way, this order shows one to both clients.
+	owners := map[uint32]*pgx.Conn{}
+	for _, client := range []*pgx.Conn{conn, conn, other, conn, other, other} {
+		var pid uint32
+		if err := client.QueryRow(ctx, `select pg_backend_pid()`).Scan(&pid); err != nil {
+			return false, err
+		}
+		if owner, seen := owners[pid]; seen && owner != client {
+			return false, nil
+		}
+		owners[pid] = client
+	}
+	return len(owners) == 2, nil
+}

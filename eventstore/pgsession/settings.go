@@ -1,0 +1,139 @@
+package pgsession
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+// IdleTimeout is how long a transaction may wait for its client before PostgreSQL ends the session. It bounds how
+// long a frozen broker holds locks.
+const IdleTimeout = 15 * time.Second
+
+// settings maps lower-case names of PostgreSQL parameters to values.
+type settings map[string]string
+
+// handshake is sent as startup parameters. PgBouncer refuses most others, but restores these for each transaction.
+var handshake = settings{
+	"client_encoding":             "UTF8",
+	"datestyle":                   "ISO, MDY",
+	"standard_conforming_strings": "on",
+	"timezone":                    "UTC",
+}
+
+// required is what correctness depends on.
+var required = settings{
+	"default_transaction_isolation": "read committed",
+
+	// Commands bound their own time, and a rebuild must run to its end.
+	"statement_timeout":    "0",
+	"lock_timeout":         "0",
+	"transaction_timeout":  "0",
+	"idle_session_timeout": "0",
+
+	"array_nulls":            "on",
+	"backslash_quote":        "safe_encoding",
+	"bytea_output":           "hex",
+	"extra_float_digits":     "1",
+	"gin_fuzzy_search_limit": "0",
+	"intervalstyle":          "postgres",
+	"quote_all_identifiers":  "off",
+	"transform_null_equals":  "off",
+
+	"client_min_messages": "notice", // a cancelled wait for a synchronous standby is only a warning
+	"exit_on_error":       "off",
+}
+
+// tunable has defaults that a parameter of the URL may override.
+var tunable = settings{
+	"idle_in_transaction_session_timeout": IdleTimeout.String(),
+
+	// Query plans are tested with these.
+	"jit":              "off",
+	"plan_cache_mode":  "auto",
+	"random_page_cost": "1.1",
+}
+
+// takeSettings returns the settings to pin, and removes them from the startup parameters.
+func takeSettings(params map[string]string) settings {
+	pins := maps.Clone(required)
+	maps.Copy(pins, tunable)
+	for spelled, value := range params {
+		name := strings.ToLower(spelled)
+		if tunable[name] != "" && value != "" {
+			pins[name] = value
+		}
+		if pins[name] != "" || handshake[name] != "" {
+			delete(params, spelled)
+		}
+	}
+	maps.Copy(params, handshake)
+	return pins
+}
+
+// join formats each name and quoted value, and joins the results.
+func (s settings) join(format, separator string) string {
+	parts := make([]string, 0, len(s))
+	for _, name := range slices.Sorted(maps.Keys(s)) {
+		parts = append(parts, fmt.Sprintf(format, name, "'"+strings.ReplaceAll(s[name], "'", "''")+"'"))
+	}
+	return strings.Join(parts, separator)
+}
+
+// Unlike SET TRANSACTION, this form does not warn outside a transaction block. It also lasts for one transaction.
+const readCommitted = `set transaction_isolation = 'read committed'`
+
+// reset_val is the configured value, whatever the session has set.
+const durability = `coalesce(nullif(s.reset_val, 'off'), 'on')
+from pg_catalog.pg_settings s
+where s.name = 'synchronous_commit'`
+
+// A standby refuses queries under a serializable default.
+const inspection = `-- pgsession.inspect
+set local statement_timeout = 0; ` + readCommitted + `;
+select pg_backend_pid(), current_setting('transaction_timeout', true), ` + durability
+
+// resolve completes the settings for the server of conn, and reports whether a pooler is in between.
+func (s settings) resolve(ctx context.Context, conn *pgconn.PgConn) (pins settings, pooled bool, err error) {
+	results, err := conn.Exec(ctx, inspection).ReadAll()
+	if err != nil {
+		return nil, false, fmt.Errorf("read session settings: %w", err)
+	}
+	if len(results) != 3 || len(results[2].Rows) != 1 {
+		return nil, false, fmt.Errorf("read session settings: unexpected response from server version %q", conn.ParameterStatus("server_version"))
+	}
+	row := results[2].Rows[0]
+	pins = settings{"synchronous_commit": string(row[2])}
+	maps.Copy(pins, s)
+	if row[1] == nil { // before PostgreSQL 17
+		delete(pins, "transaction_timeout")
+	}
+	return pins, string(row[0]) != strconv.FormatUint(uint64(conn.PID()), 10), nil
+}
+
+const durabilitySQL = `-- pgsession.durability
+select s.setting, ` + durability
+
+// FollowDurability returns a periodic task that renews the pool's connections after a configuration reload has changed
+// synchronous_commit. Without it, the pinned value would hide a stricter one until the connections expire.
+func FollowDurability(pool *pgxpool.Pool) func(context.Context) error {
+	var last string
+	return func(ctx context.Context) error {
+		var pinned, wanted string
+		if err := pool.QueryRow(ctx, durabilitySQL).Scan(&pinned, &wanted); err != nil {
+			return err
+		}
+		if wanted != pinned || last != "" && wanted != last {
+			pool.Reset()
+		}
+		last = wanted
+		return nil
+	}
+}

@@ -1,0 +1,71 @@
+package pgsession
+
+import (
+	"errors"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+var (
+	// ownScheme also matches the spellings of JDBC and SQLAlchemy.
+	ownScheme   = regexp.MustCompile(`(?i)^(jdbc:)?postgres(ql)?(\+\w+)?://`)
+	keywordForm = regexp.MustCompile(`^([\w.]+\s*=|$)`)
+	settingName = regexp.MustCompile(`^[A-Za-z_][\w.]*$`)
+	credentials = regexp.MustCompile(`(?i)://|(password|pwd)\s*=`)
+	quotation   = regexp.MustCompile(`(?s)".*"`)
+
+	errMalformed = errors.New("expected postgres://user:password@host:port/database with special characters " +
+		"percent-encoded, or keyword=value pairs separated by spaces")
+)
+
+// normalize returns a connection string in the spelling that pgx understands.
+func normalize(url string) (string, error) {
+	url = strings.TrimSpace(url)
+	if keywordForm.MatchString(url) {
+		return url, nil
+	}
+	scheme := ownScheme.FindString(url)
+	if scheme == "" {
+		return "", errMalformed
+	}
+	// In postgres://user:12/34@host/name, the host would be "user" and the database "34@host/name".
+	rest := url[len(scheme):]
+	address, _, _ := strings.Cut(rest, "?")
+	if _, name, _ := strings.Cut(address, "/"); strings.Contains(name, "@") {
+		return "", errors.New("there is an @ after the host: write / as %2F in a password, and @ as %40 in a name")
+	}
+	return "postgres://" + rest, nil
+}
+
+// misread reports whether part of a password may have ended up in a field that errors show.
+func misread(config *pgconn.Config) bool {
+	badHost := func(host string) bool {
+		return credentials.MatchString(host) || !strings.HasPrefix(host, "/") && strings.ContainsAny(host, "@;=")
+	}
+	for name, value := range config.RuntimeParams {
+		if !settingName.MatchString(name) || credentials.MatchString(value) {
+			return true
+		}
+	}
+	return credentials.MatchString(config.User) || credentials.MatchString(config.Database) || badHost(config.Host) ||
+		slices.ContainsFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool { return badHost(f.Host) })
+}
+
+// redact removes the connection string and its fragments from a parse error: pgx cannot find the password in a
+// malformed one.
+func redact(err error) error {
+	parse, ok := errors.AsType[*pgconn.ParseConfigError](err)
+	if !ok {
+		return err
+	}
+	bare := *parse
+	bare.ConnString = ""
+	text := quotation.ReplaceAllString(strings.TrimPrefix(bare.Error(), "cannot parse ``: "), "…")
+	if credentials.MatchString(text) {
+		return errMalformed
+	}
+	return errors.New(text)
+}
