@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"golang.org/x/sync/errgroup"
 
+	"leat/commands/internal/access"
 	"leat/commands/internal/core"
 	"leat/commands/internal/routing"
 	"leat/eventstore"
@@ -44,6 +45,7 @@ type Config struct {
 // returned. Leases, delays and expiry need Run as well.
 type Broker struct {
 	Declarations
+	sessions
 	cfg       Config
 	env       *core.Env
 	channels  channelCache
@@ -132,7 +134,8 @@ func New(cfg Config) *Broker {
 	b.env = &core.Env{
 		Pool: cfg.Pool, Logger: cfg.Logger, Notifier: cfg.Notifier, Tasks: cfg.Tasks, Work: cfg.Work, Enter: b.enter, Stopping: b.stopping,
 	}
-	b.Declarations = Declarations{db: cfg.Pool, enter: b.enter, channels: &b.channels, gone: b.gone}
+	b.Declarations = b.newDeclarations()
+	b.sessions = access.NewSessions(b.env)
 	b.workers = workers{functions: make(chan func()), stopping: b.stopping}
 	b.standard = b.newPublisher(standardBatches, batchItems, 0)
 	b.fifo = b.newPublisher(fifoBatches, batchItems, fifoPatience)

@@ -50,7 +50,7 @@ func TestExchanges(t *testing.T) {
 	require.Equal(t, commands.Topic, e.Type)
 	require.Empty(t, e.Mode)
 	require.Equal(t, []string{`{"kind": "exchange", "mode": "topic", "name": "e", "audited": false}`}, texts(t, b.pool, `
-		select (e.data - '{declared_at,dedup_window,producers,publish_rate}'::text[])::text from leat.events e where e.kind = 'channel.declared'`))
+		select (e.data - '{version,id,declared_at,dedup_window,producers,publish_rate}'::text[])::text from leat.events e where e.kind = 'channel.declared'`))
 
 	minute := time.Minute
 	for field, spec := range map[string]commands.ChannelSpec{

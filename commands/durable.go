@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/commands/internal/catalog"
 	"leat/eventstore"
 )
 
@@ -82,10 +83,8 @@ left join leat.stream_producers l on l.channel_id = c.id and l.producer = ''
 where c.name = $1 and c.deleted_at is null and c.kind = 'stream'`
 
 	noteProducerSQL = `-- commands.noteProducer
-insert into leat.stream_producers (channel_id, producer, epoch, seq)
-values ($1, $2, $3, $4)
-on conflict (channel_id, producer) do update
-set (epoch, seq) = row(excluded.epoch, excluded.seq)`
+select leat_core.record_catalog('producer.advanced', $1, nullif($5, ''),
+    jsonb_build_object('producer', $2::text, 'epoch', $3::bigint, 'seq', $4::text))`
 
 	// A commit waits for the disk and for the synchronous standby only if the transaction has written something.
 	confirmSQL = `-- commands.confirm
@@ -172,10 +171,10 @@ func (b *Broker) appendDurable(ctx context.Context, tx pgx.Tx, a *DurableAppend,
 	var notes []statement
 	if a.Producer != "" {
 		s.Epoch, s.Seq = a.Epoch, a.Seq
-		notes = append(notes, noRow(noteProducerSQL, s.Channel, a.Producer, a.Epoch, strconv.FormatInt(a.Seq, 10)))
+		notes = append(notes, noRow(noteProducerSQL, s.Channel, a.Producer, a.Epoch, strconv.FormatInt(a.Seq, 10), a.Actor))
 	}
 	if a.StreamSeq != "" {
-		notes = append(notes, noRow(noteProducerSQL, s.Channel, "", 0, a.StreamSeq))
+		notes = append(notes, noRow(noteProducerSQL, s.Channel, "", 0, a.StreamSeq, a.Actor))
 	}
 	if a.Close {
 		s.Closed = true
@@ -265,11 +264,8 @@ func (b *Broker) DeclareDurable(ctx context.Context, actor string, spec DurableS
 				return err
 			}
 		}
-		d := Declarations{
-			db: savepoints{tx}, enter: func() (func(), error) { return func() {}, nil }, channels: &channelCache{}, gone: func(string) {},
-		}
 		var channel Channel
-		channel, created, err = d.DeclareChannel(ctx, actor, ChannelSpec{
+		channel, created, err = catalog.InTx(b.Declarations, tx).DeclareChannel(ctx, actor, ChannelSpec{
 			Name: spec.Name, Kind: Stream, Policy: PolicyPatch{DeleteAfter: spec.DeleteAfter}, Durable: &spec.Stream,
 		})
 		if err != nil || !created {

@@ -80,42 +80,34 @@ $$;
 -- headers: pairs that the message must have: all of them, or any one if header_mode is any. The
 --   value null stands for any value.
 -- rewrite_key: the routing key of the copies; null keeps the key of the message.
-create function leat_core.declare_link(
-    source      text,
-    target      text,
-    match       text,
-    pattern     text,
-    headers     jsonb,
-    header_mode text,
-    rewrite_key text,
-    enabled     boolean,
-    actor       text,
-    out link    leat.links,
-    out created boolean)
+-- source_id, target_id: preconditions; if given, the names must still belong to these channels.
+create function leat_core.declare_link(source text, target text, spec leat.links, actor text, out link leat.links, out created boolean)
 language plpgsql set search_path = '' set lock_timeout = '10s' set enable_seqscan = off as $$
 declare
     from_  leat.channels;
     to_    leat.channels;
     fixed  text;
     way    text;
-    wanted leat.links;
+    wanted leat.links := spec;
 begin
-    perform pg_advisory_xact_lock(leat_core.lock_class('topology'), 1);
+    perform leat_core.lock_topology();
     from_ := leat_core.live_channel(source, 'source');
     to_ := leat_core.live_channel(target, 'target');
+    if from_.id <> spec.source_id then
+        raise exception 'There is no channel %.', to_json(source) using errcode = 'LE002', column = 'source';
+    elsif to_.id <> spec.target_id then
+        raise exception 'There is no channel %.', to_json(target) using errcode = 'LE002', column = 'target';
+    end if;
     fixed := case from_.mode when 'direct' then 'exact' when 'fanout' then 'all' when 'topic' then 'topic' when 'headers' then 'headers' end;
-    if match <> fixed and match <> 'unmatched' then
+    if spec.match <> fixed and spec.match <> 'unmatched' then
         raise exception 'match.type must be %, because % is a % exchange', fixed, source, from_.mode
             using errcode = 'LE003', column = 'match.type';
     end if;
     wanted.source_id := from_.id;
     wanted.target_id := to_.id;
-    wanted.match := coalesce(match, fixed, 'all');
-    wanted.pattern := pattern;
-    wanted.headers := headers;
-    wanted.header_mode := coalesce(header_mode, case when wanted.match = 'headers' then 'all' end);
-    wanted.rewrite_key := rewrite_key;
-    wanted.enabled := coalesce(enabled, true);
+    wanted.match := coalesce(spec.match, fixed, 'all');
+    wanted.header_mode := coalesce(spec.header_mode, case when wanted.match = 'headers' then 'all' end);
+    wanted.enabled := coalesce(spec.enabled, true);
 
     select l.* into link
     from leat.links l
@@ -127,11 +119,11 @@ begin
       and coalesce(l.header_mode, '') = coalesce(wanted.header_mode, '');
     if found then
         created := false;
-        if declare_link.rewrite_key is not null and link.rewrite_key is distinct from declare_link.rewrite_key then
+        if spec.rewrite_key is not null and link.rewrite_key is distinct from spec.rewrite_key then
             raise exception 'Link % exists with %, not rewriteKey %. Alter it, or delete it first.', link.id,
-                coalesce('rewriteKey ' || to_json(link.rewrite_key), 'no rewriteKey'), to_json(declare_link.rewrite_key)
+                coalesce('rewriteKey ' || to_json(link.rewrite_key), 'no rewriteKey'), to_json(spec.rewrite_key)
                 using errcode = 'LE021', column = 'rewriteKey';
-        elsif link.enabled <> declare_link.enabled then
+        elsif link.enabled <> spec.enabled then
             raise exception 'Link % exists and is %. Alter it instead.', link.id, case when link.enabled then 'enabled' else 'disabled' end
                 using errcode = 'LE021', column = 'enabled';
         end if;
@@ -164,7 +156,9 @@ create function leat.declare_link(
     out created boolean)
 language sql security definer set search_path = '' as $$
     select d.link, d.created
-    from leat_core.declare_link(source, target, match, pattern, headers, header_mode, rewrite_key, enabled, leat_core.sql_actor(actor)) d
+    from leat_core.change_catalog(jsonb_build_array(jsonb_build_object('op', 'declare_link', 'source', source, 'target', target,
+        'match', match, 'pattern', pattern, 'headers', headers, 'header_mode', header_mode, 'rewrite_key', rewrite_key,
+        'enabled', enabled)), leat_core.sql_actor(actor)) d
 $$;
 comment on function leat.declare_link is 'Makes a link from an exchange or queue to another channel, or finds that it exists.';
 
@@ -176,7 +170,7 @@ declare
     link  leat.links;
     fault text;
 begin
-    perform pg_advisory_xact_lock(leat_core.lock_class('topology'), 1);
+    perform leat_core.lock_topology();
     select l.* into link from leat.links l where l.id = change_link.id;
     if not found and kind <> 'link.declared' then
         raise exception 'There is no link %.', coalesce(id::text, 'null') using errcode = 'LE020';
@@ -200,28 +194,20 @@ begin
         end;
     if fault is not null then
         raise exception '%', fault using errcode = 'LE003', column = split_part(fault, ' ', 1);
-    elsif kind = 'link.altered' and exists (select from leat.links l where l = link) then
+    elsif kind = 'link.altered' and exists (select from leat.links l where l.id = link.id and l = link) then
         return link;
     elsif kind = 'link.deleted' then
         -- Waits for open publishes that may have sent copies along the link. Without the link,
         -- leat_core.delete_channel would not wait for these publishes when it deletes the target.
-        perform pg_advisory_xact_lock(leat_core.lock_class('channel'), w.channel_id)
-        from (select w.channel_id from leat_core.walk_links(link.source_id, true) w order by 1) w;
+        perform leat_core.exclude_publishes(link.source_id);
     end if;
-    perform leat_core.append(kind, link.source_id, actor, null, (
-        select jsonb_object_agg(e.key, e.value) || jsonb_build_object(
-            'source', (select c.name from leat.channels c where c.id = link.source_id),
-            'target', (select c.name from leat.channels c where c.id = link.target_id))
-        from jsonb_each(to_jsonb(link)) e
-        where e.value <> 'null'));
-    delete from leat.links l where l.id = link.id;
-    if kind <> 'link.deleted' then
-        insert into leat.links select link.*;
-    end if;
-    update leat.channels c
-    set linked = not c.linked
-    where c.id = link.source_id
-      and c.linked <> exists (select from leat.links l where l.source_id = c.id and l.enabled);
+    perform leat_core.record_catalog(kind, link.source_id, actor, jsonb_strip_nulls(jsonb_build_object(
+        'id', link.id, 'source_id', link.source_id, 'target_id', link.target_id,
+        'source', (select c.name from leat.channels c where c.id = link.source_id),
+        'target', (select c.name from leat.channels c where c.id = link.target_id),
+        'match', link.match, 'pattern', link.pattern, 'header_mode', link.header_mode, 'rewrite_key', link.rewrite_key,
+        'enabled', link.enabled, 'declared_at', link.declared_at))
+        || case when link.headers is null then '{}' else jsonb_build_object('headers', link.headers) end); -- its nulls mean any value
     return link;
 end
 $$;
@@ -235,13 +221,15 @@ begin
         raise exception 'patch must be an object of enabled (a boolean) and rewrite_key (a string or null)'
             using errcode = 'LE003', column = 'patch';
     end if;
-    return leat_core.change_link('link.altered', id, patch, leat_core.sql_actor(actor));
+    return (
+        select d.link
+        from leat_core.change_catalog(jsonb_build_array(jsonb_build_object('op', 'alter_link', 'id', id, 'patch', patch)), leat_core.sql_actor(actor)) d);
 end
 $$;
 comment on function leat.alter_link is 'Changes enabled or rewrite_key of a link. If rewrite_key is null, copies keep the key of the message.';
 
 create function leat.delete_link(id integer, actor text default null) returns void
 language sql security definer set search_path = '' as $$
-    select leat_core.change_link('link.deleted', id, '{}', leat_core.sql_actor(actor))
+    select from leat_core.change_catalog(jsonb_build_array(jsonb_build_object('op', 'delete_link', 'id', id)), leat_core.sql_actor(actor))
 $$;
 comment on function leat.delete_link is 'Deletes a link.';

@@ -59,9 +59,6 @@ func (s statement) then(do func() error) statement {
 // run executes statements in one round trip. They share one transaction: that of db, or a
 // new one if db is a pool.
 func run(ctx context.Context, db querier, statements ...statement) error {
-	if s, ok := db.(savepoints); ok {
-		return s.run(ctx, statements)
-	}
 	if len(statements) == 1 {
 		one := statements[0]
 		rows, err := db.Query(ctx, one.sql, one.args...)

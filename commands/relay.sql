@@ -24,7 +24,7 @@ declare
     relay  leat.relays;
     target leat.channels;
 begin
-    perform pg_advisory_xact_lock(leat_core.lock_class('topology'), 1);
+    perform leat_core.lock_topology();
     select r.* into relay from leat.relays r where r.name = declare_relay.name;
     created := not found;
     if not created then
@@ -42,12 +42,49 @@ begin
     relay.max_offset := 0;
     relay.parts := array[row('0', 0, null, null, 1, 9223372036854775807)::leat.relay_part];
     relay := leat_core.place_relay(relay);
-    insert into leat.relays (name, source, channel_id, key, remove, every, parts, max_offset, cluster, relation, node)
-    values (name, source, target.id, key, remove, every, case when latest then relay.parts[3:] else relay.parts end,
-        relay.max_offset, relay.cluster, relay.relation, relay.node);
-    perform leat_core.append('relay.declared', target.id, actor, null, jsonb_build_object('relay', name, 'table', source,
+    relay.name := name;
+    relay.moved := 0;
+    if latest then
+        relay.parts := relay.parts[3:];
+    end if;
+    perform leat_core.record_catalog('relay.declared', target.id, actor, leat_core.relay_progress(relay) || jsonb_build_object('table', source,
         'key', key, 'delete', remove, 'everyMicros', (extract(epoch from every) * 1000000)::bigint, 'from', case when latest then 'latest' else 'earliest' end));
 end
+$$;
+
+-- Returns the payload of relay.advanced.
+create function leat_core.relay_progress(r leat.relays) returns jsonb
+language sql stable as $$
+    select jsonb_build_object('relay', r.name, 'parts', r.parts, 'max_offset', r.max_offset, 'cluster', r.cluster::text,
+        'relation', r.relation, 'node', r.node, 'moved', r.moved, 'moved_at', r.moved_at, 'restored_at', r.restored_at)
+$$;
+
+-- Locks a relay, and returns it.
+create function leat_core.hold_relay(name text) returns leat.relays
+language plpgsql set search_path = '' as $$
+declare
+    relay leat.relays;
+begin
+    select r.* into relay from leat.relays r where r.name = hold_relay.name for update;
+    if not found then
+        raise exception 'There is no relay %.', to_json(name) using errcode = 'LE060';
+    end if;
+    return relay;
+end
+$$;
+
+create function leat_core.skip_relay(relay text, skip bigint, actor text) returns void
+language sql set search_path = '' as $$
+    select leat_core.record_catalog('relay.skipped', r.channel_id, actor,
+        jsonb_strip_nulls(jsonb_build_object('relay', r.name, 'offset', skip, 'failure', r.failure)))
+    from leat_core.hold_relay(relay) r
+    cross join lateral leat_core.relay_step(r.name, 1, skip)
+$$;
+
+create function leat_core.delete_relay(relay text, actor text) returns void
+language sql set search_path = '' as $$
+    select leat_core.record_catalog('relay.deleted', r.channel_id, actor, jsonb_build_object('relay', r.name, 'moved', r.moved))
+    from leat_core.hold_relay(relay) r
 $$;
 
 -- Returns the relay with a place that is valid in its table. The old place is not valid if
@@ -257,19 +294,14 @@ begin
             relay.parts[1].after_offset := offsets[n];
         end if;
     end if;
-    if relay is distinct from before or (relay.failure is not null and failure is null) then
-        update leat.relays r
-        set parts = relay.parts,
-            max_offset = relay.max_offset,
-            cluster = relay.cluster,
-            relation = relay.relation,
-            node = relay.node,
-            moved = r.moved + relay_step.moved,
-            moved_at = case when relay_step.moved > 0 then clock_timestamp() else r.moved_at end,
-            restored_at = case when restored then clock_timestamp() else r.restored_at end,
-            failure = case when relay_step.failure is not null then r.failure end,
-            failed_at = case when relay_step.failure is not null then r.failed_at end
-        where r.name = relay.name;
+    relay.moved := relay.moved + moved;
+    relay.moved_at := case when moved > 0 then clock_timestamp() else relay.moved_at end;
+    relay.restored_at := case when restored then clock_timestamp() else relay.restored_at end;
+    if relay is distinct from before then
+        perform leat_core.record_catalog('relay.advanced', relay.channel_id, 'leat', leat_core.relay_progress(relay));
+    end if;
+    if relay.failure is not null and failure is null then
+        update leat.relays r set failure = null, failed_at = null where r.name = relay.name;
     end if;
 end
 $$;

@@ -9,6 +9,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"leat/commands/internal/check"
+	"leat/commands/internal/schedule"
+	"leat/commands/internal/stmt"
 	"leat/eventstore"
 )
 
@@ -84,9 +87,7 @@ where s.name = $1 and s.next_at = $2
 for update of s skip locked`
 
 const moveScheduleSQL = `-- commands.moveSchedule
-update leat.schedules s
-set next_at = $2, due_at = $3, message_id = $4, failure = null, failed_at = null
-where s.name = $1`
+select leat_core.advance_schedule($1, $2, $3, $4)`
 
 // The runs from the first time up to the last one had no message.
 const skipRunsSQL = `-- commands.skipRuns
@@ -102,17 +103,12 @@ select set_config('lock_timeout', '250ms', true)`
 func (b *Broker) runSchedule(ctx context.Context, s due) error {
 	ctx, cancel := context.WithTimeout(ctx, scheduleTimeout)
 	defer cancel()
-	spec, err := parseCron(s.Cron)
+	at, err := schedule.Parse(s.Cron, s.Zone)
 	if err != nil {
 		return err
 	}
-	zone, err := parseZone(s.Zone)
-	if err != nil {
-		return err
-	}
-	at := timetable{spec, zone}
-	last := at.last(s.At, s.Now)
-	next := at.next(last)
+	last := at.Last(s.At, s.Now)
+	next := at.Next(last)
 	if next.IsZero() {
 		return errors.New("the cron expression is not due again")
 	}
@@ -160,4 +156,30 @@ func (b *Broker) noteSchedule(ctx context.Context, s due, failure error) {
 	if _, err := b.cfg.Pool.Exec(ctx, failScheduleSQL, s.Name, toStorable(failure.Error()), s.At); err != nil && !eventstore.Unreachable(err) {
 		b.cfg.Logger.Warn("store the failure of a schedule", "schedule", s.Name, "error", err)
 	}
+}
+
+// NextRuns returns the next n times at which a schedule is due, from the first one on.
+func NextRuns(cron, zone string, first time.Time, n int) ([]time.Time, error) {
+	at, err := schedule.Parse(cron, zone)
+	if err != nil {
+		return nil, err
+	}
+	return at.Runs(first, n), nil
+}
+
+// checkScheduled is catalog.Host.CheckMessage. It bypasses the cache, because db may be a transaction
+// that has just declared the channel.
+func checkScheduled(ctx context.Context, db stmt.Querier, all *check.Faults, s ScheduleSpec) (now time.Time, err error) {
+	ch, err := (&channelCache{byName: map[string]channel{}}).find(ctx, db, s.Channel)
+	if err != nil {
+		return now, err
+	}
+	if err := stmt.QueryRow(ctx, db, clockSQL, nil, &now); err != nil {
+		return now, err
+	}
+	var f faults
+	m := Message{RoutingKey: s.RoutingKey, Payload: s.Payload, ContentType: s.ContentType, Headers: s.Headers, Priority: s.Priority, TTL: s.TTL}
+	m.check(&f, -1, ch, now, apiPayload)
+	all.List = append(all.List, f.list...)
+	return now, nil
 }

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
 )
 
 const touchSQL = `-- commands.touch
@@ -46,10 +48,10 @@ select array(
             where u.channel_id = c.id and (u.consumers > 0 or u.used_until > clock_timestamp() - c.delete_after)) then false
         else not leat_core.channel_in_use(c, true) end
     limit 500)`
-	deleteUnusedSQL = `-- commands.deleteUnused
-select leat_core.delete_channel(c.name, true, nullif($2, ''), true)
+	unusedIDSQL = `-- commands.unusedID
+select c.id
 from leat.channels c
-where c.name = $1 and c.deleted_at is null and c.kind in ('queue', case when $3 then 'stream' end) and (not $3 or not leat_core.channel_in_use(c, true))`
+where c.name = $1 and c.deleted_at is null and c.kind in ('queue', case when $2 then 'stream' end)`
 )
 
 // DeleteUnused deletes a queue with everything in it, if it has no consumer at any broker.
@@ -69,13 +71,14 @@ func (b *Broker) DeleteUnused(ctx context.Context, actor, queue string) (deleted
 
 // deleteUnused is DeleteUnused. With expired, the time of the queue or stream must be over, too.
 func (b *Broker) deleteUnused(ctx context.Context, actor, queue string, expired bool) (deleted bool, err error) {
-	err = b.change(ctx, oneRow(deleteUnusedSQL, []any{queue, actor, expired}, &deleted), 0, queue)
-	if isGone(err) || errors.Is(err, pgx.ErrNoRows) { // another broker has deleted it, or somebody uses it now
+	unused := Precondition{Unused: true, Idle: expired}
+	if err = queryRow(ctx, b.cfg.Pool, unusedIDSQL, []any{queue, expired}, &unused.ID); err == nil {
+		_, err = b.Change(ctx, actor, DeleteChannel{Name: queue, Force: true, If: unused})
+	}
+	if isGone(err) || errors.Is(err, pgx.ErrNoRows) || errors.Is(err, &eventstore.Error{Code: eventstore.ChannelInUse}) {
 		return false, nil
 	}
-	b.channels.forget(queue)
-	b.gone(queue)
-	return deleted, err
+	return err == nil, err
 }
 
 // After an error, the next look for expired queues waits, because a deletion holds up declarations.

@@ -90,7 +90,7 @@ func TestDeleteAfter(t *testing.T) {
 	used := []string{"altered", "auto", "consumed", "declared", "orphan", "polled", "polled-in-sql", "touched"}
 	b.remain(used...)
 	require.Equal(t, []string{`leat {"reason": "unused", "messages": 1}`},
-		texts(t, b.pool, `select actor || ' ' || data from leat.events where kind = 'channel.deleted' and data @> '{"messages": 1}'`))
+		texts(t, b.pool, `select actor || ' ' || (data - 'version') from leat.events where kind = 'channel.deleted' and data @> '{"messages": 1}'`))
 
 	c.Close()
 	b.consume(commands.ConsumeRequest{Queue: "auto", Prefetch: 1}).Close()

@@ -74,6 +74,11 @@ const (
 
 	ConfigApplied Kind = "config.applied" // a configuration file was applied; the event holds it
 
+	CatalogSnapshot  Kind = "catalog.snapshot"  // a page of the catalog as of a position, where a rebuild can start
+	ProducerAdvanced Kind = "producer.advanced" // a stream accepted a numbered request of a Durable Streams producer
+	RelayAdvanced    Kind = "relay.advanced"    // a relay moved its position in its table
+	ScheduleAdvanced Kind = "schedule.advanced" // a schedule published its message, and has a new due time
+
 	ProjectionStopped        Kind = "projection.stopped"         // an operator stopped a projection
 	ProjectionStarted        Kind = "projection.started"         // an operator started a projection again
 	ProjectionFailed         Kind = "projection.failed"          // a projection waits at an event that it cannot process
@@ -100,7 +105,7 @@ var kinds = []Kind{
 	ProjectionStopped, ProjectionStarted, ProjectionFailed, ProjectionRetried, ProjectionSkipped,
 	ProjectionRebuildStarted, ProjectionRebuilt,
 	UserCreated, UserAltered, UserDeleted, UserLoggedIn, UserLoggedOut, TokenCreated, TokenRevoked, AccessDenied, AccessRead,
-	ConfigApplied,
+	ConfigApplied, CatalogSnapshot, ProducerAdvanced, RelayAdvanced, ScheduleAdvanced,
 }
 
 // Kinds lists all kinds that this version writes.

@@ -218,7 +218,8 @@ type droppedData struct {
 }
 
 const logBaseSQL = `-- eventstore.logBase
-select leat_core.log_base($1)`
+select leat_core.log_base($1)
+from leat_core.snapshot_catalog($1)`
 
 const dropLogSQL = `-- eventstore.dropLog
 select leat_core.drop_log($1, $2, $3, $4::jsonb || $5::jsonb)`

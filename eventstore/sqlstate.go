@@ -60,6 +60,12 @@ var raised = map[string]Code{
 	"LE090": ProducerRefused,
 	"LE091": BatchTooLarge,
 	"LE092": QueueFull,
+	"LE100": UserNotFound,
+	"LE101": UserConflict,
+	"LE102": TokenNotFound,
+	"LE103": NoAdmin,
+	"LE104": ScheduleNotFound,
+	"LE105": MirrorNotFound,
 }
 
 // FromPg converts an error of the database, or of the connection to it, to an *Error. It

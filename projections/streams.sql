@@ -22,15 +22,20 @@ language sql stable set search_path = '' as $$
         cross join lateral jsonb_each(e.data -> 'streams') s
         where e.channel_id is null and e.message_ids is not null and e.kind = 'log.restored' and e.position <= upto
         group by s.key
+    ), dropped_epochs as materialized ( -- where format 1 kept them
+        select k.channel_id, jsonb_object_agg(k.epoch, k.began) as epochs
+        from jsonb_to_recordset((select s.data -> 'epochs' from leat.dropped_state s)) k (channel_id integer, epoch bigint, began bigint)
+        group by k.channel_id
     ), ends as materialized (
         select c.id, coalesce(t.first_offset, b.first_offset, 0) as first_offset, coalesce(t.bytes, b.first_bytes, 0) as first_bytes,
             greatest(coalesce(m.next_offset, b.next_offset, 0), t.first_offset) as next_offset,
-            coalesce(c.durable_stream #> '{fork,epochs}', '{}') || coalesce(b.epochs, '{}') || coalesce(r.epochs, '{}') as epochs,
+            coalesce(c.durable_stream #> '{fork,epochs}', '{}') || coalesce(b.epochs, d.epochs, '{}') || coalesce(r.epochs, '{}') as epochs,
             coalesce(b.closed, false) or exists (
                 select from leat.events e
                 where e.channel_id = c.id and e.kind = 'stream.closed' and e.position <= upto and leat_core.is_rare(e.kind, e.data)) as closed
         from leat.channels c
         left join before b on b.channel_id = c.id
+        left join dropped_epochs d on d.channel_id = c.id
         left join restored r on r.channel_id = c.id
         left join lateral (
             select (e.data ->> 'firstOffset')::bigint as first_offset, (e.data ->> 'bytes')::bigint as bytes
@@ -167,6 +172,7 @@ language sql stable set search_path = '' as $$
             from leat.events e
             cross join lateral jsonb_populate_record(null::leat.republishes, jsonb_build_object('id', e.position) || e.data) t
             where e.kind in ('republish.started', 'republish.resumed', 'republish.advanced', 'republish.finished') and leat_core.is_rare(e.kind, e.data)
+              and e.data ? 'target_id' -- format 1 has other payloads, and its upgrade appends a current one
             order by t.id, e.position desc
         ) r
         where r.id >= coalesce((select b.first_position from leat.log_begin b), 1)

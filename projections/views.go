@@ -29,7 +29,7 @@ func New(pool *pgxpool.Pool, logger *slog.Logger) *Views {
 }
 
 // Difference is a message or a circuit whose view differs from the log. With MessageID 0 it
-// is a stream or a replication point. A side is nil if it does not have the object at all.
+// is a stream, a replication point or a row of the catalog. A side is nil if it does not have the object at all.
 type Difference struct {
 	MessageID eventstore.MessageID
 	ChannelID eventstore.ChannelID
@@ -51,6 +51,8 @@ func (v *Views) Alive(ctx context.Context) (bool, error) {
 const verifySQL = `-- projections.verify
 select message_id, channel_id, log, view
 from leat_core.verify_views($1)
+union all
+select * from leat_core.verify_catalog() where not $1
 order by message_id
 limit $2`
 
@@ -125,7 +127,7 @@ from leat.queue_runs r`
 )
 
 // Rebuild empties the live views and fills them from the log. It returns the number of
-// their messages. It restores streams, replication points and republishes if they differ from the log.
+// their messages. It restores the catalog, streams, replication points and republishes if they differ from the log.
 // Polls and settlements wait meanwhile. If the process is killed, the next broker rebuilds
 // the views, as after a crash.
 //
@@ -134,6 +136,9 @@ from leat.queue_runs r`
 // session.
 func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) {
 	wait = cmp.Or(wait, defaultWait)
+	if err := v.restoreCatalog(ctx, wait); err != nil {
+		return 0, fmt.Errorf("restore the catalog: %w", err)
+	}
 	alive, err := v.Alive(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("look at queue views: %w", err)

@@ -29,7 +29,7 @@ type Permission struct {
 const usersSQL = `-- queries.Users
 select u.name,
        u.role,
-       coalesce(u.password, ''),
+       coalesce((select w.hash from leat.passwords w where w.user_name = u.name), ''),
        u.disabled,
        u.claims,
        u.created_at,
@@ -84,7 +84,7 @@ select t.id,
        t.expires_at,
        t.last_used_at,
        t.revoked_at,
-       t.secret,
+       (select s.digest from leat.token_secrets s where s.id = t.id),
        interval '0'
 from leat.tokens t
 where $1::text is null or t.user_name = $1

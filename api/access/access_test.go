@@ -89,7 +89,7 @@ func TestLostChange(t *testing.T) {
 		require.NoError(t, guard.Refresh(t.Context()))
 	}
 	broker := commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)})
-	exec(`update leat.users set password = 'hash'`) // so that the token is not the last way in
+	exec(`insert into leat.passwords select name, 'hash' from leat.users`) // so that the token is not the last way in
 	exec(`create table before as select version from leat.access`)
 	_, err := broker.CreateUser(t.Context(), "test", commands.UserSpec{Name: "lost"})
 	require.NoError(t, err)
@@ -238,8 +238,7 @@ func BenchmarkIdentify(b *testing.B) {
 		b.Run(fmt.Sprint(tokens), func(b *testing.B) {
 			pool, guard, secret := setup(b)
 			_, err := pool.Exec(b.Context(), `
-				insert into leat.tokens (id, user_name, secret, label)
-				select 'token' || n, 'ann', sha256(n::text::bytea), '' from generate_series(2, $1::integer) n`, tokens)
+				select leat_core.create_token('token' || n, 'ann', sha256(n::text::bytea), '', null, 'test') from generate_series(2, $1::integer) n`, tokens)
 			require.NoError(b, err)
 			_, err = pool.Exec(b.Context(), `update leat.access set version = gen_random_uuid()`)
 			require.NoError(b, err)

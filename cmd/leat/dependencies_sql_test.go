@@ -21,8 +21,8 @@ var sqlExceptions = []string{
 	"eventstore/retention.go checkpoint",
 	"eventstore/retention.go log_base",
 	"eventstore/retention.go log_pins",
+	"eventstore/retention.go snapshot_catalog",
 	"queries/relays.go relay_rows",
-	"queries/declared.go new_channel",
 }
 
 var (

@@ -42,7 +42,7 @@ func TestThousandClientsReconnect(t *testing.T) {
 		tokens[i], ids[i], digests[i] = secret.Reveal(), secret.ID, digest[:]
 	}
 	_, err = pool.Exec(t.Context(), `
-		insert into leat.tokens (id, user_name, secret, label) select id, 'ann', secret, '' from unnest($1::text[], $2::bytea[]) t (id, secret)`, ids, digests)
+		select leat_core.create_token(id, 'ann', secret, '', null, 'test') from unnest($1::text[], $2::bytea[]) t (id, secret)`, ids, digests)
 	require.NoError(t, err)
 	_, err = pool.Exec(t.Context(), `update leat.access set version = gen_random_uuid()`)
 	require.NoError(t, err)

@@ -1,4 +1,5 @@
-package commands
+// Package schedule computes when schedules are due.
+package schedule
 
 import (
 	"errors"
@@ -7,10 +8,12 @@ import (
 	_ "time/tzdata" // for machines without time zones
 
 	"github.com/netresearch/go-cron"
+
+	"leat/commands/internal/check"
 )
 
-// timetable is a cron expression in a time zone.
-type timetable struct {
+// Timetable is a cron expression in a time zone.
+type Timetable struct {
 	of   cron.Schedule
 	zone *time.Location
 }
@@ -19,6 +22,33 @@ type timetable struct {
 // enough. It also takes seconds as the first of six fields, and L, W and #.
 var parser = cron.MustNewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow |
 	cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.Extended)
+
+// Check parses a cron expression and a time zone. The result is valid only if it adds no fault.
+func Check(f *check.Faults, expression, zone string) (t Timetable) {
+	var err error
+	if t.of, err = parseCron(expression); err != nil {
+		f.Invalid(-1, "cron", "%v", err)
+	}
+	if t.zone, err = parseZone(zone); err != nil {
+		f.Invalid(-1, "zone", "%v", err)
+	}
+	return t
+}
+
+// Parse parses a cron expression and a time zone.
+func Parse(expression, zone string) (Timetable, error) {
+	var f check.Faults
+	t := Check(&f, expression, zone)
+	return t, f.Err()
+}
+
+// Runs returns n runs, from the first one on.
+func (t Timetable) Runs(first time.Time, n int) (runs []time.Time) {
+	for run := first.In(t.zone); len(runs) < n && !run.IsZero(); run = t.Next(run) {
+		runs = append(runs, run)
+	}
+	return runs
+}
 
 func parseCron(text string) (cron.Schedule, error) {
 	if strings.Contains(text, "=") {
@@ -35,11 +65,11 @@ func parseZone(name string) (*time.Location, error) {
 	return time.LoadLocation(name)
 }
 
-// next returns the first run after a time, or zero if there is none for years.
+// Next returns the first run after a time, or zero if there is none for years.
 //
 // When the clock goes forward, a run in the hour that it skips comes an hour later. When the clock goes back, a run
 // in the hour that it repeats comes once. But a timetable with a run each hour goes on in both hours.
-func (t timetable) next(after time.Time) time.Time {
+func (t Timetable) Next(after time.Time) time.Time {
 	next := t.of.Next(after.In(t.zone))
 	for t.repeats(next) {
 		next = t.of.Next(next)
@@ -48,7 +78,7 @@ func (t timetable) next(after time.Time) time.Time {
 }
 
 // repeats reports whether the clock shows a time for the second time, and the first time was enough.
-func (t timetable) repeats(at time.Time) bool {
+func (t Timetable) repeats(at time.Time) bool {
 	changed, _ := at.ZoneBounds()
 	if changed.IsZero() {
 		return false
@@ -64,16 +94,16 @@ func (t timetable) repeats(at time.Time) bool {
 	return !runs(shown.Add(-back)) && !runs(shown.Add(back))
 }
 
-// last returns the last run up to now. The run at first is not after now.
-func (t timetable) last(first, now time.Time) time.Time {
+// Last returns the last run up to now. The run at first is not after now.
+func (t Timetable) Last(first, now time.Time) time.Time {
 	last := first
 	for back := time.Second; now.Add(-back).After(first); back *= 4 { // there may be millions of runs since the first
-		if run := t.next(now.Add(-back)); !run.IsZero() && !run.After(now) {
+		if run := t.Next(now.Add(-back)); !run.IsZero() && !run.After(now) {
 			last = run
 			break
 		}
 	}
-	for run := t.next(last); !run.IsZero() && !run.After(now); run = t.next(run) {
+	for run := t.Next(last); !run.IsZero() && !run.After(now); run = t.Next(run) {
 		last = run
 	}
 	return last

@@ -1,10 +1,11 @@
-package commands
+package catalog
 
 import (
 	"context"
 	"encoding/json"
 	"time"
 
+	"leat/commands/internal/check"
 	"leat/eventstore"
 )
 
@@ -71,11 +72,6 @@ func linkFields(l *Link) []any {
 	}
 }
 
-const declareLinkSQL = `-- commands.declareLink
-select ` + linkColumns + `, d.created
-from leat_core.declare_link($1, $2, nullif($3, ''), $4, $5::jsonb, nullif($6, ''), $7, $8, nullif($9, '')) d
-cross join lateral (select (d.link).*) l`
-
 // DeclareLink makes a link, or finds it with the same settings. Two links are the same if
 // their channels and their matches are the same. If RewriteKey or Enabled differs, the
 // error is link_conflict.
@@ -84,102 +80,80 @@ cross join lateral (select (d.link).*) l`
 // order_lost if it leads from a standard queue, or from dead letters, to a FIFO queue. The
 // error names the path. Disabled links count too.
 func (d Declarations) DeclareLink(ctx context.Context, actor string, spec LinkSpec) (l Link, created bool, err error) {
-	leave, err := d.enter()
-	if err != nil {
-		return Link{}, false, err
-	}
-	defer leave()
-	if err := d.checkLink(actor, spec); err != nil {
-		return Link{}, false, err
-	}
-	m := spec.Match
-	args := []any{spec.Source, spec.Target, m.Type, m.Pattern, m.Headers, m.Mode, spec.RewriteKey, spec.Enabled, actor}
-	err = d.change(ctx, oneRow(declareLinkSQL, args, append(linkFields(&l), &created)...), 0, spec.Source, spec.Target)
-	return l, created, err
+	r, err := first(d.Change(ctx, actor, DeclareLink{Spec: spec}))
+	return r.Link, r.Created, err
 }
 
-// checkLink checks that the database can read the values. leat_core.change_link checks the rest,
+// DeclareLink is the Change of Declarations.DeclareLink.
+type DeclareLink struct {
+	Spec LinkSpec
+	// If these are not 0, the names must still belong to these channels, or the error is channel_not_found.
+	SourceID, TargetID eventstore.ChannelID
+}
+
+// encode checks that the database can read the values. leat_core.change_link checks the rest,
 // because it knows the exchange.
-func (d Declarations) checkLink(actor string, spec LinkSpec) error {
-	var f faults
-	f.label("actor", actor)
-	f.name("source", spec.Source)
-	f.name("target", spec.Target)
-	f.text(-1, "match.type", spec.Match.Type, maxLabel)
-	f.text(-1, "match.mode", spec.Match.Mode, maxLabel)
+func (c DeclareLink) encode(f *check.Faults) request {
+	spec := c.Spec
+	f.Name("source", spec.Source)
+	f.Name("target", spec.Target)
+	f.Text(-1, "match.type", spec.Match.Type, check.MaxLabel)
+	f.Text(-1, "match.mode", spec.Match.Mode, check.MaxLabel)
 	if spec.Match.Pattern != nil {
-		f.key(-1, "match.pattern", *spec.Match.Pattern)
+		f.Key(-1, "match.pattern", *spec.Match.Pattern)
 	}
 	if spec.RewriteKey != nil {
-		f.key(-1, "rewriteKey", *spec.RewriteKey)
+		f.Key(-1, "rewriteKey", *spec.RewriteKey)
 	}
-	switch err := checkHeaders(spec.Match.Headers); {
-	case len(spec.Match.Headers) > maxHeaders:
-		f.add(eventstore.HeadersTooLarge, -1, "match.headers", "is larger than %d bytes", maxHeaders)
+	switch err := check.Headers(spec.Match.Headers); {
+	case len(spec.Match.Headers) > check.MaxHeaders:
+		f.Add(eventstore.HeadersTooLarge, -1, "match.headers", "is larger than %d bytes", check.MaxHeaders)
 	case err != nil:
-		f.invalid(-1, "match.headers", "%v", err)
+		f.Invalid(-1, "match.headers", "%v", err)
 	}
-	return f.err()
+	return request{
+		"op": "declare_link", "source": spec.Source, "target": spec.Target, "source_id": optional(c.SourceID), "target_id": optional(c.TargetID),
+		"match": optional(spec.Match.Type), "pattern": spec.Match.Pattern, "headers": document(spec.Match.Headers),
+		"header_mode": optional(spec.Match.Mode), "rewrite_key": spec.RewriteKey, "enabled": spec.Enabled,
+	}
 }
-
-const alterLinkSQL = `-- commands.alterLink
-select ` + linkColumns + `
-from leat_core.change_link('link.altered', $1, $2, nullif($3, '')) l`
 
 // AlterLink enables or disables a link, or changes its RewriteKey.
 func (d Declarations) AlterLink(ctx context.Context, actor string, id eventstore.LinkID, patch LinkPatch) (l Link, err error) {
-	leave, err := d.enter()
-	if err != nil {
-		return Link{}, err
-	}
-	defer leave()
-	var f faults
-	f.label("actor", actor)
+	r, err := first(d.Change(ctx, actor, AlterLink{id, patch}))
+	return r.Link, err
+}
+
+// AlterLink is the Change of Declarations.AlterLink.
+type AlterLink struct {
+	ID    eventstore.LinkID
+	Patch LinkPatch
+}
+
+func (c AlterLink) encode(f *check.Faults) request {
+	patch, columns := c.Patch, request{}
 	if patch.RewriteKey != nil {
-		f.key(-1, "rewriteKey", *patch.RewriteKey)
+		f.Key(-1, "rewriteKey", *patch.RewriteKey)
 		if patch.KeepKey {
-			f.invalid(-1, "rewriteKey", "cannot be set and taken away at once")
+			f.Invalid(-1, "rewriteKey", "cannot be set and taken away at once")
 		}
 	}
-	if err := f.err(); err != nil {
-		return Link{}, err
+	if patch.RewriteKey != nil || patch.KeepKey {
+		columns["rewrite_key"] = patch.RewriteKey
 	}
-	columns, err := patch.columns()
-	if err != nil {
-		return Link{}, err
+	if patch.Enabled != nil {
+		columns["enabled"] = patch.Enabled
 	}
-	err = queryRow(ctx, d.db, alterLinkSQL, []any{id, columns, actor}, linkFields(&l)...)
-	return l, err
+	return request{"op": "alter_link", "id": c.ID, "patch": columns}
 }
 
-// columns is the patch as columns of leat.links.
-func (p LinkPatch) columns() (string, error) {
-	set := map[string]any{}
-	put(set, "rewrite_key", p.RewriteKey, same)
-	put(set, "enabled", p.Enabled, same)
-	if p.KeepKey {
-		set["rewrite_key"] = nil
-	}
-	text, err := json.Marshal(set)
-	return string(text), err
-}
+// DeleteLink is the Change of Declarations.DeleteLink.
+type DeleteLink struct{ ID eventstore.LinkID }
 
-const deleteLinkSQL = `-- commands.deleteLink
-select leat_core.change_link('link.deleted', $1, '{}', nullif($2, ''))`
+func (c DeleteLink) encode(*check.Faults) request { return request{"op": "delete_link", "id": c.ID} }
 
 // DeleteLink deletes a link. Copies that it made stay where they are.
 func (d Declarations) DeleteLink(ctx context.Context, actor string, id eventstore.LinkID) error {
-	leave, err := d.enter()
-	if err != nil {
-		return err
-	}
-	defer leave()
-	var f faults
-	f.label("actor", actor)
-	if err := f.err(); err != nil {
-		return err
-	}
-	err = d.change(ctx, oneRow(deleteLinkSQL, []any{id, actor}), id)
-	d.channels.forgetAll() // the source may have no links now
+	_, err := d.Change(ctx, actor, DeleteLink{id})
 	return err
 }

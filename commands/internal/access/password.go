@@ -1,4 +1,4 @@
-package commands
+package access
 
 import (
 	"crypto/rand"
@@ -12,8 +12,8 @@ import (
 
 // Bounds of a password in bytes.
 const (
-	minPassword = 8
-	maxPassword = 1000
+	MinPassword = 8
+	MaxPassword = 1000
 )
 
 // cost is how much work argon2id has with a password: 19 MiB of memory, and 2 passes.
@@ -33,8 +33,8 @@ func (c cost) hash(password string, salt []byte) []byte {
 	return argon2.IDKey([]byte(password), salt, c.passes, c.memory, c.threads, 32)
 }
 
-// hashPassword returns the hash of a password in the PHC format.
-func hashPassword(password string) string {
+// HashPassword returns the hash of a password in the PHC format.
+func HashPassword(password string) string {
 	c := cost{memory: 19 << 10, passes: 2, threads: 1}
 	salt := []byte(rand.Text()[:16])
 	encode := base64.RawStdEncoding.EncodeToString
@@ -48,7 +48,7 @@ var noHash = fmt.Sprintf(phcFormat, 19<<10, 2, 1) + "bm9ib2R5bm9ib2R5bg$" + base
 // CheckPassword reports whether a password has this hash. It takes about 30 ms. A hash of "" belongs to
 // no password.
 func CheckPassword(hash, password string) bool {
-	if len(password) > maxPassword {
+	if len(password) > MaxPassword {
 		return false
 	}
 	if hash == "" {

@@ -1,0 +1,79 @@
+-- The catalog command. It makes a list of changes in the caller's transaction, and returns a row
+-- for each. A change is an object with "op" and the arguments of the function that decides it.
+-- These functions check, lock and call leat_core.record_catalog; none writes the catalog itself.
+create function leat_core.change_catalog(changes jsonb, actor text) returns table (
+    created    boolean,
+    messages   bigint,      -- deleted with a channel
+    "position" bigint,      -- of config.applied
+    created_at timestamptz, -- of a user or token
+    expires_at timestamptz, -- of a token
+    channel    leat.channels,
+    link       leat.links
+)
+language plpgsql set search_path = '' set lock_timeout = '10s' as $$
+declare
+    ops    text[] := array(select x ->> 'op' from jsonb_array_elements(changes) x);
+    access constant text[] := '{create_user,alter_user,delete_user,revoke_token,create_token}';
+    c      jsonb;
+    name   text;
+    result record;
+begin
+    -- Lists wait for each other, so the order of their other locks cannot deadlock.
+    if cardinality(ops) > 1 and not ops <@ access then
+        perform leat_core.lock_topology();
+    end if;
+    -- Changes of access wait for each other on this row, so each knows the remaining administrators.
+    if ops && access then
+        update leat.access set version = gen_random_uuid();
+    end if;
+    for c in select jsonb_array_elements(changes) loop
+        name := c ->> 'name';
+        created := false;
+        messages := 0;
+        case c ->> 'op'
+        when 'declare_channel' then
+            result := leat_core.declare_channel(name, c ->> 'kind', c ->> 'mode', (c -> 'policy') || (c -> 'client'), actor);
+            channel := result.channel;
+            created := result.created;
+        when 'require_channel' then channel := leat_core.hold_channel(name, c -> 'if', false, actor);
+        when 'alter_channel' then channel := leat_core.alter_channel(name, c -> 'policy', actor, c -> 'if');
+        when 'delete_channel' then messages := leat_core.delete_channel(name, (c ->> 'force')::boolean, actor, c -> 'if');
+        when 'declare_link' then
+            result := leat_core.declare_link(c ->> 'source', c ->> 'target', jsonb_populate_record(null::leat.links, c), actor);
+            link := result.link;
+            created := result.created;
+        when 'alter_link' then link := leat_core.change_link('link.altered', (c ->> 'id')::integer, c -> 'patch', actor);
+        when 'delete_link' then link := leat_core.change_link('link.deleted', (c ->> 'id')::integer, '{}', actor);
+        when 'declare_schedule' then created := leat_core.declare_schedule(c, actor);
+        when 'delete_schedule' then perform leat_core.delete_schedule(name, actor);
+        when 'declare_relay' then
+            created := leat_core.declare_relay(name, c ->> 'schema', c ->> 'table', c ->> 'channel', c ->> 'key', (c ->> 'remove')::boolean,
+                (c ->> 'every')::interval, (c ->> 'latest')::boolean, actor);
+        when 'skip_relay' then perform leat_core.skip_relay(name, (c ->> 'offset')::bigint, actor);
+        when 'delete_relay' then perform leat_core.delete_relay(name, actor);
+        when 'declare_mirror' then created := leat_core.declare_mirror(name, c ->> 'stream', c ->> 'target', c ->> 'from', actor);
+        when 'skip_mirror' then perform leat_core.skip_mirror(name, (c ->> 'offset')::bigint, actor);
+        when 'delete_mirror' then perform leat_core.delete_mirror(name, actor);
+        when 'create_user' then created_at := leat_core.create_user(name, c, actor);
+        when 'alter_user' then perform leat_core.alter_user(name, c, actor);
+        when 'delete_user' then perform leat_core.delete_user(name, actor);
+        when 'create_token' then
+            select t.created_at, t.expires_at into created_at, expires_at
+            from leat_core.create_token(name, c ->> 'user', decode(c ->> 'digest', 'base64'), c ->> 'label', (c ->> 'ttl')::interval, actor) t;
+        when 'revoke_token' then perform leat_core.revoke_token(name, actor);
+        when 'note_configuration' then
+            perform leat_core.lock_topology();
+            "position" := leat_core.record_catalog('config.applied', null, actor, c -> 'data');
+        end case;
+        return next;
+    end loop;
+    if ops && array_remove(access, 'create_token') then
+        perform leat_core.need_admin();
+    end if;
+end
+$$;
+
+create function leat_core.lock_topology() returns void
+language sql as $$
+    select pg_advisory_xact_lock(leat_core.lock_class('topology'), 1)
+$$;

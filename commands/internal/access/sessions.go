@@ -1,0 +1,169 @@
+package access
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// How long the session of a person lasts: at most, and without a request.
+const (
+	sessionTTL  = 12 * time.Hour
+	sessionIdle = time.Hour
+	ticketTTL   = 30 * time.Second
+)
+
+// Sessions keeps sessions and tickets, and records the use and the denial of credentials.
+type Sessions struct{ env *core.Env }
+
+// NewSessions returns the Sessions of a broker.
+func NewSessions(env *core.Env) Sessions { return Sessions{env} }
+
+// newVersionSQL begins a change of sessions. Brokers notice the new version.
+const newVersionSQL = `-- commands.newVersion
+update leat.access
+set version = gen_random_uuid()`
+
+// SessionSpec describes a new session.
+type SessionSpec struct {
+	User   string     // or a person that has logged in with the OIDC issuer
+	Claims []string   // of that person; nil for a user
+	Login  string     // id of the token or the session with which the user logs in; "" for other credentials
+	Until  *time.Time // end of other credentials; nil: they do not end
+	Secret Secret
+}
+
+// The new session does not outlive the credentials with which the user logs in.
+const beginSessionSQL = `-- commands.beginSession
+with begun as (
+    insert into leat.sessions (id, user_name, person, claims, secret, token, expires_at, idle)
+    select $1, case when $8::text[] is null then $2 end, case when $8 is not null then $2 end, $8, $3, t.id,
+           least(clock_timestamp() + $4::interval, $9, t.expires_at, s.expires_at), $5
+    from (select) one
+    left join leat.sessions s on s.id = $6
+    left join leat.tokens t on t.id = coalesce(s.token, $6)
+    returning *
+)
+select b.expires_at
+from begun b
+cross join leat_core.append('user.logged_in', null, nullif($7, ''), null, jsonb_build_object('user', $2::text, 'expires_at', b.expires_at))`
+
+// Brokers have all sessions in memory, so a user can have 100.
+const oldSessionsSQL = `-- commands.oldSessions
+delete from leat.sessions s
+where s.expires_at < clock_timestamp()
+   or s.last_used_at + s.idle < clock_timestamp()
+   or s.id in (select o.id from leat.sessions o where coalesce(o.user_name, o.person) = $1 order by o.created_at desc offset 100)`
+
+// BeginSession begins a session, and returns its end. If the user has 100 sessions, the oldest one ends.
+func (s Sessions) BeginSession(ctx context.Context, actor string, spec SessionSpec) (ends time.Time, err error) {
+	leave, err := s.env.Enter()
+	if err != nil {
+		return ends, err
+	}
+	defer leave()
+	err = stmt.Run(ctx, s.env.Pool, stmt.NoRow(newVersionSQL),
+		stmt.OneRow(beginSessionSQL, []any{
+			spec.Secret.ID, spec.User, Digest(spec.Secret), sessionTTL, sessionIdle, spec.Login, actor, spec.Claims, spec.Until,
+		}, &ends),
+		stmt.NoRow(oldSessionsSQL, spec.User))
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.ConstraintName == "sessions_user_name_fkey" {
+		err = eventstore.NewError(eventstore.UserNotFound, "There is no user %.300q.", spec.User)
+	}
+	return ends, err
+}
+
+const endSessionSQL = `-- commands.endSession
+with ended as (
+    delete from leat.sessions s
+    where s.id = $1
+    returning coalesce(s.user_name, s.person) as name
+)
+select leat_core.append('user.logged_out', null, nullif($2, ''), null, jsonb_build_object('user', e.name))
+from ended e`
+
+// EndSession ends a session.
+func (s Sessions) EndSession(ctx context.Context, actor, id string) error {
+	leave, err := s.env.Enter()
+	if err != nil {
+		return err
+	}
+	defer leave()
+	return stmt.Run(ctx, s.env.Pool, stmt.NoRow(newVersionSQL), stmt.NoRow(endSessionSQL, id, actor))
+}
+
+const makeTicketSQL = `-- commands.makeTicket
+with gone as (
+    delete from leat.tickets t
+    where t.secret in (select o.secret from leat.tickets o where o.expires_at < clock_timestamp() for update skip locked)
+)
+insert into leat.tickets (secret, user_name, login, expires_at)
+values ($1, $2, $3, clock_timestamp() + $4::interval)
+returning expires_at`
+
+// MakeTicket makes a ticket, with which a browser can open one connection soon. login is the token or the
+// session that asks for it. A ticket is no event.
+func (s Sessions) MakeTicket(ctx context.Context, user, login string, secret Secret) (ends time.Time, err error) {
+	err = stmt.QueryRow(ctx, s.env.Pool, makeTicketSQL, []any{Digest(secret), user, login, ticketTTL}, &ends)
+	return ends, err
+}
+
+const takeTicketSQL = `-- commands.takeTicket
+delete from leat.tickets t
+where t.secret = $1
+returning t.user_name, t.login, t.expires_at > clock_timestamp()`
+
+// TakeTicket uses a ticket up. If there is no such ticket, the error is pgx.ErrNoRows.
+func (s Sessions) TakeTicket(ctx context.Context, digest []byte) (user, login string, valid bool, err error) {
+	err = stmt.QueryRow(ctx, s.env.Pool, takeTicketSQL, []any{digest}, &user, &login, &valid)
+	return user, login, valid, err
+}
+
+const (
+	// All brokers have to know whether a session is idle, so its use is a new version.
+	sessionsUsedSQL = `-- commands.sessionsUsed
+update leat.access
+set version = gen_random_uuid()
+where exists (select from leat.sessions s where s.id = any ($1))`
+	noteUseSQL = `-- commands.noteUse
+with sessions as (
+    update leat.sessions s
+    set last_used_at = clock_timestamp()
+    where s.id = any ($1)
+)
+update leat.tokens t
+set last_used_at = clock_timestamp()
+where t.id in (select u.id from leat.tokens u where u.id = any ($1) for update skip locked)`
+)
+
+// NoteUse notes that tokens and sessions were used a moment ago. This is no event. It skips tokens that
+// another transaction changes.
+func (s Sessions) NoteUse(ctx context.Context, ids []string) error {
+	return stmt.Run(ctx, s.env.Pool, stmt.NoRow(sessionsUsedSQL, ids), stmt.NoRow(noteUseSQL, ids))
+}
+
+// Denial describes a refused request for the log. It has no secrets.
+type Denial struct {
+	Actor string // "" without valid credentials
+	Data  []byte // JSON
+}
+
+const noteDenialsSQL = `-- commands.noteDenials
+select leat_core.append('access.denied', null, nullif(d.actor, ''), null, d.data::jsonb)
+from unnest($1::text[], $2::text[]) d (actor, data)`
+
+// NoteDenials appends an access.denied event for each refused request.
+func (s Sessions) NoteDenials(ctx context.Context, denials []Denial) error {
+	actors, data := make([]string, len(denials)), make([]string, len(denials))
+	for i, d := range denials {
+		actors[i], data[i] = d.Actor, string(d.Data)
+	}
+	_, err := s.env.Pool.Exec(ctx, noteDenialsSQL, actors, data)
+	return eventstore.FromPg(err)
+}

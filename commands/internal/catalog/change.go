@@ -1,0 +1,241 @@
+// Package catalog declares, alters and deletes channels, links, schedules, relays, mirrors, users
+// and tokens.
+//
+// Every change is validated here, decided under its locks by leat_core.change_catalog, and written
+// by the projection in projections/catalog.sql.
+package catalog
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/policy"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// Host is what the catalog needs from its broker.
+type Host struct {
+	*core.Env
+	// Outdate drops what the broker has cached of a channel, or of all channels for "".
+	Outdate func(channel string)
+	// Deleted wakes the consumers of a channel that may be gone.
+	Deleted func(channel string)
+	// CheckMessage validates the message of a schedule for its channel, and returns the database's time.
+	CheckMessage func(ctx context.Context, db stmt.Querier, f *check.Faults, spec ScheduleSpec) (time.Time, error)
+}
+
+// Declarations changes the catalog. Each call is a transaction of its own, except within Together.
+type Declarations struct {
+	host *Host
+	db   stmt.Querier
+}
+
+// New returns the Declarations of a broker.
+func New(host *Host) Declarations { return Declarations{host, host.Pool} }
+
+// InTx returns Declarations that work in a transaction, where a refused call undoes only itself.
+func InTx(d Declarations, tx pgx.Tx) Declarations {
+	return Declarations{d.host, stmt.Savepoints{Tx: tx}}
+}
+
+const lockTopologySQL = `-- commands.lockTopology
+select leat_core.lock_topology()
+from set_config('lock_timeout', '10s', true)`
+
+// Together runs f in one transaction that holds the topology lock.
+func Together(ctx context.Context, d Declarations, f func(tx pgx.Tx, d Declarations) error) error {
+	leave, err := d.host.Enter()
+	if err != nil {
+		return err
+	}
+	defer leave()
+	defer d.host.Outdate("")
+	return eventstore.FromPg(pgx.BeginFunc(ctx, d.host.Pool, func(tx pgx.Tx) error {
+		if err := stmt.QueryRow(ctx, tx, lockTopologySQL, nil); err != nil {
+			return err
+		}
+		return f(tx, InTx(d, tx))
+	}))
+}
+
+// Change is one step of a catalog command, such as DeclareChannel or DeleteLink.
+type Change interface {
+	// encode validates the change.
+	encode(f *check.Faults) request
+}
+
+// request is a change as leat_core.change_catalog takes it.
+type request map[string]any
+
+func (r request) encode(*check.Faults) request { return r }
+
+// Changed is the result of a Change.
+type Changed struct {
+	Created  bool    // a declaration made something new
+	Messages int64   // were deleted with the channel
+	Channel  Channel // of DeclareChannel, AlterChannel and RequireChannel
+	Link     Link    // of DeclareLink, AlterLink and DeleteLink
+
+	position  eventstore.Position
+	createdAt time.Time
+	expiresAt *time.Time
+}
+
+// targets returns where the columns of changeSQL go. Those that the change does not fill are skipped.
+func (r *Changed) targets(change Change) []any {
+	channel, link := channelFields(&r.Channel), linkFields(&r.Link)
+	switch change.(type) {
+	case DeclareChannel, AlterChannel, RequireChannel:
+		clear(link)
+	case DeclareLink, AlterLink, DeleteLink:
+		clear(channel)
+	default:
+		clear(link)
+		clear(channel)
+	}
+	return slices.Concat([]any{&r.Created, &r.Messages, &r.position, &r.createdAt, &r.expiresAt}, channel, link)
+}
+
+const changeSQL = `-- commands.changeCatalog
+select d.created, d.messages, coalesce(d.position, 0), coalesce(d.created_at, 'epoch'), d.expires_at,
+    ` + channelColumns + `,
+    ` + linkColumns + `
+from leat_core.change_catalog($1::jsonb, nullif($2, '')) d
+cross join lateral (select (d.channel).*) c
+cross join lateral (select (d.link).*) l`
+
+// Change makes the changes in order, in one durable transaction, and returns a result for each. If
+// one is refused or its precondition fails, none is made.
+func (d Declarations) Change(ctx context.Context, actor string, changes ...Change) ([]Changed, error) {
+	return d.change(ctx, &check.Faults{}, actor, changes...)
+}
+
+// change is Change for a caller that may have found faults already.
+func (d Declarations) change(ctx context.Context, f *check.Faults, actor string, changes ...Change) ([]Changed, error) {
+	f.Label("actor", actor)
+	requests := make([]request, len(changes))
+	for i, change := range changes {
+		requests[i] = change.encode(f)
+	}
+	if err := f.Err(); err != nil {
+		return nil, err
+	}
+	list, err := json.Marshal(requests)
+	if err != nil {
+		return nil, fmt.Errorf("encode catalog changes: %w", err)
+	}
+	if _, inTx := d.db.(stmt.Savepoints); !inTx {
+		leave, err := d.host.Enter()
+		if err != nil {
+			return nil, err
+		}
+		defer leave()
+	}
+	results := make([]Changed, len(changes))
+	defer d.announce(changes, results) // also after an error, whose outcome may be unknown
+	err = stmt.Run(ctx, d.db, stmt.Statement{SQL: changeSQL, Args: []any{string(list), actor}, Read: func(rows pgx.Rows) error {
+		defer rows.Close()
+		for i := 0; rows.Next(); i++ {
+			if err := rows.Scan(results[i].targets(changes[i])...); err != nil {
+				return err
+			}
+		}
+		return rows.Err()
+	}})
+	if err != nil {
+		return nil, withClientField(err)
+	}
+	return results, nil
+}
+
+// announce tells this broker what has changed. Other brokers find out from the database.
+func (d Declarations) announce(changes []Change, results []Changed) {
+	for i, change := range changes {
+		switch c := change.(type) {
+		case AlterChannel:
+			d.host.Outdate(c.Name)
+		case DeleteChannel:
+			d.host.Outdate(c.Name)
+			d.host.Deleted(c.Name)
+		case DeclareLink, AlterLink, DeleteLink:
+			if source := results[i].Link.Source; source != "" {
+				d.host.Outdate(source)
+			}
+		}
+	}
+}
+
+// first returns the result of a command's first change.
+func first(results []Changed, err error) (Changed, error) {
+	if err != nil {
+		return Changed{}, err
+	}
+	return results[0], nil
+}
+
+// withClientField replaces the column in an error by the field that clients know.
+func withClientField(err error) error {
+	if e, ok := errors.AsType[*eventstore.Error](err); ok {
+		e.Field = cmp.Or(policy.FieldOf[e.Field], e.Field)
+	}
+	return err
+}
+
+// existing is a change of something that has to exist, and needs no further validation.
+type existing struct {
+	op      string // a verb and a noun, such as delete_user
+	name    string
+	missing eventstore.Code // for a name that nothing can have
+	offset  int64           // of a skip
+}
+
+func (c existing) encode(f *check.Faults) request {
+	if len(c.name) > check.MaxLabel || !check.Storable(c.name) {
+		_, noun, _ := strings.Cut(c.op, "_")
+		f.Add(c.missing, -1, "", "There is no %s %.300q.", noun, c.name)
+	}
+	return request{"op": c.op, "name": c.name, "offset": c.offset}
+}
+
+// optional returns nil for the zero value, which SQL reads as null.
+func optional[T comparable](value T) *T {
+	var zero T
+	if value == zero {
+		return nil
+	}
+	return &value
+}
+
+// interval returns a duration as SQL reads it, or nil for 0.
+func interval(d time.Duration) *string {
+	if d == 0 {
+		return nil
+	}
+	return new(fmt.Sprintf("%.6f seconds", d.Seconds()))
+}
+
+// document returns JSON for a request; empty is null.
+func document(raw []byte) json.RawMessage {
+	if len(raw) == 0 {
+		return nil
+	}
+	return raw
+}
+
+// NoteConfiguration notes that a configuration was applied. data is the configuration, with what is
+// needed to compare later ones with it.
+func (d Declarations) NoteConfiguration(ctx context.Context, actor string, data []byte) (at eventstore.Position, err error) {
+	r, err := first(d.Change(ctx, actor, request{"op": "note_configuration", "data": document(data)}))
+	return r.position, err
+}

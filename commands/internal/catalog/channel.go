@@ -1,0 +1,189 @@
+package catalog
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/policy"
+	"leat/eventstore"
+)
+
+// Kinds and modes of channels.
+const (
+	Queue    = "queue"    // a kind: consumers share the stored messages and settle each message
+	Stream   = "stream"   // a kind: every consumer reads all stored messages in order, from its own position
+	Standard = "standard" // a mode: only a single consumer gets the messages in order
+	FIFO     = "fifo"     // a mode: messages of a routing key are delivered in order, in one delivery at a time
+	Exchange = "exchange" // a kind: stores nothing and routes messages along its links
+)
+
+// streamMode is the mode of a stream in leat.channels.
+const streamMode = "stream"
+
+// Types of exchanges. The type fixes the match type of all links of the exchange.
+const (
+	Direct  = "direct"  // MatchExact
+	Fanout  = "fanout"  // MatchAll
+	Topic   = "topic"   // MatchTopic
+	Headers = "headers" // MatchHeaders
+)
+
+// Channel is a declared channel.
+type Channel struct {
+	ID         eventstore.ChannelID
+	Name       string
+	Kind       string        // Queue, Stream or Exchange
+	Mode       string        // of a queue: Standard or FIFO
+	Type       string        // of an exchange: Direct, Fanout, Topic or Headers
+	Policy     policy.Policy // a stream and an exchange have only some of the settings
+	DeclaredAt time.Time
+	Epoch      eventstore.Position // differs if a channel was deleted and declared again
+	AMQP       json.RawMessage     // how an AMQP client declared the channel; nil: no AMQP client did
+}
+
+// ChannelSpec declares a channel. Settings that Policy leaves out have their defaults.
+type ChannelSpec struct {
+	Name    string
+	Kind    string // default Queue
+	Mode    string // of a queue: default Standard
+	Type    string // of an exchange
+	Policy  policy.Patch
+	AMQP    json.RawMessage           // of a new channel
+	Durable *eventstore.DurableStream // of a new stream
+}
+
+// channelColumns are the columns that channelFields reads.
+const channelColumns = `c.id, c.name, c.kind,
+    case when c.kind = 'queue' then c.mode else '' end, case when c.kind = 'exchange' then c.mode else '' end,
+    ` + policy.SelectList + `,
+    c.declared_at, leat_core.epoch_of(c.id, c.epoch), c.amqp`
+
+func channelFields(c *Channel) []any {
+	return slices.Concat([]any{&c.ID, &c.Name, &c.Kind, &c.Mode, &c.Type}, policy.Targets(&c.Policy), []any{&c.DeclaredAt, &c.Epoch, &c.AMQP})
+}
+
+// DeclareChannel makes a channel, or finds it with the same settings. If the channel exists
+// with other settings, the error is channel_conflict. Its Field names the first setting
+// that differs. It does not compare spec.AMQP and
+// spec.Durable.
+func (d Declarations) DeclareChannel(ctx context.Context, actor string, spec ChannelSpec) (c Channel, created bool, err error) {
+	r, err := first(d.Change(ctx, actor, DeclareChannel{spec}))
+	return r.Channel, r.Created, err
+}
+
+// DeclareChannel is the Change of Declarations.DeclareChannel.
+type DeclareChannel struct{ Spec ChannelSpec }
+
+// encode leaves it to leat_core.check_policy which settings a kind of channel may have.
+func (c DeclareChannel) encode(f *check.Faults) request {
+	spec := c.Spec
+	spec.Kind = cmp.Or(spec.Kind, Queue)
+	if spec.Kind == Queue {
+		spec.Mode = cmp.Or(spec.Mode, Standard)
+	}
+	f.Name("name", spec.Name)
+	switch spec.Kind {
+	case Queue:
+		if spec.Mode != Standard && spec.Mode != FIFO {
+			f.Invalid(-1, "mode", "must be %s or %s", Standard, FIFO)
+		}
+	case Exchange:
+		if !slices.Contains([]string{Direct, Fanout, Topic, Headers}, spec.Type) {
+			f.Invalid(-1, "type", "must be %s, %s, %s or %s", Direct, Fanout, Topic, Headers)
+		}
+	case Stream:
+	default:
+		f.Invalid(-1, "kind", "must be %s, %s or %s; %s is the mode of a queue", Queue, Stream, Exchange, FIFO)
+	}
+	if spec.Kind != Queue && spec.Mode != "" {
+		f.Invalid(-1, "mode", "is for queues only: an exchange has a type, and a stream neither")
+	}
+	if spec.Kind != Exchange && spec.Type != "" {
+		f.Invalid(-1, "type", "is for exchanges only: a queue has a mode")
+	}
+	return request{
+		"op": "declare_channel", "name": spec.Name, "kind": spec.Kind, "mode": cmp.Or(spec.Mode, spec.Type, streamMode),
+		"policy": encodePolicy(f, spec.Policy), "client": request{"amqp": document(spec.AMQP), "durable_stream": spec.Durable},
+	}
+}
+
+func encodePolicy(f *check.Faults, patch policy.Patch) json.RawMessage {
+	policy.Check(f, patch)
+	columns, err := policy.Columns(patch)
+	if err != nil && f.Err() == nil {
+		f.Invalid(-1, "policy", "%v", err)
+	}
+	return json.RawMessage(columns)
+}
+
+// Precondition is what has to hold for a channel. It is decided under the channel's lock, after
+// open publishes have ended. The zero value always holds.
+type Precondition struct {
+	ID       eventstore.ChannelID `json:"id,omitempty"`       // the name still belongs to this channel, or channel_not_found
+	Empty    bool                 `json:"empty,omitempty"`    // it holds no message, or channel_not_empty; dead letters of AMQP queues do not count
+	Unused   bool                 `json:"unused,omitempty"`   // it has no consumer, mirror or lease of another actor, or channel_in_use
+	Idle     bool                 `json:"idle,omitempty"`     // its time without use is over, or channel_in_use
+	Unlinked bool                 `json:"unlinked,omitempty"` // no link leads from it, except for unmatched messages, or channel_in_use
+}
+
+func (p Precondition) request(f *check.Faults, op, name string) request {
+	r := existing{op: op, name: name, missing: eventstore.ChannelNotFound}.encode(f)
+	r["if"] = p
+	return r
+}
+
+// RequireChannel is a Change that only checks a precondition, and keeps the channel from being
+// altered or deleted until the command ends.
+type RequireChannel struct {
+	Name string
+	If   Precondition
+}
+
+func (c RequireChannel) encode(f *check.Faults) request {
+	return c.If.request(f, "require_channel", c.Name)
+}
+
+// AlterChannel is the Change of Declarations.AlterChannel.
+type AlterChannel struct {
+	Name  string
+	Patch policy.Patch
+	If    Precondition
+}
+
+func (c AlterChannel) encode(f *check.Faults) request {
+	r := c.If.request(f, "alter_channel", c.Name)
+	r["policy"] = encodePolicy(f, c.Patch)
+	return r
+}
+
+// DeleteChannel is the Change of Declarations.DeleteChannel.
+type DeleteChannel struct {
+	Name  string
+	Force bool
+	If    Precondition
+}
+
+func (c DeleteChannel) encode(f *check.Faults) request {
+	r := c.If.request(f, "delete_channel", c.Name)
+	r["force"] = c.Force
+	return r
+}
+
+// AlterChannel changes settings of a channel's policy. Messages that are delayed or in
+// flight keep their times.
+func (d Declarations) AlterChannel(ctx context.Context, actor, name string, patch policy.Patch) (c Channel, err error) {
+	r, err := first(d.Change(ctx, actor, AlterChannel{Name: name, Patch: patch}))
+	return r.Channel, err
+}
+
+// DeleteChannel deletes a channel and its links. The log keeps the channel's history.
+// Without force it refuses a channel that holds messages as channel_not_empty, and a
+// channel that takes the dead letters of a queue as channel_in_use.
+func (d Declarations) DeleteChannel(ctx context.Context, actor, name string, force bool) error {
+	_, err := d.Change(ctx, actor, DeleteChannel{Name: name, Force: force})
+	return err
+}

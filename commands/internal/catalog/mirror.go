@@ -1,0 +1,92 @@
+package catalog
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"strings"
+
+	"leat/commands/internal/check"
+	"leat/eventstore"
+)
+
+// MirrorSpec declares a mirror. A mirror copies each message of a stream, or each event of the
+// log, to another broker.
+type MirrorSpec struct {
+	Name   string
+	Stream string // "": the log
+	Target string // see ParseMirrorTarget
+	Latest bool   // a new mirror leaves out what exists already
+	// Earliest says that the start at the first message was asked for, and is not just the default.
+	Earliest bool
+}
+
+// MirrorTarget is a stream of NATS JetStream, or a topic of Kafka.
+type MirrorTarget struct {
+	Kafka    bool // false: NATS
+	TLS      bool
+	User     string
+	Variable string   // of the environment of the broker, with the password; "" without a user
+	Hosts    []string // with their ports
+	Name     string
+}
+
+// MirrorVariable begins the names of variables with passwords. So an operator cannot make the broker
+// send other variables away.
+const MirrorVariable = "LEAT_MIRROR_"
+
+var mirrorTarget = regexp.MustCompile(
+	`^(nats|kafka)(\+tls)?://(?:([^:@/?#\s]+):(` + MirrorVariable + `\w+)@)?([^@/?#\s]+)/([\w.-]+)$`)
+
+// ParseMirrorTarget parses a URL such as nats://host:4222/STREAM, kafka+tls://a:9092,b:9092/topic or
+// nats://user:LEAT_MIRROR_PASSWORD@host:4222/STREAM. The error does not repeat the URL, because it may
+// have a password.
+func ParseMirrorTarget(url string) (t MirrorTarget, err error) {
+	parts := mirrorTarget.FindStringSubmatch(url)
+	if parts == nil || parts[1] == "nats" && strings.Contains(parts[6], ".") {
+		return t, errors.New("must be like nats://host:4222/STREAM or kafka://host:9092/topic. Instead of a password, it has the name " +
+			"of a variable in the environment of the broker: nats://user:" + MirrorVariable + "PASSWORD@host:4222/STREAM")
+	}
+	return MirrorTarget{
+		Kafka: parts[1] == "kafka", TLS: parts[2] != "", User: parts[3], Variable: parts[4], Hosts: strings.Split(parts[5], ","), Name: parts[6],
+	}, nil
+}
+
+// DeclareMirror makes a mirror, or gives an existing one these settings. It then continues at its place,
+// unless it has another source now.
+func (d Declarations) DeclareMirror(ctx context.Context, actor string, spec MirrorSpec) (created bool, err error) {
+	var f check.Faults
+	f.Name("name", spec.Name)
+	if spec.Stream != "" {
+		f.Name("stream", spec.Stream)
+	}
+	f.Text(-1, "target", spec.Target, maxMirrorTarget)
+	if _, err := ParseMirrorTarget(spec.Target); err != nil {
+		f.Invalid(-1, "target", "%s", err)
+	}
+	var from string
+	if spec.Latest {
+		from = "latest"
+	} else if spec.Earliest {
+		from = "earliest"
+	}
+	r, err := first(d.change(ctx, &f, actor, request{
+		"op": "declare_mirror", "name": spec.Name, "stream": spec.Stream, "target": spec.Target, "from": from,
+	}))
+	return r.Created, err
+}
+
+const maxMirrorTarget = 2000 // bytes
+
+// DeleteMirror stops a mirror for good. What it has copied stays at the target.
+func (d Declarations) DeleteMirror(ctx context.Context, actor, name string) error {
+	_, err := d.Change(ctx, actor, existing{op: "delete_mirror", name: name, missing: eventstore.MirrorNotFound})
+	return err
+}
+
+// SkipMirror makes a mirror leave out the next message, which must have this offset. A mirror stops
+// at a message that the target refuses; SkipMirror lets it go on.
+func (d Declarations) SkipMirror(ctx context.Context, actor, name string, offset int64) error {
+	_, err := d.Change(ctx, actor, existing{op: "skip_mirror", name: name, missing: eventstore.MirrorNotFound, offset: offset})
+	return err
+}

@@ -1,0 +1,84 @@
+package catalog
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// RelaySpec declares a relay. A relay publishes each row of a table of Watermill's SQL
+// publisher to a channel, exactly once.
+type RelaySpec struct {
+	Name    string
+	Schema  string        // of the table; default: where the broker's role finds the table, or public
+	Table   string        // watermill_<topic>, unless the publisher uses another name
+	Channel string        // must exist
+	Key     string        // metadata whose value becomes the routing key; default: none
+	Remove  bool          // delete published rows
+	Every   time.Duration // between two reads of the table; default 1 s
+	Latest  bool          // skip rows that are in the table already
+}
+
+// RelayEvery is the default time between two reads of a table.
+const RelayEvery = time.Second
+
+// Bounds of the time between two reads of a table.
+const (
+	relayEveryMin = 10 * time.Millisecond
+	relayEveryMax = time.Hour
+	maxRelayName  = 200 // bytes: the log adds a prefix to the name
+)
+
+// This needs the session's search path, which SQL functions replace.
+const tableSchemaSQL = `-- commands.tableSchema
+select coalesce((
+    select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = to_regclass(quote_ident($1))
+), 'public')`
+
+// DeclareRelay makes a relay, or finds it with the same settings. If the relay exists with
+// other settings, the error is relay_conflict. DeclareRelay waits for transactions that
+// write to the table, and answers busy if they take long.
+func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec RelaySpec) (created bool, err error) {
+	spec.Every = cmp.Or(spec.Every, RelayEvery)
+	var f check.Faults
+	f.Name("name", spec.Name)
+	f.Text(-1, "name", spec.Name, maxRelayName)
+	f.Text(-1, "schema", spec.Schema, check.MaxLabel)
+	f.Text(-1, "table", spec.Table, check.MaxLabel)
+	f.Name("channel", spec.Channel)
+	f.Text(-1, "key", spec.Key, check.MaxLabel)
+	if spec.Table == "" {
+		f.Invalid(-1, "table", "is missing")
+	}
+	if spec.Every < relayEveryMin || spec.Every > relayEveryMax {
+		f.Invalid(-1, "every", "must be 10ms to 1h")
+	}
+	if spec.Schema == "" && f.Err() == nil {
+		if err := stmt.QueryRow(ctx, d.db, tableSchemaSQL, []any{spec.Table}, &spec.Schema); err != nil {
+			return false, err
+		}
+	}
+	r, err := first(d.change(ctx, &f, actor, request{
+		"op": "declare_relay", "name": spec.Name, "schema": spec.Schema, "table": spec.Table, "channel": spec.Channel, "key": spec.Key,
+		"remove": spec.Remove, "every": interval(spec.Every), "latest": spec.Latest,
+	}))
+	return r.Created, err
+}
+
+// DeleteRelay deletes a relay and its position. The table and the channel stay as they are.
+func (d Declarations) DeleteRelay(ctx context.Context, actor, name string) error {
+	_, err := d.Change(ctx, actor, existing{op: "delete_relay", name: name, missing: eventstore.RelayNotFound})
+	return err
+}
+
+// SkipRelay skips the next row, which must have this offset. A relay that deletes rows
+// deletes this row too. The relay stops at a row that the channel refuses; SkipRelay lets
+// it go on.
+func (d Declarations) SkipRelay(ctx context.Context, actor, name string, offset int64) error {
+	_, err := d.Change(ctx, actor, existing{op: "skip_relay", name: name, missing: eventstore.RelayNotFound, offset: offset})
+	return err
+}

@@ -1,0 +1,153 @@
+package catalog
+
+import (
+	"cmp"
+	"context"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"leat/commands/internal/access"
+	"leat/commands/internal/check"
+	"leat/eventstore"
+)
+
+// Roles of users.
+const (
+	RoleAdmin       = "admin"       // may do everything
+	RoleOperator    = "operator"    // may do everything but change users
+	RoleAuditor     = "auditor"     // may read everything
+	RoleApplication = "application" // may do what its permissions allow
+)
+
+var roles = []string{RoleAdmin, RoleOperator, RoleAuditor, RoleApplication}
+
+// Rights of a permission.
+const (
+	RightConfigure = "configure" // declare, change and delete channels, links and their policies
+	RightPublish   = "publish"   // publish messages
+	RightConsume   = "consume"   // poll, consume, settle, subscribe and commit
+	RightRecover   = "recover"   // recover and purge dead letters, and turn circuits
+	RightRead      = "read"      // look at messages, and at the log
+)
+
+var rights = []string{RightConfigure, RightPublish, RightConsume, RightRecover, RightRead}
+
+// Permission gives rights on all channels whose name matches a pattern.
+type Permission struct {
+	Channels string   `json:"channels"` // words with dots between them, where * is one word and # is any number
+	Rights   []string `json:"rights"`
+}
+
+// UserSpec describes a new user.
+type UserSpec struct {
+	Name        string
+	Role        string // default RoleApplication
+	Password    string // "": the user has none
+	Permissions []Permission
+	Claims      []string       // such as groups=platform: a person whose OIDC token has one of these claims has the rights of the user
+	Token       *access.Secret // a token to make with the user; nil: none
+}
+
+// UserPatch changes a user. nil keeps a value.
+type UserPatch struct {
+	Role        *string
+	Password    *string // "" removes the password
+	Disabled    *bool
+	Permissions *[]Permission // replaces all permissions
+	Claims      *[]string     // replaces all claims
+}
+
+// CreateUser makes a user, and returns when. The first user must be an administrator who can log in.
+func (d Declarations) CreateUser(ctx context.Context, actor string, spec UserSpec) (created time.Time, err error) {
+	var f check.Faults
+	if len(spec.Name) > maxUser || !userName.MatchString(spec.Name) {
+		f.Invalid(-1, "name", userRule)
+	}
+	patch := UserPatch{Role: new(cmp.Or(spec.Role, RoleApplication)), Password: &spec.Password, Permissions: &spec.Permissions, Claims: &spec.Claims}
+	changes := []Change{patch.encode(&f, request{"op": "create_user", "name": spec.Name})}
+	if spec.Token != nil {
+		changes = append(changes, createToken{User: spec.Name, Secret: *spec.Token})
+	}
+	r, err := first(d.change(ctx, &f, actor, changes...))
+	return r.createdAt, err
+}
+
+// AlterUser changes a user. A new password ends the sessions and tickets of the user.
+func (d Declarations) AlterUser(ctx context.Context, actor, name string, patch UserPatch) error {
+	var f check.Faults
+	user := existing{op: "alter_user", name: name, missing: eventstore.UserNotFound}.encode(&f)
+	_, err := d.change(ctx, &f, actor, patch.encode(&f, user))
+	return err
+}
+
+// DeleteUser deletes a user with its permissions, tokens and sessions.
+func (d Declarations) DeleteUser(ctx context.Context, actor, name string) error {
+	_, err := d.Change(ctx, actor, existing{op: "delete_user", name: name, missing: eventstore.UserNotFound})
+	return err
+}
+
+// maxUser is the greatest length of a user's name. So the log has room for the name of a client after it.
+const maxUser = 100
+
+const userRule = "must be 1 to 100 letters, digits and any of . _ - @, the first one a letter or digit"
+
+// A name has no slash, because the log writes user/client.
+var userName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]*$`)
+
+// encode validates the patch, and adds it to a request.
+func (p UserPatch) encode(f *check.Faults, r request) request {
+	r["role"], r["disabled"] = p.Role, p.Disabled
+	if p.Role != nil && !slices.Contains(roles, *p.Role) {
+		f.Invalid(-1, "role", "must be one of %s", strings.Join(roles, ", "))
+	}
+	if p.Permissions != nil {
+		checkPermissions(f, *p.Permissions)
+		r["permissions"] = append([]Permission{}, *p.Permissions...)
+	}
+	if p.Claims != nil {
+		checkClaims(f, *p.Claims)
+		r["claims"] = append([]string{}, *p.Claims...)
+	}
+	switch {
+	case p.Password == nil:
+	case *p.Password == "":
+		r["hash"] = ""
+	case len(*p.Password) < access.MinPassword || len(*p.Password) > access.MaxPassword:
+		f.Invalid(-1, "password", "must have %d to %d bytes", access.MinPassword, access.MaxPassword)
+	case f.Err() == nil:
+		r["hash"] = access.HashPassword(*p.Password)
+	}
+	return r
+}
+
+// maxPermissions bounds the permissions of a user, because each request looks through them.
+const maxPermissions = 100
+
+func checkPermissions(f *check.Faults, list []Permission) {
+	if len(list) > maxPermissions {
+		f.Invalid(-1, "permissions", "may have %d items", maxPermissions)
+	}
+	seen := map[string]bool{}
+	for i, p := range list {
+		if !eventstore.IsName(p.Channels) {
+			f.Invalid(i, "channels", "must be the name of a channel, where * stands for a word and # for any number of words, such as orders.#")
+		}
+		if seen[p.Channels] {
+			f.Invalid(i, "channels", "is given twice: put all rights of the pattern into one item")
+		}
+		seen[p.Channels] = true
+		if len(p.Rights) == 0 || slices.ContainsFunc(p.Rights, func(r string) bool { return !slices.Contains(rights, r) }) {
+			f.Invalid(i, "rights", "must be some of %s", strings.Join(rights, ", "))
+		}
+	}
+}
+
+func checkClaims(f *check.Faults, list []string) {
+	for i, claim := range list {
+		if name, value, _ := strings.Cut(claim, "="); name == "" || value == "" || !eventstore.IsLabel(claim) {
+			f.Invalid(i, "claims", "must be the name of a claim, = and its value, such as groups=platform, and "+eventstore.LabelRule)
+		}
+	}
+}

@@ -1,0 +1,200 @@
+-- The projection of the catalog. leat_core.catalog_effects defines what each event does to the
+-- tables. leat_core.record_catalog applies these effects as it appends an event, and
+-- leat_core.fold_catalog computes their result from the log.
+
+-- Lists the tables of the catalog, each after those that it references.
+--   columns  those that events decide, besides the keys; the others are a worker's status, or derived
+--   ends     the columns by which events remove rows
+--   kinds    the events that affect the table
+create function leat_core.catalog_tables() returns table (name text, keys text[], columns text[], ends text[], kinds text[])
+language sql immutable as $$
+    values
+        ('channels', '{id}'::text[],
+            '{name,kind,mode,declared_at,epoch}'::text[] || array(select jsonb_object_keys(leat_core.channel_defaults())),
+            '{}'::text[], '{channel.declared,channel.altered,channel.deleted}'::text[]),
+        ('links', '{id}', '{source_id,target_id,match,pattern,headers,header_mode,rewrite_key,enabled,declared_at}',
+            '{id,source_id,target_id}', '{link.declared,link.altered,link.deleted,channel.deleted}'),
+        ('stream_producers', '{channel_id,producer}', '{epoch,seq}',
+            '{channel_id}', '{producer.advanced,channel.deleted}'),
+        ('schedules', '{name}', '{channel_id,cron,zone,routing_key,payload,content_type,headers,priority,ttl,actor,declared_at,next_at,due_at,message_id}',
+            '{name,channel_id}', '{schedule.declared,schedule.advanced,schedule.deleted,channel.deleted}'),
+        ('relays', '{name}', '{source,channel_id,key,remove,every,declared_at,parts,max_offset,cluster,relation,node,moved,moved_at,restored_at}',
+            '{name}', '{relay.declared,relay.advanced,relay.deleted}'),
+        ('mirrors', '{name}', '{channel_id,target,start,next,declared_at}',
+            '{name,channel_id}', '{mirror.declared,mirror.skipped,mirror.deleted,channel.deleted}'),
+        ('users', '{name}', '{role,claims,disabled,has_password,created_at}',
+            '{name}', '{user.created,user.altered,user.deleted}'),
+        ('permissions', '{user_name,channels}', '{rights}',
+            '{user_name}', '{user.created,user.altered,user.deleted}'),
+        ('tokens', '{id}', '{user_name,label,created_at,expires_at,revoked_at}',
+            '{user_name}', '{token.created,token.revoked,user.created,user.deleted}'),
+        ('configuration', '{singleton}', '{position,applied_at,actor,data}',
+            '{}', '{config.applied}')
+$$;
+
+-- Returns the effects of an event on the catalog. state has values by column; other keys are ignored.
+--   put     makes or replaces a row
+--   patch   changes some columns of a row, if it exists
+--   remove  deletes the rows that have this value; it comes before the event's other effects
+-- Payloads without a version lack some keys, which get defaults here. The function has no settings,
+-- so that the planner inlines it and drops the branches of other tables.
+create function leat_core.catalog_effects(kind leat.event_kind, "position" bigint, at timestamptz, channel integer, actor text, data jsonb)
+returns table (subject text, effect text, state jsonb)
+language sql stable as $$
+    select 'channels', 'put', leat_core.channel_defaults() || data || jsonb_build_object('id', channel, 'epoch', "position")
+    where kind = 'channel.declared'
+    union all
+    select 'channels', 'patch', data || jsonb_build_object('id', channel)
+    where kind = 'channel.altered'
+    union all
+    select 'channels', 'patch', jsonb_build_object('id', channel, 'deleted_at', at)
+    where kind = 'channel.deleted'
+    union all
+    select 'links', 'put', '{"pattern": null, "headers": null, "header_mode": null, "rewrite_key": null}' || data
+    where kind in ('link.declared', 'link.altered')
+    union all
+    select 'stream_producers', 'put', data || jsonb_build_object('channel_id', channel)
+    where kind = 'producer.advanced'
+    union all
+    select 'schedules', 'put', data || jsonb_build_object('name', data -> 'schedule', 'channel_id', channel, 'declared_at', at,
+        'payload', '\x' || encode(decode(data ->> 'payload', 'base64'), 'hex'))
+    where kind = 'schedule.declared' and data ? 'version' -- earlier payloads lack the message
+    union all
+    select 'schedules', 'patch', data || jsonb_build_object('name', data -> 'schedule')
+    where kind = 'schedule.advanced'
+    union all
+    select 'relays', 'put', '{
+            "parts": [{"after_transaction": "0", "after_offset": 0, "low": 1, "high": 9223372036854775807}],
+            "max_offset": 0, "cluster": 0, "relation": 0, "node": 0, "moved": 0, "moved_at": null, "restored_at": null
+        }' || data || jsonb_build_object('name', data -> 'relay', 'channel_id', channel, 'declared_at', at,
+            'source', data -> 'table', 'remove', data -> 'delete', 'every', (data ->> 'everyMicros')::bigint * interval '1 microsecond')
+    where kind = 'relay.declared'
+    union all
+    select 'relays', 'patch', data || jsonb_build_object('name', data -> 'relay')
+    where kind = 'relay.advanced'
+    union all
+    select 'mirrors', 'put', data || jsonb_build_object('name', data -> 'mirror', 'channel_id', channel, 'declared_at', at,
+        'start', coalesce(data ->> 'from', ''))
+    where kind = 'mirror.declared'
+    union all
+    select 'mirrors', 'patch', jsonb_build_object('name', data -> 'mirror', 'next', (data ->> 'offset')::bigint + 1)
+    where kind = 'mirror.skipped'
+    union all
+    select 'users', 'put', data || jsonb_build_object('name', data -> 'user', 'has_password', data -> 'password', 'created_at', at)
+    where kind = 'user.created'
+    union all
+    select 'users', 'patch', data || jsonb_build_object('name', data -> 'user', 'has_password', data -> 'password')
+    where kind = 'user.altered'
+    union all
+    select 'permissions', 'put', p.value || jsonb_build_object('user_name', data -> 'user')
+    from jsonb_array_elements(data -> 'permissions') p
+    where kind in ('user.created', 'user.altered')
+    union all
+    select 'tokens', 'put', jsonb_build_object('id', data -> 'token', 'user_name', data -> 'user', 'label', data -> 'label',
+        'created_at', at, 'expires_at', data -> 'expires_at', 'revoked_at', null)
+    where kind = 'token.created'
+    union all
+    select 'tokens', 'patch', jsonb_build_object('id', data -> 'token', 'revoked_at', at)
+    where kind = 'token.revoked'
+    union all
+    select 'configuration', 'put', jsonb_build_object('singleton', true, 'position', "position", 'applied_at', at, 'actor', actor,
+        'data', data - 'version')
+    where kind = 'config.applied'
+    union all
+    select r.subject, 'remove', jsonb_build_object(r.by, case when r.key is null then to_jsonb(channel) else data -> r.key end)
+    from (values
+        ('channel.deleted'::leat.event_kind, 'links', 'source_id', null),
+        ('channel.deleted', 'links', 'target_id', null),
+        ('channel.deleted', 'stream_producers', 'channel_id', null),
+        ('channel.deleted', 'schedules', 'channel_id', null),
+        ('channel.deleted', 'mirrors', 'channel_id', null),
+        ('link.deleted', 'links', 'id', 'id'),
+        ('schedule.deleted', 'schedules', 'name', 'schedule'),
+        ('relay.deleted', 'relays', 'name', 'relay'),
+        ('mirror.deleted', 'mirrors', 'name', 'mirror'),
+        ('user.created', 'permissions', 'user_name', 'user'),
+        ('user.created', 'tokens', 'user_name', 'user'),
+        ('user.altered', 'permissions', 'user_name', 'user'),
+        ('user.deleted', 'permissions', 'user_name', 'user'),
+        ('user.deleted', 'tokens', 'user_name', 'user'),
+        ('user.deleted', 'users', 'name', 'user')
+    ) r (event, subject, by, key)
+    where r.event = kind
+$$;
+
+-- Returns column names as a list for a statement, each with the prefix.
+create function leat_core.column_list(prefix text, columns text[]) returns text
+language sql stable as $$
+    select prefix || '"' || array_to_string(columns, '", ' || prefix || '"') || '"'
+$$;
+
+-- Applies effects of one type to a table of the catalog. Identifiers come from
+-- leat_core.catalog_tables alone, and values are parameters.
+create function leat_core.write_catalog(subject text, effect text, states jsonb[]) returns void
+language plpgsql set search_path = '' set enable_seqscan = off set enable_hashjoin = off set enable_mergejoin = off as $$
+declare
+    t       record;
+    source  text;
+    same    text;
+    written bigint := 0;
+begin
+    select * into strict t from leat_core.catalog_tables() c where c.name = subject;
+    if effect = 'remove' and not states[1] ?& t.keys then
+        t.keys := array(select e from unnest(t.ends) e where states[1] ? e);
+    end if;
+    source := format('unnest($1) s (state), jsonb_populate_record(null::leat.%I, s.state) r', t.name);
+    same := format('(%s) = (%s)', leat_core.column_list('t.', t.keys), leat_core.column_list('r.', t.keys));
+    if effect = 'remove' then
+        execute format('delete from leat.%I t using %s where %s', t.name, source, same) using states;
+        return;
+    elsif effect = 'put' then
+        execute format('insert into leat.%I (%s) select %s from %s on conflict (%s) do nothing', t.name,
+            leat_core.column_list('', t.keys || t.columns), leat_core.column_list('r.', t.keys || t.columns), source,
+            leat_core.column_list('', t.keys)) using states;
+        get diagnostics written = row_count;
+    end if;
+    if written < cardinality(states) then
+        execute format('update leat.%I t set (%s) = (select %s from jsonb_populate_record(t, s.state) n) from %s where %s', t.name,
+            leat_core.column_list('', t.columns), leat_core.column_list('n.', t.columns), source, same) using states;
+    end if;
+end
+$$;
+
+-- Derives leat.channels.linked from the links.
+create function leat_core.mark_linked(channel integer) returns void
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    update leat.channels c
+    set linked = not c.linked
+    where c.id = channel and c.linked <> exists (select from leat.links l where l.source_id = channel and l.enabled);
+end
+$$;
+
+-- Appends a catalog event, projects it, and returns its position. The caller holds a lock on what
+-- the event changes, so the events of one object are in commit order.
+create function leat_core.record_catalog(kind leat.event_kind, channel integer, actor text, data jsonb) returns bigint
+language plpgsql set search_path = '' set enable_seqscan = off set plan_cache_mode = force_generic_plan as $$
+declare
+    appended bigint := leat_core.append(kind, channel, actor, null, data || '{"version": 1}');
+    event    leat.events;
+    change   record;
+begin
+    select e.* into strict event from leat.events e where e.position = appended;
+    for change in
+        select x.* from leat_core.catalog_effects(kind, appended, event.at, channel, event.actor, event.data) x order by x.effect <> 'remove'
+    loop
+        perform leat_core.write_catalog(change.subject, change.effect, array[change.state]);
+    end loop;
+
+    if kind = 'channel.declared' and data ->> 'kind' = 'stream' then
+        insert into leat.streams (channel_id) values (channel);
+        insert into leat.stream_heads (channel_id, next_offset, bytes) values (channel, 0, 0);
+    elsif kind = 'channel.deleted' then
+        delete from leat.points p where p.channel_id = channel;
+        perform leat_core.drop_state(channel);
+    elsif kind in ('link.declared', 'link.altered', 'link.deleted') then
+        perform leat_core.mark_linked(channel);
+    end if;
+    return appended;
+end
+$$;

@@ -1,0 +1,154 @@
+-- Computes the catalog from the log: from the latest snapshot, and the events after it.
+
+-- Returns the position as of which the latest snapshot up to a position has the catalog, or 0.
+create function leat_core.catalog_base(upto bigint default 9223372036854775807) returns bigint
+language sql stable set search_path = '' set enable_seqscan = off as $$
+    select coalesce(max((e.data ->> 'as_of')::bigint), 0)
+    from leat.events e
+    where e.kind = 'catalog.snapshot' and leat_core.is_rare(e.kind, e.data) and (e.data ->> 'as_of')::bigint <= upto
+$$;
+
+-- Reports whether the log still has everything that decides the catalog at a position.
+create function leat_core.catalog_known(upto bigint default 9223372036854775807) returns boolean
+language sql stable set search_path = '' as $$
+    select not exists (select from leat.log_begin b where b.first_position > base + 1)
+       and not exists (select from leat.log_gaps g where g.high > base and g.low <= upto)
+    from leat_core.catalog_base(upto) base
+$$;
+
+create aggregate leat_core.merged(jsonb) (sfunc = pg_catalog.jsonb_concat, stype = jsonb);
+
+-- Returns the rows of a catalog table at a position, as values by column. A row exists if nothing
+-- has removed it since it was last put.
+create function leat_core.fold_catalog(subject text, upto bigint default 9223372036854775807) returns table (state jsonb)
+language plpgsql stable set search_path = '' set work_mem = '64MB' set plan_cache_mode = force_custom_plan
+set enable_seqscan = off set enable_nestloop = off as $$
+declare
+    base     bigint := leat_core.catalog_base(upto);
+    defaults jsonb := case when subject = 'channels' then leat_core.channel_defaults() else '{}' end;
+    t        record;
+begin
+    select c.keys, c.ends, c.kinds::leat.event_kind[] into strict t from leat_core.catalog_tables() c where c.name = subject;
+    return query
+    with effects as materialized (
+        select base as position, 'put' as effect, defaults || r.value as state
+        from leat.events e
+        cross join lateral jsonb_array_elements(e.data -> 'rows') r
+        where e.kind = 'catalog.snapshot' and leat_core.is_rare(e.kind, e.data)
+          and e.data @> jsonb_build_object('as_of', base, 'table', fold_catalog.subject)
+        union all
+        select e.position, x.effect, x.state
+        from leat.events e
+        cross join lateral leat_core.catalog_effects(e.kind, e.position, e.at, e.channel_id, e.actor, e.data) x
+        where e.kind = any (t.kinds) and leat_core.is_rare(e.kind, e.data)
+          and e.position + 0 between base + 1 and upto -- + 0 keeps the plan off the primary key
+          and x.subject = fold_catalog.subject
+    ), merged as materialized (
+        select row_number() over () as n, leat_core.merged(x.state order by x.position) as state,
+            max(x.position) filter (where x.effect = 'put') as put
+        from effects x
+        where x.effect <> 'remove'
+        group by (x.state ->> t.keys[1]) collate "C", (x.state ->> t.keys[2]) collate "C"
+    ), removed as materialized (
+        select m.n
+        from merged m
+        cross join unnest(t.ends) c (name)
+        join effects x on x.effect = 'remove' and x.state = jsonb_build_object(c.name, m.state -> c.name) and x.position > m.put
+    )
+    select m.state
+    from merged m
+    where m.put is not null and not exists (select from removed r where r.n = m.n)
+      -- A user who was inserted by hand has no event, and so no permissions or tokens.
+      and case when 'user_name' = any (t.ends)
+          then m.state ->> 'user_name' in (select u.state ->> 'name' from leat_core.fold_catalog('users', upto) u) else true end;
+end
+$$;
+
+-- Returns a table of the catalog as it was at a position: leat_core.catalog_at(null::leat.links, 42).
+-- Columns that no event decides are null.
+create function leat_core.catalog_at(shape anyelement, upto bigint) returns setof anyelement
+language plpgsql stable set search_path = '' as $$
+declare
+    first bigint;
+begin
+    if not leat_core.catalog_known(upto) then
+        first := greatest(leat_core.catalog_base(), (select max(g.high) + 1 from leat.log_gaps g));
+        raise exception 'The log no longer has the catalog as of position %.', upto using errcode = 'LE053', detail = first;
+    end if;
+    return query
+    select r.*
+    from leat_core.fold_catalog(substring(pg_typeof(shape)::text from '\w+$'), upto) f
+    cross join lateral jsonb_populate_record(shape, f.state) r;
+end
+$$;
+
+-- Returns the highest ids that the log has given to a channel and to a link.
+create function leat_core.catalog_ids(out channel integer, out link integer)
+language sql stable set search_path = '' set enable_seqscan = off as $$
+    select max(case e.kind when 'catalog.snapshot' then (e.data ->> 'last_channel')::integer else e.channel_id end),
+        max(case e.kind when 'catalog.snapshot' then e.data ->> 'last_link' when 'link.declared' then e.data ->> 'id' end::integer)
+    from leat.events e
+    where e.kind in ('channel.declared', 'link.declared', 'catalog.snapshot') and leat_core.is_rare(e.kind, e.data)
+$$;
+
+-- Returns the rows of a catalog table as of a position, or from the table itself if that is null.
+-- Deleted channels can be very many, so they leave out what has its default.
+create function leat_core.snapshot_rows(subject text, upto bigint) returns table (state jsonb)
+language plpgsql stable set search_path = '' set timezone = 'UTC' set intervalstyle = 'postgres' set bytea_output = 'hex'
+set extra_float_digits = 1 as $$
+begin
+    return query execute format($q$
+        select (
+            select jsonb_object_agg(p.key, p.value)
+            from jsonb_each(r.state) p
+            where p.key = any ($3) and (r.state ->> 'deleted_at' is null or p.value is distinct from $4 -> p.key))
+        from (
+            select f.state from leat_core.fold_catalog($1, $2) f where $2 is not null
+            union all
+            select to_jsonb(t) from leat.%I t where $2 is null
+            offset 0
+        ) r $q$, subject)
+    using subject, upto, (select c.keys || c.columns from leat_core.catalog_tables() c where c.name = subject), leat_core.channel_defaults();
+end
+$$;
+
+-- Appends a snapshot, in pages of about 256 KiB, so that the catalog needs no event up to a position.
+-- The snapshot is a fold of the log: a change by hand does not get into it. Only if upto is null, or
+-- the log has gaps, is it taken from the tables. That locks the log, which needs the owner's rights.
+create function leat_core.snapshot_catalog(upto bigint) returns void
+language plpgsql security definer set search_path = '' set lock_timeout = '2s' as $$
+declare
+    head jsonb;
+    page record;
+begin
+    if leat_core.catalog_base() >= upto then
+        return;
+    elsif upto is null or not leat_core.catalog_known(upto) then
+        lock table leat.events in share row exclusive mode;
+        upto := null;
+    end if;
+    head := jsonb_build_object('version', 1, 'as_of', coalesce(upto, (select s.last_value from leat.position_seq s)),
+        'last_channel', pg_sequence_last_value('leat.channels_id_seq'), 'last_link', pg_sequence_last_value('leat.links_id_seq'));
+    for page in
+        select t.name, coalesce(p.rows, '[]') as rows
+        from leat_core.catalog_tables() t
+        left join lateral (
+            select jsonb_agg(r.state) as rows
+            from (
+                select r.state, sum(pg_column_size(r.state)) over (rows unbounded preceding) / 262144 as page
+                from leat_core.snapshot_rows(t.name, upto) r
+            ) r
+            group by r.page
+        ) p on true
+        where p.rows is not null or t.name = 'channels' -- an empty catalog has one page
+    loop
+        perform leat_core.append('catalog.snapshot', null, 'leat', null, head || jsonb_build_object('table', page.name, 'rows', page.rows));
+    end loop;
+end
+$$;
+
+-- The migrator calls this once, when it upgrades a database whose events may lack fields.
+create function leat_core.after_migration_32() returns void
+language sql as $$
+    select leat_core.snapshot_catalog(null)
+$$;

@@ -1,0 +1,54 @@
+-- Lists the settings of a channel's policy. Each is a column of leat.channels and a key of the
+-- channel events. scope says which channels have it (leat_core.no_setting).
+--
+-- An event that lacks a setting means its default, so a released default never changes.
+create function leat_core.channel_settings() returns table (name text, scope text, "default" jsonb)
+language sql immutable as $$
+    values
+        ('audited', 'all', 'false'::jsonb),
+        ('dedup_window', 'all', '"00:10:00"'),
+        ('producers', 'all', '[]'),
+        ('publish_rate', 'all', '0'),
+        ('delete_after', 'storing', '"00:00:00"'),
+        ('lease', 'queue', '"00:00:30"'),
+        ('max_deliveries', 'queue', '5'),
+        ('retry_strategy', 'queue', '"exponential"'),
+        ('base_delay', 'queue', '"00:00:01"'),
+        ('max_delay', 'queue', '"00:00:30"'),
+        ('jitter', 'queue', '0.2'),
+        ('non_retryable', 'queue', '[]'),
+        ('dead_letter_expired', 'queue', 'false'),
+        ('dead_letter_to', 'queue', 'null'),
+        ('dead_letter_key', 'queue', 'null'),
+        ('dead_letter_keep', 'queue', 'true'),
+        ('dead_letter_retention', 'queue', '"00:00:00"'),
+        ('priority_ageing', 'queue', '"00:00:00"'),
+        ('max_priority', 'queue', '9'),
+        ('message_ttl', 'queue', '"00:00:00"'),
+        ('paused', 'queue', '""'),
+        ('limit_messages', 'queue', '0'),
+        ('limit_bytes', 'queue', '0'),
+        ('overflow', 'queue', '"reject"'),
+        ('delivery_rate', 'queue', '0'),
+        ('key_concurrency', 'standard', '0'),
+        ('circuit', 'fifo', 'true'),
+        ('circuit_cool_down', 'fifo', '"00:05:00"'),
+        ('circuit_threshold', 'fifo', '1'),
+        ('retention_age', 'stream', '"00:00:00"'),
+        ('retention_bytes', 'stream', '0'),
+        ('retention_messages', 'stream', '0')
+$$;
+
+-- Returns the value of each column of leat.channels that an event may leave out.
+create function leat_core.channel_defaults() returns jsonb
+language sql immutable as $$
+    select jsonb_object_agg(s.name, s.default) || '{"amqp": null, "durable_stream": null, "deleted_at": null}'
+    from leat_core.channel_settings() s
+$$;
+
+-- Returns a new channel. It has the default of each setting that the policy leaves out.
+create function leat_core.new_channel(name text, kind text, mode text, policy jsonb default '{}') returns leat.channels
+language sql stable as $$
+    select jsonb_populate_record(null::leat.channels,
+        leat_core.channel_defaults() || policy || jsonb_build_object('name', name, 'kind', kind, 'mode', mode, 'linked', false))
+$$;
