@@ -70,7 +70,8 @@ begin
                 using errcode = 'LE008', column = 'messageIds';
         end if;
     else
-        next := least(upto, after + 100000);
+        -- The page counts from its first event, because a restore skips positions.
+        next := least(upto, (select min(e.position) from leat.events e where e.position > after) + 99999);
         select coalesce(array_agg(distinct f.origin) filter (where f.taken), '{}') as origins, min(f.position) filter (where not f.taken) as rest
         into chosen
         from (

@@ -3,7 +3,7 @@ package eventstore
 // Statements returns all SQL statements of the package.
 func Statements() []string {
 	return []string{
-		makePartitionsSQL, endPartitionSQL, logSizeSQL, databaseSizeSQL, usersSQL, noticeRestoreSQL, trimGapsSQL, settledPositionSQL, openAppendSQL, behindSettledSQL,
+		makePartitionsSQL, endPartitionSQL, logSizeSQL, databaseSizeSQL, usersSQL, noticeRestoreSQL, durablePositionSQL, trimGapsSQL, settledPositionSQL, openAppendSQL, behindSettledSQL,
 		readRangeSQL, logSettingsSQL, trySealSQL, unsealedSQL, appendSealSQL, sealsSQL, keepLogSQL, lastSealSQL,
 		chainStartSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewCheckpointSQL, logBaseSQL, dropLogSQL, sealAtSQL, erasuresSQL, findArchiveSQL, noteArchiveSQL, checkDiskSQL, tellSQL, enterSQL, leaveSQL, localSQL, markSQL, replayedSQL,
 	}

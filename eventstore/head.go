@@ -45,7 +45,7 @@ func (h *Head) poke() {
 	}
 }
 
-// Wait waits until the log is settled beyond after, and answers the settled position. If
+// Wait waits until the log is settled and durable beyond after, and answers the settled position. If
 // the context ends first, it returns the context's error.
 func (h *Head) Wait(ctx context.Context, after Position) (Position, error) {
 	h.join(1)
@@ -89,7 +89,7 @@ func (h *Head) Run(ctx context.Context) error {
 		if !h.awaited() {
 			continue
 		}
-		settled, err := h.store.SettledPosition(ctx)
+		settled, err := h.store.ReplicatedPosition(ctx)
 		if err == nil {
 			h.move(settled)
 		}

@@ -205,7 +205,7 @@ func TestReplica(t *testing.T) {
 	same()
 	slices.Sort(asked.names)
 	require.Equal(t, []string{
-		"eventstore.local", "eventstore.mark", "queries.channelAt", "queries.ends", "queries.gap", "queries.logBegin", "queries.now",
+		"eventstore.durablePosition", "eventstore.local", "eventstore.mark", "queries.channelAt", "queries.ends", "queries.gap", "queries.logBegin", "queries.now",
 		"queries.reaches", "queries.settings", "queries.timeOf",
 	}, asked.names, "the primary says only how far the log is, and what it still has")
 

@@ -1,36 +1,58 @@
 package eventstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Publishers to streams wait while a restore is recorded.
-const restoreLockTimeout = `set local lock_timeout = '5s'`
+// witness is a published message that the database had at the last check.
+type witness struct {
+	position *Position
+	at       *time.Time
+}
 
 const noticeRestoreSQL = `-- eventstore.noticeRestore
-select coalesce(n.data ->> 'epoch', '0')::bigint, coalesce((n.data #>> '{from,cluster}') <> (n.data #>> '{to,cluster}'), false)
-from leat_core.notice_restore($1) n (data)`
+select coalesce(n.data ->> 'epoch', '0')::bigint,
+       coalesce((n.data #>> '{from,cluster}') <> (n.data #>> '{to,cluster}'), false),
+       coalesce(w.position, $2),
+       coalesce(w.at, $3)
+from leat_core.notice_restore($1, $2, $3) n (data)
+left join (
+    select e.position, e.at
+    from (select e.position, e.at, e.kind from leat.events e order by e.position desc limit 256) e
+    where e.kind = 'message.published'
+    limit 1
+) w on true`
 
-// NoticeRestore notices that the database was restored from a dump, is a copy, or went back
-// to an earlier state. Then it appends a log.restored event, and each stream gets a new
-// epoch from its current end on. Call it with starting before the first request. Maintain
-// calls it again later.
+// NoticeRestore detects that the database was restored from a dump, is a copy, or went back to an earlier
+// state. It then skips the positions that may have been lost, appends a log.restored event, and begins a new
+// epoch of each stream. Call it with starting before the first request, and then every second.
 func (s *Store) NoticeRestore(ctx context.Context, starting bool) error {
+	return s.noticeRestore(ctx, s.pool, starting)
+}
+
+// NoticeRestoreOn is NoticeRestore on a new connection, which may lead to another server than the last one.
+func (s *Store) NoticeRestoreOn(ctx context.Context, conn *pgx.Conn) error {
+	return s.noticeRestore(ctx, conn, false)
+}
+
+func (s *Store) noticeRestore(ctx context.Context, db querier, starting bool) error {
 	var (
 		epoch   Position
 		cluster bool
+		next    witness
 	)
-	err := pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, restoreLockTimeout); err != nil {
-			return err
-		}
-		return tx.QueryRow(ctx, noticeRestoreSQL, starting).Scan(&epoch, &cluster)
-	})
+	seen := cmp.Or(s.witness.Load(), &witness{})
+	rows, err := db.Query(ctx, noticeRestoreSQL, starting, seen.position, seen.at)
+	if err == nil {
+		_, err = pgx.ForEachRow(rows, []any{&epoch, &cluster, &next.position, &next.at}, func() error { return nil })
+	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" {
 		if starting {
 			s.logger().Warn("the broker's role may not read the identity of the database: the broker will not notice a restore from a dump", "error", err)
@@ -40,6 +62,7 @@ func (s *Store) NoticeRestore(ctx context.Context, starting bool) error {
 	if err != nil {
 		return fmt.Errorf("notice a restore: %w", FromPg(err))
 	}
+	s.witness.Store(&next)
 	if epoch != 0 {
 		s.logger().Warn("this database was restored from a copy, and lacks what was written after the copy. Streams have a new epoch: "+
 			"consumers that had read beyond the end of a stream get the error epoch_changed, all others continue", "epoch", epoch, "otherCluster", cluster)

@@ -1,55 +1,106 @@
--- A database that was restored from a copy looks like the original database. But the original may
--- have got more events after the copy was made. leat.identity identifies this database. leat.home
--- stores the identity at the last check. If the two differ, the database was restored, or a standby
--- was promoted.
+-- A restored database looks like the original, but the original may have had later events, which
+-- readers have seen. leat.identity identifies this database, and leat.home stores its identity at
+-- the last check.
 
--- Notices that the database was restored. Then it appends a log.restored event, and begins a new
--- epoch of each stream at the stream's current end. Consumers may have read later messages, which
--- this database does not have. Returns the data of the event, or null if there was no restore.
+-- Detects that the database was restored, copied or set back, and then begins a new epoch. Returns the
+-- data of the log.restored event, or null. seen and seen_at name the last published message that the
+-- calling broker knows of: its loss reveals a restored disk snapshot, which keeps the identity.
 --
--- After the promotion of a standby, or a recovery to a point in time, only the timeline differs.
--- This counts as a restore only if a broker starts (starting) and no broker is alive. A broker that
--- kept running has already told its readers which messages are lost.
-create function leat_core.notice_restore(starting boolean) returns jsonb
-language plpgsql volatile set search_path = '' as $$
+-- A new timeline counts as a restore, unless it is a lossless failover: commits waited for a standby,
+-- this server was already running as a standby at the last commit, and a broker has lived through it.
+create function leat_core.notice_restore(starting boolean, seen bigint default null, seen_at timestamptz default null) returns jsonb
+language plpgsql volatile set search_path = '' set lock_timeout = '5s' as $$
 declare
-    known leat.home;
-    now_  leat.identity;
-    new_  bigint;
-    data  jsonb;
+    known    leat.home;
+    now_     leat.identity;
+    waits    boolean := current_setting('synchronous_standby_names') <> '' and current_setting('synchronous_commit') not in ('off', 'local');
+    replayed timestamptz := pg_last_xact_replay_timestamp();
+    lost     boolean := false;
+    moved    boolean;
 begin
     if pg_is_in_recovery() then
         return null;
     end if;
     select i.* into now_ from leat.identity i;
-    perform from leat.home h where (h.cluster, h.database, h.timeline) = (now_.cluster, now_.database, now_.timeline);
-    if found then
+    select h.* into known from leat.home h;
+    if seen > coalesce(known.restored, 0) and (seen_at < pg_postmaster_start_time() or known.timeline <> now_.timeline)
+        and not exists (select from leat.events e where e.position = seen and e.at = seen_at)
+    then
+        lost := not exists (select from leat.log_begin b where b.first_position > seen)
+            and not exists (select from leat.log_gaps g where seen between g.low and g.high);
+    end if;
+    if not lost and (known.cluster, known.database, known.timeline, known.synchronous) = (now_.cluster, now_.database, now_.timeline, waits) then
         return null;
     end if;
+
+    -- New connections wait for this transaction, and a promoted server may have no standby yet.
+    perform set_config('synchronous_commit', 'local', true);
     lock table leat.home in share row exclusive mode;
     select h.* into known from leat.home h;
     if not found then
-        insert into leat.home (cluster, database, timeline) values (now_.cluster, now_.database, now_.timeline);
-        return null;
-    elsif (known.cluster, known.database, known.timeline) = (now_.cluster, now_.database, now_.timeline) then
+        insert into leat.home (cluster, database, timeline, synchronous) values (now_.cluster, now_.database, now_.timeline, waits);
         return null;
     end if;
-    update leat.home h set cluster = now_.cluster, database = now_.database, timeline = now_.timeline;
-    if (known.cluster, known.database) = (now_.cluster, now_.database)
-        and (not starting or exists (select from leat.brokers b where b.until > clock_timestamp()))
+    update leat.home h set cluster = now_.cluster, database = now_.database, timeline = now_.timeline, synchronous = waits;
+    moved := (known.cluster, known.database) <> (now_.cluster, now_.database);
+    if not moved and not (lost and seen > coalesce(known.restored, 0)) and (known.timeline = now_.timeline
+        or (known.synchronous and pg_postmaster_start_time() < replayed
+            and (not starting or exists (select from leat.brokers b where b.until > clock_timestamp()))))
     then
         return null;
     end if;
-    lock table leat.stream_heads in share row exclusive mode; -- no transaction can publish to a stream
+    return leat_core.begin_epoch(
+        -- Commit times are only roughly in the order of the write-ahead log.
+        case when not moved and (lost or replayed is not null) then greatest(replayed + '100 ms', pg_postmaster_start_time()) end,
+        jsonb_build_object(
+            'from', jsonb_build_object('cluster', known.cluster::text, 'database', known.database::bigint, 'timeline', known.timeline),
+            'to', jsonb_build_object('cluster', now_.cluster::text, 'database', now_.database::bigint, 'timeline', now_.timeline)));
+end
+$$;
+
+-- Appends a log.restored event with data, and begins a new epoch of each stream. Returns the event's
+-- data. recovered is the time to which the database went back, or null if unknown. SQL callers may
+-- have published since then, and their messages belong to the new epoch.
+create function leat_core.begin_epoch(recovered timestamptz, data jsonb) returns jsonb
+language plpgsql set search_path = '' set enable_seqscan = off as $$
+declare
+    kept record; -- the last event that survived
+    new_ bigint;
+begin
+    select e.position, e.at into kept from leat.events e where e.at <= coalesce(recovered, 'infinity') order by e.position desc limit 1;
+    -- The original drew less than one position per microsecond, and may have skipped the rest of a
+    -- partition. So no position is issued twice, even if one backup is restored again and again.
+    perform leat_core.skip_positions(8388608 + greatest(0, extract(epoch from clock_timestamp() - kept.at) * 1000000)::bigint);
     new_ := greatest((extract(epoch from clock_timestamp()) * 1000000)::bigint, (select max(k.epoch) + 1 from leat.epochs k));
     insert into leat.epochs (channel_id, epoch, began)
-    select e.channel_id, new_, e.next_offset from leat.stream_ends e;
-    data := jsonb_build_object(
+    select e.channel_id, new_, coalesce(leat_core.offset_at(e.channel_id, recovered + '1 microsecond', 0, e.next_offset), e.next_offset)
+    from leat.stream_ends e;
+    data := data || jsonb_build_object(
         'epoch', new_,
-        'from', jsonb_build_object('cluster', known.cluster::text, 'database', known.database::bigint, 'timeline', known.timeline),
-        'to', jsonb_build_object('cluster', now_.cluster::text, 'database', now_.database::bigint, 'timeline', now_.timeline),
+        'lastPosition', coalesce(kept.position, 0),
         'streams', coalesce((select jsonb_object_agg(k.channel_id, k.began) from leat.epochs k where k.epoch = new_), '{}'));
-    update leat.home h set restored = leat_core.append('log.restored', null, 'leat', '{}', data), restored_at = clock_timestamp();
+    update leat.home h
+    set restored = leat_core.append('log.restored', null, 'leat', '{}', data),
+        restored_after = coalesce(kept.position, 0),
+        restored_at = clock_timestamp();
     return data;
+end
+$$;
+
+-- Advances the sequence by distance, and extends the partitions that far. It waits for open appends,
+-- and blocks new ones until the transaction ends. Only the owner may alter the sequence.
+create function leat_core.skip_positions(distance bigint) returns void
+language plpgsql security definer set search_path = '' as $$
+begin
+    perform pg_advisory_xact_lock(leat_core.lock_class('partitions'), 1);
+    lock table only leat.events in share update exclusive mode; -- make_partitions would not wait for it
+    alter sequence leat.position_seq cache 1; -- changes nothing, but locks the sequence
+    perform leat_core.make_partitions(distance, 1);
+    execute format('alter sequence leat.position_seq restart with %s', (select s.last_value + distance from leat.position_seq s));
+    perform nextval('leat.position_seq');
+    perform leat_core.make_partitions();
+    -- Unlike setval, a restart is transactional: readers see the new positions together with their
+    -- events. A fence is not needed, and would not fit the sequence that readers still see.
+    perform set_config('leat.fenced', 'on', true);
 end
 $$;

@@ -24,7 +24,7 @@ func one[T any](t *testing.T, db *pgxpool.Pool, sql string, args ...any) T {
 }
 
 // A stream gets a new epoch if the database or its server is another one. This is also so
-// if the server was restored to an earlier state or promoted while no broker was running.
+// if the server was restored to an earlier state or promoted.
 // Offsets of an old epoch are valid up to the start of the next epoch.
 func TestNoticeRestore(t *testing.T) {
 	t.Parallel()
@@ -52,13 +52,7 @@ func TestNoticeRestore(t *testing.T) {
 
 	c.exec(`select leat.publish_batch('s', array['a', 'b', 'c']::bytea[])`)
 	c.exec(`update leat.home set timeline = 0`)
-	require.Zero(t, notice(false), "a broker that goes on has told its readers")
-	c.exec(`update leat.home set timeline = 0`)
-	c.exec(`insert into leat.brokers (id, looks, since, until) values ('b', false, now(), now() + interval '1 hour')`)
-	require.Zero(t, notice(true), "so has another one")
-	c.exec(`delete from leat.brokers`)
-	c.exec(`update leat.home set timeline = 0`)
-	require.EqualValues(t, 1, notice(true))
+	require.EqualValues(t, 1, notice(false), "a recovery under a running broker")
 	second := epoch()
 	require.Greater(t, second, first)
 	c.exec(`select leat.publish_batch('s', array['d', 'e', 'f']::bytea[])`)
@@ -77,9 +71,7 @@ func TestNoticeRestore(t *testing.T) {
 	c.whole()
 
 	// The epochs come from the log, also for events that have left it.
-	for range 3 {
-		c.fill()
-	}
+	c.exec(`select setval('leat.position_seq', min(low)) from leat.partitions where low > leat_core.settled_position()`)
 	c.exec(`select leat_core.alter_channel('s', '{"retention_messages": 1}', 'test')`)
 	c.exec(`select leat.publish('s', 'g')`)
 	c.exec(`select leat_core.trim_streams(10)`)

@@ -22,6 +22,9 @@ type Store struct {
 
 	pool *pgxpool.Pool
 	gaps atomic.Pointer[string] // the gaps that were found last
+
+	durable, replicated atomic.Int64 // the last results of DurablePosition and ReplicatedPosition
+	witness             atomic.Pointer[witness]
 }
 
 // New makes a Store for a migrated database.

@@ -33,7 +33,7 @@ type EventsFilter struct {
 // Settled returns the position up to which nothing can change in the log. A reader that follows the log page by
 // page reads up to it, and later from the next position.
 func (q *Queries) Settled(ctx context.Context) (eventstore.Position, error) {
-	settled, err := q.log.SettledPosition(ctx)
+	settled, err := q.log.ReplicatedPosition(ctx)
 	return settled, wrap(err, "read the settled position")
 }
 

@@ -23,6 +23,7 @@ type LogReader struct {
 	most     int                 // bytes that the next chunk may have
 	message  *beginning          // the message of the filter
 	named    cursor              // its last event that was read
+	restore  *Event              // a log.restored event that the filter excludes, and the follower has yet to get
 	row      eventRow            // memory for all rows
 }
 
@@ -51,6 +52,9 @@ func (q *Queries) ReadLog(ctx context.Context, f EventsFilter) (*LogReader, erro
 	} else {
 		err = r.choose(ctx)
 	}
+	if err == nil && (f.From > 0 || after > 0) {
+		err = r.findRestore(ctx)
+	}
 	if err != nil {
 		return nil, wrap(err, "read the log")
 	}
@@ -77,7 +81,11 @@ func (r *LogReader) settle(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.all.high, r.held = min(settled, r.to), false
+	durable, err := r.primary.log.DurablePosition(ctx)
+	if err != nil {
+		return err
+	}
+	r.all.high, r.held = min(settled, durable, r.to), false
 	return r.choose(ctx)
 }
 
@@ -95,18 +103,27 @@ func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) err
 	if r.filter.To > 0 {
 		r.all.high = min(r.all.high, r.filter.To)
 	}
-	return wrap(r.choose(ctx), "read the log")
+	err := r.choose(ctx)
+	if err == nil {
+		err = r.findRestore(ctx)
+	}
+	return wrap(err, "read the log")
 }
 
 // Next reads the next events, and calls visit for each. An event is valid until visit
 // returns. There may be no event, because each call reads only a bounded part of the log.
 func (r *LogReader) Next(ctx context.Context, visit func(*Event)) error {
 	low := r.all.low
-	err := r.readOn(ctx, low, visit)
+	inOrder := func(e *Event) {
+		r.tellRestore(e.Position, visit)
+		visit(e)
+	}
+	err := r.readOn(ctx, low, inOrder)
 	if r.queries.failed(ctx, err) { // the primary goes on after the last event
 		r.queries = r.primary
-		err = r.readOn(ctx, low, visit)
+		err = r.readOn(ctx, low, inOrder)
 	}
+	r.tellRestore(r.all.low, visit)
 	return wrap(err, "read the log")
 }
 

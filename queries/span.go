@@ -18,8 +18,7 @@ const (
 )
 
 const endsSQL = `-- queries.ends
-select leat_core.settled_position(),
-       s.last_value,
+select s.last_value,
        coalesce((select b.first_position from leat.log_begin b), 1)
 from leat.position_seq s`
 
@@ -31,7 +30,14 @@ from leat.position_seq s`
 // where it will end.
 func (q *Queries) span(ctx context.Context, f *EventsFilter, after eventstore.Position) (found reach, to eventstore.Position, err error) {
 	var low, high, drawn, begin eventstore.Position
-	if err = q.pool.QueryRow(ctx, endsSQL).Scan(&high, &drawn, &begin); err != nil {
+	if err = q.pool.QueryRow(ctx, endsSQL).Scan(&drawn, &begin); err != nil {
+		return reach{}, 0, err
+	}
+	durable := q.log.DurablePosition
+	if f.Follow {
+		durable = q.log.ReplicatedPosition
+	}
+	if high, err = durable(ctx); err != nil {
 		return reach{}, 0, err
 	}
 	if f.From > drawn+1 || after > drawn {

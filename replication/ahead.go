@@ -22,14 +22,14 @@ func (s *Subscription) ahead(offset eventstore.Offset) error {
 func (s *Subscription) sure(ctx context.Context) error {
 	backoff := supervise.Backoff{Min: unseenBackoff.Min, Max: retryBackoff.Max}
 	for pause := backoff.Min; ; pause = backoff.Next(pause) {
-		if err := s.ring.over(); isAhead(err) {
+		if err := s.ring.over(); setBack(err) {
 			return s.endedBy(err)
 		}
 		generation, _ := s.hub.now()
 		if s.ring.isSynced(generation) {
 			return nil
 		}
-		if err := s.hub.sync(ctx, s.ring, s.stream.name); err != nil && !transient(err) && !isAhead(err) {
+		if err := s.hub.sync(ctx, s.ring, s.stream.name); err != nil && !transient(err) && !setBack(err) {
 			return eventstore.FromPg(err)
 		} else if err == nil && s.ring.isSynced(generation) {
 			return nil

@@ -2,7 +2,6 @@ package replication
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"leat/eventstore"
@@ -111,10 +110,10 @@ func (h *Hub) look(ctx context.Context, channels []int32) error {
 	asking, cancel := context.WithTimeout(ctx, lookWithin)
 	defer cancel()
 	generation, live := h.now()
-	marks := make([]mark, len(channels))
+	rings, marks := make([]*ring, len(channels)), make([]mark, len(channels))
 	for i, id := range channels {
 		if r := h.ringOf(eventstore.ChannelID(id)); r != nil {
-			marks[i] = r.marked()
+			rings[i], marks[i] = r, r.marked()
 		}
 	}
 	states, err := streamStates(asking, h.config.Pool, channels, marks)
@@ -125,12 +124,21 @@ func (h *Hub) look(ctx context.Context, channels []int32) error {
 		h.newGeneration()
 		return err
 	}
+	byChannel := make(map[eventstore.ChannelID]streamState, len(states))
 	for _, s := range states {
-		r := h.ringOf(s.channel)
+		byChannel[s.channel] = s
+	}
+	for i, r := range rings {
 		if r == nil {
 			continue
 		}
-		m := marks[slices.Index(channels, int32(s.channel))]
+		s, m := byChannel[r.channel], marks[i] // a stream that was declared after the backup has no state
+		if r.outlived(s) {
+			if err := h.restored(asking, r); err != nil {
+				return err
+			}
+			continue
+		}
 		if s.lacks(m) {
 			h.replaced(asking, r, s, m)
 			continue
@@ -203,6 +211,12 @@ func (h *Hub) sync(ctx context.Context, r *ring, name string) error {
 	state, err := streamByID(ctx, h.config.Pool, name, r.channel, of)
 	if err != nil {
 		return err
+	}
+	if r.outlived(state) {
+		if err := h.restored(ctx, r); err != nil {
+			return err
+		}
+		return r.over()
 	}
 	if state.lacks(of) {
 		h.replaced(ctx, r, state, of)

@@ -167,6 +167,9 @@ func (h *Hub) Interrupted() { h.turn(false) }
 func (h *Hub) turn(live bool) {
 	h.mu.Lock()
 	h.live = live
+	if !live {
+		clear(h.ends) // the next tail may read a restored database
+	}
 	h.generation++
 	h.mu.Unlock()
 	h.Poke(eventstore.AnyChannel)
@@ -303,7 +306,8 @@ func (h *Hub) Reading() bool {
 
 // attach returns the ring of a stream and counts one more subscription. From now on, the
 // hub takes the stream's messages from the tail.
-func (h *Hub) attach(channel eventstore.ChannelID) (*ring, error) {
+func (h *Hub) attach(s streamState) (*ring, error) {
+	channel := s.channel
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.stopped {
@@ -312,7 +316,7 @@ func (h *Hub) attach(channel eventstore.ChannelID) (*ring, error) {
 	r := h.rings[channel]
 	if r == nil {
 		r = &ring{
-			channel: channel, total: &h.ringsBytes, ended: make(chan struct{}), synced: -1,
+			channel: channel, name: s.name, epoch: s.epoch, total: &h.ringsBytes, ended: make(chan struct{}), synced: -1,
 			limits: ringLimits{messages: h.config.RingMessages, bytes: h.config.RingBytes},
 		}
 		if end, ok := h.ends[channel]; ok {
@@ -337,7 +341,7 @@ func (h *Hub) detach(r *ring) {
 		delete(h.rings, r.channel)
 	}
 	r.apply(func() {
-		if r.anchored && r.err == nil {
+		if h.live && r.anchored && r.err == nil {
 			if len(h.ends) >= maxEnds {
 				clear(h.ends)
 			}

@@ -89,6 +89,9 @@ func lost(name string, end eventstore.StreamPosition) *eventstore.Error {
 func (s *Subscription) endedBy(err error) error {
 	next := s.position()
 	e, ok := errors.AsType[*eventstore.Error](err)
+	if ok && errors.Is(err, errRestored) && e.Resume != nil && next <= e.Resume.Offset {
+		return resubscribe(s.stream.name)
+	}
 	if !ok || e.Code != eventstore.OffsetAhead || e.Resume == nil || e.Resume.Offset <= next {
 		return err
 	}

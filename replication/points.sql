@@ -35,8 +35,13 @@ begin
     end if;
     created := have.name is null;
     if not created then
-        -- The reader may have read beyond the point, so its offset is unknown (null).
-        perform leat_core.find_start(stream, 'offset', known_epoch => known_epoch);
+        -- The reader may have read beyond the point. An earlier epoch is valid only if the reader names
+        -- the offset that it has reached, and the restore has kept everything before it.
+        if kind <> 'offset' or not exists (
+            select from leat.past_epochs p where p.channel_id = place.channel_id and p.epoch = known_epoch and start_offset <= p.same_below)
+        then
+            perform leat_core.find_start(stream, 'offset', known_epoch => known_epoch);
+        end if;
         if have.partitions <> partitions then
             raise exception 'Point % of stream % was made with partitions = %, not %.', point, stream, have.partitions, partitions
                 using errcode = 'LE034', column = 'partitions';

@@ -14,6 +14,8 @@ import (
 // first empty slot.
 type ring struct {
 	channel eventstore.ChannelID
+	name    string
+	epoch   eventstore.Position // of its messages and subscriptions
 	limits  ringLimits
 	total   *atomic.Int64 // bytes of all rings of the hub
 	ended   chan struct{} // closed when err is set

@@ -145,18 +145,26 @@ func (s *Subscription) find(ctx context.Context) (err error) {
 // attach connects the subscription with the ring of its stream. From now on, it misses no
 // message.
 func (s *Subscription) attach(ctx context.Context) (err error) {
-	if s.ring, err = s.hub.attach(s.stream.channel); err != nil {
+	if s.ring, err = s.hub.attach(s.stream); err != nil {
 		return err
 	}
-	if err := s.hub.sync(ctx, s.ring, s.stream.name); err != nil {
-		forgotten := s.hub.ringOf(s.stream.channel) != s.ring
-		s.hub.detach(s.ring)
-		if forgotten && isAhead(err) { // the loss concerns earlier subscriptions
-			return s.attach(ctx)
-		}
+	otherEpoch := s.ring.epoch != s.stream.epoch
+	if otherEpoch {
+		s.hub.newGeneration() // sync finds out which of the two is out of date
+	}
+	if err = s.hub.sync(ctx, s.ring, s.stream.name); err == nil && !otherEpoch {
+		return nil
+	}
+	forgotten := s.hub.ringOf(s.stream.channel) != s.ring
+	s.hub.detach(s.ring)
+	switch {
+	case forgotten && (isAhead(err) || otherEpoch): // the loss concerns earlier subscriptions
+		return s.attach(ctx)
+	case err == nil || errors.Is(err, errRestored):
+		return resubscribe(s.stream.name)
+	default:
 		return err
 	}
-	return nil
 }
 
 // Subscribed returns the position at which the subscription began.

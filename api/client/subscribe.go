@@ -176,9 +176,7 @@ func (s *subscription) request() request {
 	setNumber(query, "epoch", int64(s.config.Epoch))
 	if s.epoch != 0 {
 		setNumber(query, "epoch", int64(s.epoch))
-		if !s.group {
-			query.Set("from", s.received.String())
-		}
+		query.Set("from", s.received.String()) // a point keeps its place, but the broker checks that no restore has lost this offset
 	}
 	set(query, "point", s.config.Point)
 	setNumber(query, "partitions", int64(s.config.Partitions))

@@ -95,10 +95,6 @@ func (s *subscription) begin(frame *api.SubscribedFrame) error {
 	case s.epoch == 0:
 		s.epoch, s.received = frame.Epoch, frame.Next
 		s.group = frame.Leases != nil
-	case frame.Epoch != s.epoch && (s.group || s.config.Point != ""):
-		problem := api.NewProblem(eventstore.EpochChanged, fmt.Sprintf("The stream %s was deleted and declared again, or its database was restored.", s.stream))
-		problem.Resume = &api.StreamPosition{Epoch: frame.Epoch, Offset: frame.First}
-		return &finalError{problem}
 	case s.group && !frame.Resumed:
 		return &finalError{api.NewProblem(eventstore.PointNotFound, fmt.Sprintf("The point %s was deleted.", s.config.Point))}
 	case !s.group && s.config.Point == "" && frame.Next != s.received:
@@ -162,7 +158,7 @@ func (s *subscription) accept(messages []api.StreamMessage, next eventstore.Offs
 			continue // the message is here already, or was handled
 		}
 		s.add(entry{message: m, epoch: s.epoch, next: m.Offset + 1, session: s.sessions})
-		s.received = m.Offset + 1
+		s.received = max(s.received, m.Offset+1)
 	}
 	if err := s.order.end(next); err != nil {
 		return &finalError{err}

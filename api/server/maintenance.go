@@ -17,6 +17,7 @@ type task struct {
 func (b *broker) maintenance(config Config) []task {
 	tasks := []task{
 		{"partitions", 10 * time.Second, b.store.Maintain},
+		{"restores", time.Second, func(ctx context.Context) error { return b.store.NoticeRestore(ctx, false) }},
 		{"disk", b.disk.every(), b.disk.check},
 		{"views", time.Second, b.views.Keep},
 		{"checkpoints", time.Minute, func(ctx context.Context) error {

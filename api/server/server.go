@@ -202,6 +202,10 @@ func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
 			return err
 		}
 	}
+	var gate restoreGate
+	if pool, err = gate.reopen(ctx, pool); err != nil {
+		return err
+	}
 	defer pool.Close()
 	var replica *eventstore.Replica
 	if config.ReplicaURL != "" {
@@ -219,6 +223,7 @@ func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
 	if err := b.prepare(ctx, config); err != nil {
 		return err
 	}
+	gate.store.Store(b.store)
 	if err := b.prepareAccess(ctx, config); err != nil {
 		return err
 	}

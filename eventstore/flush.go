@@ -1,0 +1,29 @@
+package eventstore
+
+import (
+	"context"
+	"sync/atomic"
+)
+
+const durablePositionSQL = `-- eventstore.durablePosition
+select leat_core.durable_position($1, $2)`
+
+// DurablePosition returns the settled position once the log is on disk up to it. A crash of PostgreSQL neither
+// loses an event up to this position, nor issues one of these positions again.
+func (s *Store) DurablePosition(ctx context.Context) (Position, error) {
+	return s.flush(ctx, &s.durable, false)
+}
+
+// ReplicatedPosition is DurablePosition, but also waits for synchronous standbys, as a publish does.
+func (s *Store) ReplicatedPosition(ctx context.Context) (Position, error) {
+	return s.flush(ctx, &s.replicated, true)
+}
+
+func (s *Store) flush(ctx context.Context, known *atomic.Int64, replicated bool) (Position, error) {
+	var position Position
+	if err := s.pool.QueryRow(ctx, durablePositionSQL, known.Load(), replicated).Scan(&position); err != nil {
+		return 0, FromPg(err)
+	}
+	known.Store(int64(position))
+	return position, nil
+}

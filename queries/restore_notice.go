@@ -1,0 +1,45 @@
+package queries
+
+import (
+	"context"
+
+	"leat/eventstore"
+)
+
+// The first restore that may have taken back the event before a position.
+const restoreAcrossSQL = `-- queries.restoreAcross
+select coalesce(min(e.position), 0)
+from leat.events e
+where (select h.restored from leat.home h) >= $1
+  and e.channel_id is null
+  and e.message_ids is not null
+  and e.position >= $1
+  and e.kind = 'log.restored'
+  and (e.data ->> 'lastPosition')::bigint < $1 - 1`
+
+// findRestore looks for a log.restored event that a follower must get although its filter excludes it, because
+// the follower has read past the last event that survived.
+func (r *LogReader) findRestore(ctx context.Context) error {
+	if f := &r.filter; !f.Follow || f.Backwards || (!f.selective() && f.MessageID == 0) {
+		return nil
+	}
+	var at eventstore.Position
+	if err := r.primary.pool.QueryRow(ctx, restoreAcrossSQL, r.all.low).Scan(&at); err != nil || at == 0 {
+		return err
+	}
+	unfiltered := LogReader{queries: r.primary, window: reach{at, at}, most: chunkMost}
+	_, err := unfiltered.read(ctx, 1, func(e *Event) {
+		if r.filter.MessageID != 0 || !r.filter.matches(e, r.channels) {
+			r.restore = new(e.clone())
+		}
+	})
+	return err
+}
+
+// tellRestore visits the event that findRestore has found, if it lies before next.
+func (r *LogReader) tellRestore(next eventstore.Position, visit func(*Event)) {
+	if r.restore != nil && r.restore.Position < next {
+		visit(r.restore)
+		r.restore = nil
+	}
+}

@@ -1,0 +1,42 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"math"
+	"time"
+
+	"leat/eventstore"
+)
+
+// errRestored is the cause of errors that end subscriptions after a restore of the database.
+var errRestored = errors.New("the database was restored")
+
+// restored ends a ring whose stream is gone, or has another epoch, after a restore of the database. The
+// subscriptions get the error of a reader that resumes beyond the end of their epoch.
+func (h *Hub) restored(ctx context.Context, r *ring) error {
+	_, _, err := h.findStart(ctx, r.name, eventstore.Start{Kind: eventstore.StartOffset, Offset: math.MaxInt64, Epoch: r.epoch})
+	e, ok := errors.AsType[*eventstore.Error](err)
+	if !ok || e.Code.Temporary() {
+		return err
+	}
+	e.Cause = errRestored
+	h.forget(r)
+	r.fail(e)
+	return nil
+}
+
+// outlived reports whether a restore has ended the ring's epoch.
+func (r *ring) outlived(s streamState) bool { return !s.deleted && s.epoch != r.epoch }
+
+// resubscribe is the retryable error of a subscription that has lost nothing in a restore. A new subscription
+// tells the client the new epoch.
+func resubscribe(stream string) *eventstore.Error {
+	e := eventstore.NewError(eventstore.DatabaseUnavailable,
+		"The database of stream %q was restored or has failed over. Subscribe again with the last epoch and offset.", stream)
+	e.RetryAfter = time.Second
+	return e
+}
+
+// setBack reports whether a ring has ended because the database may have lost its messages.
+func setBack(err error) bool { return isAhead(err) || errors.Is(err, errRestored) }
