@@ -44,6 +44,9 @@ begin
     if wanted.limit_messages + wanted.limit_bytes > 0 then
         perform leat_core.mend_sizes(wanted.id);
     end if;
+    if wanted.amqp is not null then
+        perform leat_core.connect_fallbacks(wanted, actor);
+    end if;
     select c.* into channel from leat.channels c where c.id = wanted.id;
 end
 $$;

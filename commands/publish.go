@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"leat/commands/internal/stmt"
 	"leat/eventstore"
 )
 
@@ -63,7 +64,7 @@ func (b *Broker) Publish(ctx context.Context, req PublishRequest) (PublishResult
 	defer leave()
 	p, err := b.preparePublish(ctx, b.cfg.Pool, req)
 	if err != nil {
-		return PublishResult{}, err
+		return PublishResult{}, stmt.NotExecuted(err)
 	}
 	ctx, end := b.cfg.Traces.publish(ctx, p)
 	result, err := b.publish(ctx, p)
@@ -179,7 +180,7 @@ func (b *Broker) publish(ctx context.Context, p *submission) (PublishResult, err
 	for len(p.pending) > 0 {
 		routes, err := b.route(ctx, p)
 		if err != nil {
-			return p.fail(err)
+			return p.fail(stmt.NotExecuted(err))
 		}
 		job := &publishJob{submission: p, routes: routes}
 		switch err := b.publisher(job, held).submit(ctx, job); {
@@ -200,7 +201,7 @@ func (b *Broker) publish(ctx context.Context, p *submission) (PublishResult, err
 			}
 			refreshed = true
 			if err := b.refresh(ctx, p); err != nil {
-				return p.fail(err)
+				return p.fail(stmt.NotExecuted(err))
 			}
 			held = false
 			continue

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -145,23 +144,11 @@ func publishError(err error) error {
 		return err
 	}
 	said := *e
-	if neverRan(err) {
+	if !e.Uncertain {
 		said.Message = "The database cannot be reached; nothing was stored."
 	} else {
 		said.Message = "The connection to the database was lost; it is not known whether the messages were stored. " +
 			"Publish again with the same dedupId to be safe."
-		said.Uncertain = true
 	}
 	return &said
-}
-
-// neverRan reports whether it is certain that the statement was not executed.
-func neverRan(err error) bool {
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-		// The session may have ended after the commit. A pooler may also report after the
-		// commit that it lost the server (class 08).
-		return pg.Code != "57P01" && pg.Code != "57P02" && !strings.HasPrefix(pg.Code, "08")
-	}
-	_, refused := errors.AsType[*pgconn.ConnectError](err)
-	return refused || pgconn.SafeToRetry(err)
 }

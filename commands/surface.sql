@@ -53,10 +53,8 @@ begin
     elsif lease <= interval '0' or lease > interval '24 hours' then
         raise exception 'lease must be greater than 0 and at most 24 hours' using errcode = 'LE003', column = 'lease';
     end if;
-    if entry.delete_after > '0' -- this is a use, as in commands.touch
-        and not exists (select from leat.queue_uses u where u.channel_id = entry.id and u.used_until > clock_timestamp())
-    then
-        insert into leat.queue_uses (channel_id, used_until) values (entry.id, clock_timestamp() + entry.delete_after / 4);
+    if entry.delete_after > '0' then
+        perform leat_core.touch(entry.id, '0');
     end if;
     for claimed in
         select c.* from leat_core.claim(entry.id, array[max], array[lease],

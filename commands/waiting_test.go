@@ -127,3 +127,18 @@ func TestCancelWhileConsumed(t *testing.T) {
 		b.verify()
 	}
 }
+
+func TestPostponingPastTheExpiryIsRefused(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{MessageTTL: new(2 * time.Hour)})
+	id := b.publish("q", commands.Message{Payload: []byte("1")})[0]
+	for _, late := range []commands.MessagePatch{{Delay: new(3 * time.Hour)}, {DeliverAt: new(time.Now().Add(3 * time.Hour))}} {
+		_, err := b.AlterMessage(ctx, "", "q", id, late)
+		require.Contains(t, refusal(t, err).Message, "expires")
+		require.Equal(t, "ready:1", b.states("q"))
+	}
+	_, err := b.AlterMessage(ctx, "", "q", id, commands.MessagePatch{Delay: new(time.Hour)})
+	require.NoError(t, err)
+	require.Equal(t, "delayed:1", b.states("q"))
+}

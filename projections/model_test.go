@@ -465,7 +465,9 @@ func (m *model) change(t *rapid.T, what string) {
 	if message.queue != "f" {
 		priority = rapid.IntRange(0, 9).Draw(t, "priority")
 	}
-	do("message.altered", time.Hour, priority)
+	if !message.expired { // a message cannot be postponed past its expiry
+		do("message.altered", 30*time.Minute, priority)
+	}
 	if rapid.Bool().Draw(t, "check") {
 		m.check(t)
 	}

@@ -47,12 +47,17 @@ begin
             perform leat_core.lock_lane(channel, run.routing_key);
         end if;
         -- Meanwhile another transaction may have moved the message to another run.
-        select r.ctid as tid, r.due_at, r.rank into run
+        select r.ctid as tid, r.due_at, r.expires_at, r.rank into run
         from leat.queue_runs r
         where r.ctid = run.tid and r.channel_id = queue and r.state <= 1 and message_id = any (r.ids)
         for update;
         exit when found;
     end loop;
+    -- The expiry cannot move along: it may be the publisher's deadline rather than the queue's message_ttl.
+    if due > now_ and due >= run.expires_at then
+        raise exception 'The message expires at %, before it would be due. Publish it again with the new delay.',
+            to_json(run.expires_at) #>> '{}' using errcode = 'LE003';
+    end if;
     due := greatest(now_, coalesce(due, run.due_at));
     priority := least(coalesce(priority, 9 - run.rank), channel.max_priority);
     run.tid := (leat_core.split_runs(array[run.tid], int8multirange(int8range(message_id, message_id, '[]'))))[1];

@@ -79,7 +79,7 @@ func rare(t testing.TB, pool *pgxpool.Pool, r *rand.Rand, queue, key string) {
 		do(t, pool, `select leat_core.purge_queue((select id from leat.channels where name = $1 and deleted_at is null), 'test')`, queue)
 	case 7, 8:
 		do(t, pool, `select leat_core.change_waiting((leat_core.live_channel($1)).id, m.message_id, 'message.altered', 'test', clock_timestamp() + $2)
-			from leat.queue_messages m where m.channel = $1 and m.state in ('ready', 'delayed') limit 1`, queue, time.Duration(r.IntN(2))*10*time.Millisecond)
+			from leat.queue_messages m where m.channel = $1 and m.state in ('ready', 'delayed') and m.expires_at is null limit 1`, queue, time.Duration(r.IntN(2))*10*time.Millisecond)
 	default:
 		do(t, pool, `select leat_core.delete_channel('gone', true, 'test')`)
 		do(t, pool, `select leat_core.declare_channel('gone', 'queue', 'standard', '{}', 'test')`)

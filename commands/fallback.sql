@@ -1,0 +1,25 @@
+-- AMQP clients name a dead-letter or alternate exchange that need not exist yet. This connects a new
+-- channel to its fallback, and to the channels that were waiting for it. It is part of the declaration
+-- and runs under the topology lock, so no message finds both ends without their connection.
+create function leat_core.connect_fallbacks(channel leat.channels, actor text) returns void
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    pair record;
+begin
+    for pair in
+        select channel.name as source, channel.kind, c.name as target
+        from leat.channels c
+        where c.name = channel.amqp ->> 'fallback' and c.deleted_at is null and channel.dead_letter_to is null
+        union
+        select c.name, c.kind, channel.name
+        from leat.channels c
+        where c.amqp ->> 'fallback' = channel.name and c.deleted_at is null and c.dead_letter_to is null
+    loop
+        if pair.kind = 'exchange' then
+            perform leat_core.declare_link(pair.source, pair.target, jsonb_populate_record(null::leat.links, '{"match": "unmatched"}'), actor);
+        else
+            perform leat_core.alter_channel(pair.source, jsonb_build_object('dead_letter_to', pair.target), actor);
+        end if;
+    end loop;
+end
+$$;
