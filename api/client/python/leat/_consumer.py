@@ -4,17 +4,15 @@ import asyncio
 import logging
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import aiohttp
 
 from leat._errors import Error, Nack, refusal
 from leat._message import Handler, Message, duration
 from leat._reader import Item, Reader
+from leat._transport import Transport
 from leat.types import ConsumingFrame, DeliveriesFrame
-
-if TYPE_CHECKING:
-    from leat._client import AsyncClient
 
 log = logging.getLogger("leat")
 
@@ -27,7 +25,7 @@ MOST_RECEIPTS = 500
 class Consumer(Reader):
     """Reads a queue, and settles its messages."""
 
-    def __init__(self, client: AsyncClient, handle: Handler, concurrency: int, parameters: Mapping[str, Any]) -> None:
+    def __init__(self, client: Transport, handle: Handler, concurrency: int, parameters: Mapping[str, Any]) -> None:
         super().__init__(client, "/v1/queues/{name}/consume", handle, concurrency, parameters)
         self.fifo = False
         self.held: dict[str, Item] = {}

@@ -4,14 +4,12 @@ import asyncio
 import dataclasses
 import logging
 from collections import deque
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from leat._errors import Error
 from leat._message import pauses
+from leat._transport import Transport
 from leat.types import Published
-
-if TYPE_CHECKING:
-    from leat._client import AsyncClient
 
 log = logging.getLogger("leat")
 
@@ -40,7 +38,8 @@ class Publisher:
     While a request is on its way, new messages gather, and the next request has them all.
     """
 
-    def __init__(self, client: AsyncClient, channel: str) -> None:
+    def __init__(self, client: Transport, channel: str, on_idle: Callable[[str], object]) -> None:
+        self.on_idle = on_idle
         self.client = client
         self.channel = channel
         self.waiting: deque[Publication] = deque()
@@ -61,7 +60,7 @@ class Publisher:
                 batch = self._take()
                 await self._deliver(batch)
         finally:
-            del self.client._publishers[self.channel]
+            self.on_idle(self.channel)
             for publication in (*batch, *self.waiting):
                 publication.answer.cancel()  # only if something went wrong: all have answers
 

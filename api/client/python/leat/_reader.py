@@ -13,15 +13,13 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import aiohttp
 
 from leat._errors import Error, Stop, network_errors, refusal
 from leat._message import Handler, Message, dumps, pauses
-
-if TYPE_CHECKING:
-    from leat._client import AsyncClient
+from leat._transport import Transport
 
 log = logging.getLogger("leat")
 
@@ -51,7 +49,7 @@ class Reader(ABC):
     """
 
     def __init__(
-        self, client: AsyncClient, path: str, handle: Handler, concurrency: int, parameters: Mapping[str, Any]
+        self, client: Transport, path: str, handle: Handler, concurrency: int, parameters: Mapping[str, Any]
     ) -> None:
         self.client = client
         self.path = path

@@ -4,17 +4,15 @@ import asyncio
 import uuid
 from collections import deque
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import aiohttp
 
 from leat._errors import Error, refusal
 from leat._message import Handler, Message, dumps
 from leat._reader import Item, Reader
+from leat._transport import Transport
 from leat.types import StreamMessage, SubscribedFrame
-
-if TYPE_CHECKING:
-    from leat._client import AsyncClient
 
 WINDOW = 1000
 """how many messages the client may have in hand"""
@@ -26,7 +24,7 @@ class Subscription(Reader):
     In a group, each partition has a lease, and its own progress. Without a group, there is only the lease "".
     """
 
-    def __init__(self, client: AsyncClient, handle: Handler, concurrency: int, parameters: Mapping[str, Any]) -> None:
+    def __init__(self, client: Transport, handle: Handler, concurrency: int, parameters: Mapping[str, Any]) -> None:
         super().__init__(client, "/v1/streams/{name}/subscribe", handle, concurrency, parameters)
         self.parameters["window"] = WINDOW
         self.point = self.parameters["point"]

@@ -1,4 +1,4 @@
-import type { Client } from './client.js'
+import type { Transport } from './transport.js'
 import { type LeatError, refusal } from './error.js'
 import { Reader } from './reader.js'
 import { type Received, received, type Schemas } from './types.js'
@@ -73,7 +73,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['Deli
   private patience?: ReturnType<typeof setTimeout>
 
   constructor(
-    client: Client,
+    client: Transport,
     queue: string,
     private readonly handler: (message: Delivery<T>, signal: AbortSignal) => unknown,
     private readonly options: ConsumeOptions,

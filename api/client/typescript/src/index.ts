@@ -1,5 +1,6 @@
-export { Client, type ClientOptions, type PublishOptions } from './client.js'
+export { Client, type PublishOptions } from './client.js'
 export { type ConsumeOptions, type Delivery, Nack } from './consumer.js'
 export { LeatError } from './error.js'
 export type { StreamMessage, SubscribeOptions } from './subscription.js'
+export type { ClientOptions } from './transport.js'
 export type { Input, Method, Output, PathOf, Published, Schemas } from './types.js'

@@ -1,4 +1,4 @@
-import type { Client } from './client.js'
+import type { Transport } from './transport.js'
 import { LeatError } from './error.js'
 import { pauses, sleep } from './pauses.js'
 import type { Published, Schemas } from './types.js'
@@ -30,7 +30,7 @@ export class Publisher {
   private waiting: Publication[] = []
 
   constructor(
-    private readonly client: Client,
+    private readonly client: Transport,
     private readonly channel: string,
   ) {}
 

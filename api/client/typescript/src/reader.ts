@@ -1,4 +1,4 @@
-import type { Address, Client } from './client.js'
+import type { Address, Transport } from './transport.js'
 import { LeatError, refusal } from './error.js'
 import { pauses, sleep } from './pauses.js'
 import type { Schemas } from './types.js'
@@ -22,7 +22,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   private send?: (frame: object) => void
 
   constructor(
-    protected readonly client: Client,
+    protected readonly client: Transport,
     private readonly path: string,
     protected readonly name: string,
     private readonly first: First['type'],

@@ -1,4 +1,4 @@
-import type { Client } from './client.js'
+import type { Transport } from './transport.js'
 import { LeatError, refusal } from './error.js'
 import { Reader } from './reader.js'
 import { type Received, received, type Schemas } from './types.js'
@@ -37,7 +37,7 @@ interface Item<T> {
 }
 
 export async function* subscribe<T>(
-  client: Client,
+  client: Transport,
   stream: string,
   options: SubscribeOptions,
 ): AsyncGenerator<StreamMessage<T>, void, void> {
@@ -80,7 +80,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private marked = 0
 
   constructor(
-    client: Client,
+    client: Transport,
     stream: string,
     private readonly options: SubscribeOptions,
   ) {
