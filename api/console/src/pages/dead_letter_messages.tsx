@@ -10,7 +10,16 @@ import { Beginning, Content } from '../ui/payload'
 import { Pages, Table, useSelection } from '../ui/table'
 import { Ago, ChannelLink, KeyName, MessageLink, Why } from '../ui/value'
 import { closeCircuit, deadLettersOf, useCircuits } from './circuits'
-import { type Chosen, most, Total } from './dead_letters'
+
+/** Dead letters that match all of these. An empty text selects those without a key, a text or an error class. */
+export type Chosen = { channel?: string } & Pick<Schemas['DeadLettersFilter'], 'reason' | 'detail' | 'errorClass' | 'routingKey'>
+
+export const most = 100 // groups on the page
+
+/** How many dead letters were counted. */
+export function Total({ of }: { of: Schemas['DeadLetterGroups'] }) {
+  return <>{of.complete ? many(of.messages, 'dead letter') : `more than ${count(of.messages)} dead letters`}</>
+}
 
 type DeadLetter = Schemas['StoredMessage']
 

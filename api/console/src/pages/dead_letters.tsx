@@ -7,13 +7,9 @@ import { Past } from '../ui/past'
 import { Facts, Table } from '../ui/table'
 import { Ago, ChannelLink, KeyName, Trace, Why } from '../ui/value'
 import { Circuits } from './circuits'
-import { Messages } from './dead_letter_messages'
-
-/** Dead letters that match all of these. An empty text selects those without a key, a text or an error class. */
-export type Chosen = { channel?: string } & Pick<Schemas['DeadLettersFilter'], 'reason' | 'detail' | 'errorClass' | 'routingKey'>
+import { type Chosen, Messages, most, Total } from './dead_letter_messages'
 
 const names = ['channel', 'reason', 'detail', 'errorClass', 'routingKey'] as const
-export const most = 100 // groups on the page
 
 const pathOf = (chosen: Chosen, by?: string) => address('/dead-letters', { query: { ...chosen, by } })
 
@@ -48,11 +44,6 @@ export default function DeadLetters() {
       {(channel || circuits) && <Circuits channel={channel} routingKey={routingKey} />}
     </Page>
   )
-}
-
-/** How many dead letters were counted. */
-export function Total({ of }: { of: Schemas['DeadLetterGroups'] }) {
-  return <>{of.complete ? many(of.messages, 'dead letter') : `more than ${count(of.messages)} dead letters`}</>
 }
 
 /** What the address selects. Each part can be taken away. */
