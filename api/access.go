@@ -2,12 +2,6 @@ package api
 
 import "time"
 
-// Permission gives rights on all channels whose name matches a pattern.
-type Permission struct {
-	Channels string   `json:"channels" doc:"pattern of channel names: words with dots between them, where * is one word and # is any number of words"`
-	Rights   []string `json:"rights" nullable:"false" doc:"some of configure, publish, consume, recover and read"`
-}
-
 // UserSpec describes a new user.
 type UserSpec struct {
 	Name        string       `json:"name" maxLength:"100" doc:"letters, digits and any of . _ - @"`

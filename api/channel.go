@@ -6,14 +6,6 @@ import (
 	"leat/eventstore"
 )
 
-// ChannelSpec declares a channel. Missing fields have their defaults.
-type ChannelSpec struct {
-	Kind   string      `json:"kind,omitempty" enum:"queue,stream,exchange" doc:"kind of the channel; default queue"`
-	Mode   string      `json:"mode,omitempty" enum:"standard,fifo" doc:"mode of a queue; default standard"`
-	Type   string      `json:"type,omitempty" enum:"direct,fanout,topic,headers" doc:"type of an exchange, which fixes the match type of its links"`
-	Policy PolicyPatch `json:"policy,omitzero" doc:"settings of a queue; streams and exchanges have only some of them"`
-}
-
 // ChannelPatch changes a channel. Missing fields keep their values.
 type ChannelPatch struct {
 	Policy PolicyPatch `json:"policy,omitzero"`

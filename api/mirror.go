@@ -2,14 +2,6 @@ package api
 
 import "time"
 
-// MirrorSpec declares a mirror. It has either Stream or Log.
-type MirrorSpec struct {
-	Stream string `json:"stream,omitempty" doc:"stream whose messages are copied"`
-	Log    bool   `json:"log,omitempty" doc:"whether all events of the log are copied, instead of a stream"`
-	Target string `json:"target" maxLength:"2000" doc:"where the copies go, such as nats://host:4222/STREAM or kafka://host:9092/topic; instead of a password, it has the name of a variable in the environment of the broker: nats+tls://user:LEAT_MIRROR_PASSWORD@host:4222/STREAM"`
-	From   string `json:"from,omitempty" enum:"earliest,latest" doc:"latest leaves out what exists already; default earliest. An existing mirror continues at its place"`
-}
-
 // Mirror copies the messages of a stream, or the events of the log, to another broker.
 type Mirror struct {
 	Mirror     string     `json:"mirror"`

@@ -46,15 +46,6 @@ type Problem struct { //nolint:errname // the name is that of RFC 9457
 	RetryAfter time.Duration `json:"-"`
 }
 
-// ProblemItem is one thing that is wrong with a request.
-type ProblemItem struct {
-	Index  *int            `json:"index,omitempty" doc:"index of the message or receipt in the request, from 0"`
-	Line   int             `json:"line,omitempty" doc:"line in a configuration file, from 1"`
-	Field  string          `json:"field,omitempty" doc:"path of the field, such as policy.retry.jitter"`
-	Code   eventstore.Code `json:"code"`
-	Detail string          `json:"detail"`
-}
-
 // Error formats the code and the detail.
 func (p *Problem) Error() string { return fmt.Sprintf("%s: %s", p.Code, p.Detail) }
 

@@ -2,18 +2,6 @@ package api
 
 import "time"
 
-// RelaySpec declares a relay. Missing fields have their defaults.
-type RelaySpec struct {
-	Topic   string   `json:"topic,omitempty" maxLength:"240" doc:"topic of Watermill's SQL publisher, whose table is watermill_<topic>"`
-	Table   string   `json:"table,omitempty" maxLength:"255" doc:"name of the table, instead of topic"`
-	Schema  string   `json:"schema,omitempty" maxLength:"255" doc:"schema of the table; default: where the broker's role finds the table, or else public"`
-	Channel string   `json:"channel" doc:"channel that gets the rows as messages; it must exist"`
-	Key     string   `json:"key,omitempty" maxLength:"255" doc:"name of the metadata whose value becomes the routing key; default: none"`
-	Delete  bool     `json:"delete,omitempty" doc:"whether to delete the rows that were moved; then no long transaction holds the relay back"`
-	Every   Duration `json:"every,omitempty" doc:"time between two reads of the table; default 1s"`
-	From    string   `json:"from,omitempty" enum:"earliest,latest" doc:"latest skips the rows that are in the table already; default earliest"`
-}
-
 // Relay moves rows from a table of Watermill's SQL publisher to a channel, each exactly once.
 type Relay struct {
 	Relay      string     `json:"relay"`

@@ -1,25 +1,10 @@
 package api
 
 import (
-	"encoding/json"
 	"time"
 
 	"leat/eventstore"
 )
-
-// ScheduleSpec declares a schedule. Missing fields have their defaults.
-type ScheduleSpec struct {
-	Cron          string          `json:"cron" doc:"when to publish: minute, hour, day of month, month and day of week. Six fields begin with the second"`
-	Zone          string          `json:"zone,omitempty" doc:"time zone of cron, such as Europe/Berlin; default UTC"`
-	Channel       string          `json:"channel" doc:"channel that gets the messages; it must exist"`
-	RoutingKey    string          `json:"routingKey,omitempty" maxLength:"255"`
-	Payload       json.RawMessage `json:"payload,omitempty" doc:"any JSON value, kept byte for byte"`
-	PayloadBase64 []byte          `json:"payloadBase64,omitzero" doc:"any bytes, in base64"`
-	ContentType   string          `json:"contentType,omitempty" doc:"default application/json for payload, and application/octet-stream for payloadBase64"`
-	Headers       json.RawMessage `json:"headers,omitempty" doc:"a JSON object; the broker adds leat-schedule and leat-due-at"`
-	Priority      int             `json:"priority,omitempty" minimum:"0" maximum:"9"`
-	TTL           Duration        `json:"ttl,omitempty" doc:"time after which a message expires; default 0s: never"`
-}
 
 // Schedule publishes a message whenever it is due, exactly once.
 type Schedule struct {

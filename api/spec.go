@@ -6,6 +6,22 @@ import "leat/eventstore/spec"
 //
 //nolint:revive // documented at their definitions
 type (
+	AMQPSpec      = spec.AMQPSpec
+	ChannelSpec   = spec.ChannelSpec
+	LinkSpec      = spec.LinkSpec
+	Match         = spec.Match
+	MirrorSpec    = spec.MirrorSpec
+	RelaySpec     = spec.RelaySpec
+	ScheduleSpec  = spec.ScheduleSpec
+	UserSettings  = spec.UserSettings
+	Permission    = spec.Permission
+	Configuration = spec.Configuration
+	Plan          = spec.Plan
+	Change        = spec.Change
+	SettingChange = spec.SettingChange
+	Applied       = spec.Applied
+	ProblemItem   = spec.ProblemItem
+
 	Duration       = spec.Duration
 	Policy         = spec.Policy
 	PolicyPatch    = spec.PolicyPatch
@@ -19,3 +35,14 @@ type (
 	Retry          = spec.Retry
 	RetryPatch     = spec.RetryPatch
 )
+
+// Actions of a Change.
+const (
+	ActionCreate = spec.ActionCreate
+	ActionChange = spec.ActionChange
+	ActionDelete = spec.ActionDelete
+	ActionKeep   = spec.ActionKeep
+)
+
+// ContentYAML is the content type of a Configuration in YAML.
+const ContentYAML = "application/yaml"

@@ -10,15 +10,10 @@ import (
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
+	"leat/commands/rabbitmq"
 	"leat/eventstore"
 	"leat/queries"
 )
-
-// builtIn has the exchanges that each virtual host has from the beginning. Leat makes them when they are used first.
-var builtIn = map[string]string{
-	"amq.direct": commands.Direct, "amq.fanout": commands.Fanout, "amq.topic": commands.Topic,
-	"amq.headers": commands.Headers, "amq.match": commands.Headers,
-}
 
 // exchange finds an exchange. It may also be one that was declared otherwise than by AMQP.
 func (c *connection) exchange(ctx context.Context, name string) (found commands.Declared, err error) {
@@ -31,7 +26,7 @@ func (c *connection) exchange(ctx context.Context, name string) (found commands.
 			return found, err
 		}
 	}
-	if kind := builtIn[name]; kind != "" {
+	if kind := rabbitmq.BuiltIn(name); kind != "" {
 		if err := c.allow(access.Configure|access.Publish, c.prefix+name+exchangeSuffix); err != nil {
 			return found, err
 		}
@@ -256,43 +251,8 @@ func (ch *channel) binding(ctx context.Context, from, to string, toExchange bool
 		return b, err
 	}
 	b.spec = commands.LinkSpec{Source: b.source.Name, Target: target.Name}
-	switch match := &b.spec.Match; b.source.Type {
-	case commands.Direct:
-		match.Type, match.Pattern = commands.MatchExact, &key
-	case commands.Topic:
-		match.Type, match.Pattern = commands.MatchTopic, &key
-	case commands.Fanout:
-		match.Type = commands.MatchAll
-	case commands.Headers:
-		match.Type = commands.MatchHeaders
-		match.Mode, match.Headers, err = headersOf(arguments)
-	}
+	b.spec.Match, err = matchOf(b.source.Type, key, arguments)
 	return b, cmp.Or(err, locked)
-}
-
-// headersOf reads the arguments of a binding to a headers exchange.
-func headersOf(arguments codec.Table) (mode string, headers json.RawMessage, err error) {
-	mode, system := commands.AllHeaders, false
-	switch v := arguments.Get("x-match"); v {
-	case nil, "all":
-	case "any":
-		mode = commands.AnyHeader
-	case "all-with-x":
-		system = true
-	case "any-with-x":
-		mode, system = commands.AnyHeader, true
-	default:
-		return "", nil, refuse(preconditionFailed, "invalid x-match field value %v; expected all, any, all-with-x or any-with-x", v)
-	}
-	wanted := codec.Table{}
-	for _, f := range arguments {
-		if f.Name != "x-match" && (system || !strings.HasPrefix(f.Name, "x-")) {
-			wanted = append(wanted, f)
-		}
-	}
-	value, _ := toJSON(wanted)
-	headers, err = json.Marshal(value)
-	return mode, headers, err
 }
 
 func (ch *channel) bind(from, to string, toExchange bool, key string, arguments codec.Table, noWait bool, answer codec.Method) error {

@@ -14,6 +14,7 @@ import (
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
+	"leat/commands/rabbitmq"
 	"leat/eventstore"
 )
 
@@ -75,9 +76,7 @@ func (c *connection) open() error {
 	if err != nil {
 		return err
 	}
-	if c.vhost = open.VirtualHost; c.vhost != "/" && c.vhost != "" {
-		c.prefix = c.vhost + "."
-	}
+	c.vhost, c.prefix = open.VirtualHost, rabbitmq.Prefix(open.VirtualHost)
 	_ = c.conn.SetDeadline(time.Time{})
 	c.beat = time.Duration(tune.Heartbeat) * time.Second
 	now := time.Now().UnixNano()

@@ -2,14 +2,12 @@ package amqp
 
 import (
 	"context"
-	"math"
-	"strconv"
-	"strings"
 	"time"
 
 	"leat/api"
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
+	"leat/commands/rabbitmq"
 	"leat/eventstore"
 )
 
@@ -74,26 +72,11 @@ func startOf(value any) (eventstore.Start, error) {
 		case "last", "next": // Leat has no chunks, so the last one is the one that comes
 			return eventstore.Start{}, nil
 		}
-		if age, ok := ageOf(v); ok {
+		if age, ok := rabbitmq.ParseAge(v); ok {
 			return eventstore.Start{Kind: eventstore.StartTime, Time: time.Now().Add(-age)}, nil
 		}
 	}
 	return eventstore.Start{}, refuse(preconditionFailed, "x-stream-offset must be first, last, next, an offset, a timestamp, or an age such as 10m")
-}
-
-// ageOf reads an age as RabbitMQ writes it: 7D, for example.
-func ageOf(text string) (time.Duration, bool) {
-	if text == "" {
-		return 0, false
-	}
-	unit := map[string]time.Duration{
-		"Y": 365 * 24 * time.Hour, "M": 30 * 24 * time.Hour, "D": 24 * time.Hour, "h": time.Hour, "m": time.Minute, "s": time.Second,
-	}[text[len(text)-1:]]
-	n, err := strconv.ParseInt(strings.TrimSpace(text[:len(text)-1]), 10, 64)
-	if err != nil || unit == 0 || n < 0 || n > math.MaxInt64/int64(unit) {
-		return 0, false
-	}
-	return time.Duration(n) * unit, true
 }
 
 // streamHandle is a subscription to a stream.

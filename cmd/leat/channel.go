@@ -2,7 +2,6 @@ package main
 
 import (
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -86,7 +85,7 @@ func channelDeclareCommand(c *cli) *cobra.Command {
 	rule := cmd.Flags().String("type", "", "type of an exchange, which fixes the match type of its links: direct, fanout, topic or headers")
 	policy := addPolicyFlags(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
-		spec := api.ChannelSpec{Kind: *kind, Mode: *mode, Type: *rule, Policy: policy.patch(cmd)}
+		spec := api.ChannelSpec{Kind: *kind, Mode: *mode, Type: *rule, Policy: policy()}
 		channel, err := c.broker.DeclareChannel(c.ctx(), c.args[0], spec)
 		if err != nil {
 			return err
@@ -103,7 +102,7 @@ func channelAlterCommand(c *cli) *cobra.Command {
 	}
 	policy := addPolicyFlags(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
-		patch := api.ChannelPatch{Policy: policy.patch(cmd)}
+		patch := api.ChannelPatch{Policy: policy()}
 		if patch == (api.ChannelPatch{}) {
 			return wrongUsage(cmd, "nothing to alter: give at least one setting")
 		}
@@ -169,27 +168,10 @@ func channelTable(t *table, c api.Channel) {
 		t.row("points", c.Stream.Points)
 		t.row("closed", c.Stream.Closed)
 	}
-	if c.Policy == nil {
-		return
-	}
-	t.row("dedup window", c.Policy.DedupWindow)
-	t.row("audited", c.Policy.Audited)
-	t.row("producers", orElse(strings.Join(c.Policy.Producers, ", "), "everybody"))
-	t.row("publish rate", orElse(c.Policy.PublishRate, noLimit))
-	if after := c.Policy.DeleteAfter; after != nil {
-		t.row("deleted after", orElse(*after, "never by itself"))
-	}
-	if c.Policy.QueuePolicy != nil {
-		policyTable(t, *c.Policy.QueuePolicy)
-	}
-	if r := c.Policy.Retention; r != nil {
-		t.row("kept for", orElse(r.Age, "ever"))
-		t.row("kept bytes", orElse(r.Bytes, "all"))
-		t.row("kept messages", orElse(r.Messages, "all"))
+	if c.Policy != nil {
+		policyTable(t, c.Policy)
 	}
 }
-
-const noLimit = "no limit"
 
 // full shows which part of its limit a queue uses.
 func full(n api.Counts) string {
@@ -197,42 +179,6 @@ func full(n api.Counts) string {
 		return none
 	}
 	return strconv.FormatFloat(100**n.Full, 'f', 0, 64) + " %"
-}
-
-func policyTable(t *table, p api.QueuePolicy) {
-	classes := make([]string, len(p.NonRetryable))
-	for i, class := range p.NonRetryable {
-		classes[i] = plain(class)
-	}
-	t.row("lease", p.Lease)
-	t.row("max deliveries", orElse(p.MaxDeliveries, noLimit))
-	t.row("retry strategy", p.Retry.Strategy)
-	t.row("base delay", p.Retry.BaseDelay)
-	t.row("max delay", p.Retry.MaxDelay)
-	t.row("jitter", p.Retry.Jitter)
-	t.row("non-retryable", orNone(strings.Join(classes, ", ")))
-	t.row("dead-letter expired", p.DeadLetterExpired)
-	t.row("priority ageing", p.PriorityAgeing)
-	t.row("max priority", p.MaxPriority)
-	t.row("message ttl", orElse(p.MessageTTL, none))
-	t.row("dead-letter to", orNone(p.DeadLetterTo))
-	if p.DeadLetterTo != "" {
-		t.row("dead-letter key", orElse(plain(p.DeadLetterKey), "that of the message"))
-		t.row("dead letters stay", p.DeadLetterKeep)
-	}
-	t.row("dead letters kept", orElse(p.DeadLetterRetention, "for ever"))
-	if p.Circuit != nil {
-		t.row("circuit", p.Circuit.Enabled)
-		t.row("circuit cool-down", orElse(p.Circuit.CoolDown, "never by itself"))
-		t.row("circuit threshold", p.Circuit.Threshold)
-	}
-	t.row("limit of messages", orElse(p.Limit.Messages, noLimit))
-	t.row("limit of bytes", orElse(p.Limit.Bytes, noLimit))
-	t.row("overflow", p.Limit.Overflow)
-	t.row("delivery rate", orElse(p.DeliveryRate, noLimit))
-	if p.KeyConcurrency != nil {
-		t.row("key concurrency", orElse(*p.KeyConcurrency, noLimit))
-	}
 }
 
 func countsOf(c api.Channel) api.Counts {

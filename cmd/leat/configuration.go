@@ -15,7 +15,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	httpapi "leat/api/http"
-	"leat/cmd/leat/internal/rabbitmq"
+	"leat/commands/rabbitmq"
 )
 
 func configCommand(c *cli) *cobra.Command {

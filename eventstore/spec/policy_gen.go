@@ -62,3 +62,47 @@ type Limit struct {
 	Bytes    int64  `json:"bytes" doc:"how many bytes of payloads may wait in a queue; 0: no limit"`
 	Overflow string `json:"overflow" enum:"reject,deadLetterOldest,dropOldest" doc:"what a full queue does: reject refuses publishes; deadLetterOldest makes dead letters of its oldest messages; dropOldest removes them, or sends them to deadLetterTo"`
 }
+
+// Patch returns a patch that points to each field that the policy has.
+func (p *Policy) Patch() (patch PolicyPatch) {
+	patch.DedupWindow = &p.DedupWindow
+	patch.DeleteAfter = p.DeleteAfter
+	patch.Audited = &p.Audited
+	if p.Retention != nil {
+		patch.Retention.Age = &p.Retention.Age
+		patch.Retention.Bytes = &p.Retention.Bytes
+		patch.Retention.Messages = &p.Retention.Messages
+	}
+	patch.Producers = &p.Producers
+	patch.PublishRate = &p.PublishRate
+	if p.QueuePolicy == nil {
+		return patch
+	}
+	patch.Lease = &p.Lease
+	patch.MaxDeliveries = &p.MaxDeliveries
+	patch.Retry.Strategy = &p.Retry.Strategy
+	patch.Retry.BaseDelay = &p.Retry.BaseDelay
+	patch.Retry.MaxDelay = &p.Retry.MaxDelay
+	patch.Retry.Jitter = &p.Retry.Jitter
+	patch.NonRetryable = &p.NonRetryable
+	patch.DeadLetterExpired = &p.DeadLetterExpired
+	patch.PriorityAgeing = &p.PriorityAgeing
+	patch.MaxPriority = &p.MaxPriority
+	patch.MessageTTL = &p.MessageTTL
+	patch.DeadLetterTo = &p.DeadLetterTo
+	patch.DeadLetterKey = &p.DeadLetterKey
+	patch.DeadLetterKeep = &p.DeadLetterKeep
+	patch.DeadLetterRetention = &p.DeadLetterRetention
+	if p.Circuit != nil {
+		patch.Circuit.Enabled = &p.Circuit.Enabled
+		patch.Circuit.CoolDown = &p.Circuit.CoolDown
+		patch.Circuit.Threshold = &p.Circuit.Threshold
+	}
+	patch.Paused = &p.Paused
+	patch.Limit.Messages = &p.Limit.Messages
+	patch.Limit.Bytes = &p.Limit.Bytes
+	patch.Limit.Overflow = &p.Limit.Overflow
+	patch.DeliveryRate = &p.DeliveryRate
+	patch.KeyConcurrency = p.KeyConcurrency
+	return patch
+}

@@ -7,31 +7,31 @@ import (
 	"slices"
 	"strings"
 
-	"leat/api"
 	"leat/commands"
+	"leat/eventstore/spec"
 )
 
 func (c *converter) users() {
 	if len(c.Users) == 0 {
 		return
 	}
-	c.made.Users = map[string]api.UserSettings{}
+	c.made.Users = map[string]spec.UserSettings{}
 	for _, u := range c.Users {
 		tags := strings.FieldsFunc(fmt.Sprint(u.Tags), func(r rune) bool { return strings.ContainsRune("[], ", r) })
-		var spec api.UserSettings
+		var made spec.UserSettings
 		if slices.Contains(tags, "administrator") {
-			spec.Role = commands.RoleAdmin
+			made.Role = commands.RoleAdmin
 		} else { // also with the tag monitoring, which does not allow to read messages
-			spec.Permissions = c.permissions(u.Name)
+			made.Permissions = c.permissions(u.Name)
 		}
-		c.made.Users[u.Name] = spec
+		c.made.Users[u.Name] = made
 		c.note("passwords are left out: make a token with leat token create", "user "+u.Name)
 	}
 }
 
 // permissions returns the rights of a user. A pattern that matches everything stays one, and any other becomes the list
 // of the channels that it matches now.
-func (c *converter) permissions(user string) (list []api.Permission) {
+func (c *converter) permissions(user string) (list []spec.Permission) {
 	rights := map[string][]string{}
 	for _, p := range c.Permissions {
 		if p.User != user {
@@ -48,7 +48,7 @@ func (c *converter) permissions(user string) (list []api.Permission) {
 		}
 	}
 	for _, channels := range slices.Sorted(maps.Keys(rights)) {
-		list = append(list, api.Permission{Channels: channels, Rights: rights[channels]})
+		list = append(list, spec.Permission{Channels: channels, Rights: rights[channels]})
 	}
 	return list
 }

@@ -1,22 +1,16 @@
-// Package rabbitmq turns the exported definitions of RabbitMQ into a configuration of Leat.
-//
-// Queues stay queues, and streams stay streams. Exchanges become exchanges, and bindings become links. Policies count
-// as arguments of the queues that they match. Users keep their rights, and lose their passwords. Convert also says
-// what has no equivalent.
-//
-// Reading order: definitions.go, queues.go, users.go.
 package rabbitmq
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
-	"leat/api"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 // definitions are the parts of the file that Convert reads.
@@ -48,6 +42,8 @@ type named struct {
 	Name       string         `json:"name"`
 	VHost      string         `json:"vhost"`
 	Type       string         `json:"type"`
+	Durable    *bool          `json:"durable"`
+	Internal   bool           `json:"internal"`
 	AutoDelete bool           `json:"auto_delete"`
 	Arguments  map[string]any `json:"arguments"`
 }
@@ -81,33 +77,33 @@ const (
 
 type converter struct {
 	definitions
-	made  api.Configuration
+	made  spec.Configuration
 	names map[address]string // of channels
 	taken map[string]bool    // names of channels, and links
 	notes map[string][]string
 }
 
 // Convert returns a configuration, and what the definitions have that Leat does not.
-func Convert(data []byte) (api.Configuration, []string, error) {
+func Convert(data []byte) (spec.Configuration, []string, error) {
 	c := converter{names: map[address]string{}, taken: map[string]bool{}, notes: map[string][]string{}}
-	if err := json.Unmarshal(data, &c.definitions); err != nil {
+	if err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\uFEFF")), &c.definitions); err != nil {
 		return c.made, nil, fmt.Errorf("read the definitions: %w", err)
 	}
 	if c.Queues == nil && c.Exchanges == nil {
 		return c.made, nil, fmt.Errorf("read the definitions: there are no queues and no exchanges")
 	}
-	c.made.Channels = map[string]api.ChannelSpec{}
+	c.made.Channels = map[string]spec.ChannelSpec{}
 	for _, q := range c.Queues { // dead letters may lead to any of them
 		c.name(address{queue, q.VHost, q.Name})
 	}
 	for _, e := range c.Exchanges {
 		c.exchange(e)
 	}
+	for _, b := range c.Bindings { // they create the built-in exchanges, which may take dead letters
+		c.link(b)
+	}
 	for _, q := range c.Queues {
 		c.queue(q)
-	}
-	for _, b := range c.Bindings {
-		c.link(b)
 	}
 	c.users()
 	for _, p := range c.Parameters {
@@ -146,12 +142,9 @@ func (c *converter) name(of address) string {
 	if name, ok := c.names[of]; ok {
 		return name
 	}
-	name := of.name
+	name := Prefix(of.vhost) + of.name
 	if of.kind == exchange {
-		name += ".exchange"
-	}
-	if of.vhost != "" && of.vhost != "/" {
-		name = of.vhost + "." + name
+		name += ExchangeSuffix
 	}
 	if !eventstore.IsName(name) || c.taken[name] {
 		c.note("was left out, because a channel cannot have this name, or another one has it", fmt.Sprintf("%s %q", of.kind, name))
@@ -164,9 +157,9 @@ func (c *converter) name(of address) string {
 	return name
 }
 
-func (c *converter) channel(of address, spec api.ChannelSpec) {
+func (c *converter) channel(of address, made spec.ChannelSpec) {
 	if name := c.name(of); name != "" {
-		c.made.Channels[name] = spec
+		c.made.Channels[name] = made
 	}
 }
 
@@ -183,32 +176,26 @@ func (c *converter) exchange(e named) {
 		c.note("type "+of+" has no equivalent, and neither have its bindings", "exchange "+e.Name)
 		return
 	}
-	if to, ok := c.settings(exchange, e)["alternate-exchange"].(string); ok {
+	fallback := ""
+	to, ok := e.Arguments["alternate-exchange"].(string)
+	if !ok {
+		to, ok = c.policyOf(e, "exchanges")["alternate-exchange"].(string)
+	}
+	if ok {
+		fallback = Prefix(e.VHost) + to + ExchangeSuffix
 		c.Bindings = append(c.Bindings, binding{Source: e.Name, VHost: e.VHost, Destination: to, To: exchange, alternate: true})
 	}
-	if e.AutoDelete {
-		c.note("auto-delete has no equivalent: delete it yourself", "exchange "+e.Name)
+	if of != e.Type {
+		delete(e.Arguments, "x-delayed-type")
 	}
-	c.channel(address{exchange, e.VHost, e.Name}, api.ChannelSpec{Kind: commands.Exchange, Type: of})
-}
-
-// builtIn returns the type of an exchange that each vhost of RabbitMQ has.
-func builtIn(name string) string {
-	of := strings.TrimPrefix(name, "amq.")
-	if of == "match" {
-		return commands.Headers
-	}
-	if of == name || !slices.Contains(exchangeTypes, of) {
-		return ""
-	}
-	return of
+	c.channel(address{exchange, e.VHost, e.Name}, spec.ChannelSpec{Kind: commands.Exchange, Type: of, AMQP: e.attributes(fallback)})
 }
 
 // link makes a link of a binding.
 func (c *converter) link(b binding) {
 	from := address{exchange, b.VHost, b.Source}
-	if of := builtIn(b.Source); of != "" && c.names[from] == "" {
-		c.channel(from, api.ChannelSpec{Kind: commands.Exchange, Type: of})
+	if of := BuiltIn(b.Source); of != "" && c.names[from] == "" {
+		c.channel(from, spec.ChannelSpec{Kind: commands.Exchange, Type: of})
 	}
 	source, target := c.names[from], c.names[address{b.To, b.VHost, b.Destination}]
 	if b.Source == "" { // each queue has such a binding to the default exchange
@@ -218,33 +205,18 @@ func (c *converter) link(b binding) {
 		c.note("was left out, because one end is missing", fmt.Sprintf("binding %s -> %s", b.Source, b.Destination))
 		return
 	}
-	spec := api.LinkSpec{Source: source, Target: target}
-	switch of := c.made.Channels[source].Type; {
-	case b.alternate:
-		spec.Match.Type = commands.MatchUnmatched
-	case of == commands.Direct, of == commands.Topic:
-		spec.Match.Pattern = &b.RoutingKey
-	case of == commands.Headers:
-		spec.Match = headers(b.Arguments)
+	match, err := Match(c.made.Channels[source].Type, b.RoutingKey, b.Arguments)
+	if err != nil {
+		c.note("was left out: "+err.Error(), fmt.Sprintf("binding %s -> %s", b.Source, b.Destination))
+		return
 	}
+	match.Type, match.Mode = "", strings.TrimPrefix(match.Mode, commands.AllHeaders) // the defaults
+	if b.alternate {
+		match = spec.Match{Type: commands.MatchUnmatched}
+	}
+	made := spec.LinkSpec{Source: source, Target: target, Match: match}
 	// Bindings of a fanout exchange that differ by their keys are the same link.
-	if key, _ := json.Marshal(spec); !c.taken[string(key)] {
-		c.made.Links, c.taken[string(key)] = append(c.made.Links, spec), true
+	if key, _ := json.Marshal(made); !c.taken[string(key)] {
+		c.made.Links, c.taken[string(key)] = append(c.made.Links, made), true
 	}
-}
-
-// headers makes the match of a binding of a headers exchange. Names that begin with x- count only if x-match says so.
-func headers(arguments map[string]json.RawMessage) (m api.Match) {
-	mode := string(arguments["x-match"])
-	if strings.Contains(mode, commands.AnyHeader) {
-		m.Mode = commands.AnyHeader
-	}
-	wanted := map[string]json.RawMessage{}
-	for name, value := range arguments {
-		if name != "x-match" && (strings.Contains(mode, "with-x") || !strings.HasPrefix(name, "x-")) {
-			wanted[name] = value
-		}
-	}
-	m.Headers, _ = json.Marshal(wanted) // they were read as JSON
-	return m
 }

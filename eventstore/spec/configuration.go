@@ -1,4 +1,4 @@
-package api
+package spec
 
 import (
 	"encoding/json"
@@ -6,9 +6,6 @@ import (
 
 	"leat/eventstore"
 )
-
-// ContentYAML is the content type of a Configuration in YAML.
-const ContentYAML = "application/yaml"
 
 // Configuration declares channels, links, relays, mirrors, schedules and users. Settings that it leaves out have their
 // defaults. It says nothing about a kind that it leaves out as a whole.
@@ -19,13 +16,6 @@ type Configuration struct {
 	Mirrors   map[string]MirrorSpec   `json:"mirrors,omitzero" doc:"mirrors by name"`
 	Schedules map[string]ScheduleSpec `json:"schedules,omitzero" doc:"schedules by name"`
 	Users     map[string]UserSettings `json:"users,omitzero" doc:"users by name; their passwords and tokens are never in a configuration"`
-}
-
-// UserSettings says what a user may do.
-type UserSettings struct {
-	Role        string       `json:"role,omitempty" enum:"admin,operator,auditor,application" doc:"default application: the user may do only what its permissions allow"`
-	Permissions []Permission `json:"permissions,omitempty" nullable:"false" doc:"rights on some channels, besides those of the role"`
-	Claims      []string     `json:"claims,omitempty" nullable:"false" doc:"such as groups=platform: a person whose OIDC token has one of these claims has the rights of the user"`
 }
 
 // Plan says what has to change, so that everything is as a configuration says.
@@ -64,4 +54,13 @@ type Applied struct {
 	At       time.Time           `json:"at"`
 	Actor    string              `json:"actor,omitempty"`
 	Drift    int                 `json:"drift" doc:"how many channels, links, relays, mirrors, schedules and users differ from it now"`
+}
+
+// ProblemItem is one thing that is wrong with a request.
+type ProblemItem struct {
+	Index  *int            `json:"index,omitempty" doc:"index of the message or receipt in the request, from 0"`
+	Line   int             `json:"line,omitempty" doc:"line in a configuration file, from 1"`
+	Field  string          `json:"field,omitempty" doc:"path of the field, such as policy.retry.jitter"`
+	Code   eventstore.Code `json:"code"`
+	Detail string          `json:"detail"`
 }

@@ -9,7 +9,7 @@ import (
 	yaml "go.yaml.in/yaml/v4"
 
 	"leat/api"
-	"leat/cmd/leat/internal/rabbitmq"
+	"leat/commands/rabbitmq"
 )
 
 // The definitions have each feature that has an equivalent, and many that have none.

@@ -1,0 +1,201 @@
+package rabbitmq
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"leat/commands"
+	"leat/commands/internal/check"
+	"leat/eventstore/spec"
+)
+
+// ArgumentError describes an invalid argument.
+type ArgumentError struct {
+	Name string // such as x-message-ttl
+	Rule string // such as "must be a text"
+}
+
+func (e *ArgumentError) Error() string { return e.Name + " " + e.Rule }
+
+// Queue translates the arguments of a queue, whose integers must be int64. fallback is the channel of its
+// dead-letter exchange, which may not exist yet, or "".
+func Queue(vhost string, arguments map[string]any) (channel spec.ChannelSpec, fallback string, invalid *ArgumentError) {
+	s := settings{arguments: maps.Clone(arguments)}
+	channel, fallback = s.queue(vhost)
+	if len(s.invalid) > 0 {
+		invalid = &s.invalid[0]
+	}
+	return channel, fallback, invalid
+}
+
+// Match translates the routing key and arguments of a binding to an exchange of this type.
+func Match(exchangeType, key string, arguments map[string]json.RawMessage) (m spec.Match, err error) {
+	switch exchangeType {
+	case commands.Direct:
+		return spec.Match{Type: commands.MatchExact, Pattern: &key}, nil
+	case commands.Topic:
+		return spec.Match{Type: commands.MatchTopic, Pattern: &key}, nil
+	case commands.Fanout:
+		return spec.Match{Type: commands.MatchAll}, nil
+	}
+	given := commands.AllHeaders
+	if text := arguments["x-match"]; text != nil {
+		err = json.Unmarshal(text, &given)
+	}
+	mode, withX := strings.CutSuffix(given, "-with-x")
+	if err != nil || mode != commands.AllHeaders && mode != commands.AnyHeader {
+		return m, fmt.Errorf("invalid x-match field value %s; expected all, any, all-with-x or any-with-x", arguments["x-match"])
+	}
+	wanted := map[string]json.RawMessage{}
+	for name, value := range arguments {
+		if name != "x-match" && (withX || !strings.HasPrefix(name, "x-")) {
+			wanted[name] = value
+		}
+	}
+	headers, err := json.Marshal(wanted)
+	return spec.Match{Type: commands.MatchHeaders, Mode: mode, Headers: headers}, err
+}
+
+// ParseAge reads an age as RabbitMQ writes it: 7D, for example.
+func ParseAge(text string) (time.Duration, bool) {
+	if text == "" {
+		return 0, false
+	}
+	unit := map[string]time.Duration{
+		"Y": 365 * 24 * time.Hour, "M": 30 * 24 * time.Hour, "D": 24 * time.Hour, "h": time.Hour, "m": time.Minute, "s": time.Second,
+	}[text[len(text)-1:]]
+	n, err := strconv.ParseInt(strings.TrimSpace(text[:len(text)-1]), 10, 64)
+	if err != nil || unit == 0 || n < 0 || n > math.MaxInt64/int64(unit) {
+		return 0, false
+	}
+	return time.Duration(n) * unit, true
+}
+
+const (
+	// deadLetterRetention is how long a queue keeps the dead letters that RabbitMQ would discard.
+	deadLetterRetention = spec.Duration(7 * 24 * time.Hour)
+	maxDeliveryLimit    = 999
+)
+
+// settings consumes the arguments of a queue. An invalid argument is recorded and counts as absent.
+type settings struct {
+	arguments map[string]any // those that are not translated yet
+	invalid   []ArgumentError
+}
+
+func (s *settings) fail(name, rule string) { s.invalid = append(s.invalid, ArgumentError{name, rule}) }
+
+func take[T any](s *settings, name, rule string) *T {
+	value := s.arguments[name]
+	delete(s.arguments, name)
+	if v, ok := value.(T); ok {
+		return &v
+	}
+	if value != nil {
+		s.fail(name, rule)
+	}
+	return nil
+}
+
+func (s *settings) text(name string) *string { return take[string](s, name, "must be a text") }
+
+func (s *settings) number(name string, least, most int64) *int64 {
+	rule := fmt.Sprintf("must be a number from %d to %d", least, most)
+	n := take[int64](s, name, rule)
+	if n != nil && (*n < least || *n > most) {
+		s.fail(name, rule)
+		return nil
+	}
+	return n
+}
+
+func (s *settings) milliseconds(name string, least int64) *spec.Duration {
+	n := s.number(name, least, check.MaxAhead.Milliseconds())
+	if n == nil {
+		return nil
+	}
+	return new(spec.Duration(time.Duration(max(*n, 1)) * time.Millisecond)) // in Leat, 0 is no limit
+}
+
+func (s *settings) queue(vhost string) (c spec.ChannelSpec, fallback string) {
+	kind := *cmp.Or(s.text("x-queue-type"), new("classic"))
+	switch kind {
+	case "stream":
+		c.Kind, c.Policy.Retention = commands.Stream, s.retention()
+		return c, ""
+	case "classic", "quorum":
+	default:
+		s.fail("x-queue-type", "must be classic, quorum or stream")
+	}
+	s.policy(&c.Policy, kind)
+	fallback = s.deadLetters(&c.Policy, Prefix(vhost))
+	return c, fallback
+}
+
+// policy translates the arguments of a queue. The defaults are those of RabbitMQ.
+func (s *settings) policy(p *spec.PolicyPatch, kind string) {
+	take[bool](s, "x-single-active-consumer", "must be true or false") // consumers read it from the stored arguments
+	p.MaxDeliveries = new(0)
+	if limit := s.number("x-delivery-limit", -1, maxDeliveryLimit); limit != nil && *limit >= 0 {
+		p.MaxDeliveries = new(int(*limit) + 1) // RabbitMQ counts what comes back
+	} else if limit == nil && kind == "quorum" {
+		p.MaxDeliveries = new(21)
+	}
+	p.MaxPriority = new(0)
+	if most := s.number("x-max-priority", 1, 255); most != nil {
+		p.MaxPriority = new(min(int(*most), check.MaxPriority))
+	}
+	p.MessageTTL = s.milliseconds("x-message-ttl", 0)
+	p.DeleteAfter = s.milliseconds("x-expires", 1)
+	p.DeadLetterRetention = new(deadLetterRetention)
+	p.Limit.Messages, p.Limit.Bytes = s.number("x-max-length", 0, 1<<53), s.number("x-max-length-bytes", 0, 1<<53)
+	if p.Limit.Messages != nil || p.Limit.Bytes != nil {
+		p.Limit.Overflow = new(commands.DropOldest)
+	}
+	switch overflow := s.text("x-overflow"); {
+	case overflow == nil || *overflow == "drop-head":
+	case *overflow == "reject-publish":
+		p.Limit.Overflow = new(commands.Reject)
+	default:
+		s.fail("x-overflow", "must be drop-head or reject-publish")
+	}
+}
+
+// retention translates the arguments of a stream.
+func (s *settings) retention() (r spec.RetentionPatch) {
+	r.Bytes = s.number("x-max-length-bytes", 0, 1<<53)
+	if text := s.text("x-max-age"); text != nil {
+		age, ok := ParseAge(*text)
+		if !ok {
+			s.fail("x-max-age", "must be an age such as 7D")
+		}
+		r.Age = new(spec.Duration(age))
+	}
+	return r
+}
+
+// deadLetters returns where the dead letters of a queue go. That channel may be declared later.
+func (s *settings) deadLetters(p *spec.PolicyPatch, prefix string) (fallback string) {
+	to, key := s.text("x-dead-letter-exchange"), s.text("x-dead-letter-routing-key")
+	switch {
+	case to == nil && key != nil:
+		s.fail("x-dead-letter-routing-key", "goes with x-dead-letter-exchange only")
+	case to == nil:
+	case *to == "" && key == nil:
+		s.fail("x-dead-letter-exchange", "the default exchange needs x-dead-letter-routing-key, the name of a queue")
+	case *to == "":
+		fallback = prefix + *key
+	default:
+		fallback = prefix + *to + ExchangeSuffix
+	}
+	if fallback != "" {
+		p.DeadLetterExpired, p.DeadLetterKeep, p.DeadLetterKey = new(true), new(false), key
+	}
+	return fallback
+}
