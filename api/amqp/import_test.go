@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api/client"
-	"leat/commands/rabbitmq"
+	definitions "leat/commands/rabbitmq"
 )
 
 func TestImportedQueueEqualsDeclared(t *testing.T) {
@@ -31,7 +31,7 @@ func TestImportedQueueEqualsDeclared(t *testing.T) {
 	}
 	file, err := json.Marshal(rabbit.Table{"queues": queues, "exchanges": []rabbit.Table{{"name": "dlx", "type": "fanout"}}})
 	require.NoError(t, err)
-	imported, _, err := rabbitmq.Convert(file)
+	imported, _, err := definitions.Convert(file)
 	require.NoError(t, err)
 	file, err = json.Marshal(imported)
 	require.NoError(t, err)

@@ -1,15 +1,11 @@
 package httpapi
 
 import (
-	"errors"
 	"net/http"
-	"slices"
-	"time"
 
 	"leat/api"
 	"leat/api/access"
 	"leat/commands"
-	"leat/eventstore"
 	"leat/queries"
 )
 
@@ -82,19 +78,24 @@ func (s *server) declareChannel(c *call) error {
 	if err := s.allowPolicy(c, &spec.Policy); err != nil {
 		return err
 	}
-	channel, created, err := s.Commands.DeclareChannel(c.ctx(), c.actor, channelSpec(c.name(), spec))
+	wanted, err := commands.ChannelSpecOf(c.name(), spec)
 	if err != nil {
-		return inPolicy(err)
+		return err
+	}
+	if spec.AMQP != nil && spec.AMQP.Fallback != "" {
+		if err := s.allow(c, access.Configure, spec.AMQP.Fallback); err != nil {
+			return err
+		}
+	}
+	channel, created, err := s.Commands.DeclareChannel(c.ctx(), c.actor, wanted)
+	if err != nil {
+		return commands.InPolicy(err)
 	}
 	status := http.StatusOK
 	if created {
 		status = http.StatusCreated
 	}
 	return c.answer(status, channelOf(channel))
-}
-
-func channelSpec(name string, spec api.ChannelSpec) commands.ChannelSpec {
-	return commands.ChannelSpec{Name: name, Kind: spec.Kind, Mode: spec.Mode, Type: spec.Type, Policy: policyPatch(spec.Policy)}
 }
 
 var getChannelDoc = operation{
@@ -134,9 +135,9 @@ func (s *server) alterChannel(c *call) error {
 	if err := s.allowPolicy(c, &patch.Policy); err != nil {
 		return err
 	}
-	channel, err := s.Commands.AlterChannel(c.ctx(), c.actor, c.name(), policyPatch(patch.Policy))
+	channel, err := s.Commands.AlterChannel(c.ctx(), c.actor, c.name(), commands.PolicyPatchOf(patch.Policy))
 	if err != nil {
-		return inPolicy(err)
+		return commands.InPolicy(err)
 	}
 	return c.answer(http.StatusOK, channelOf(channel))
 }
@@ -172,175 +173,15 @@ func (s *server) allowPolicy(c *call, p *api.PolicyPatch) error {
 	return s.allow(c, access.Configure, *p.DeadLetterTo)
 }
 
-// outsidePolicy has the fields of a declaration that are not in its policy.
-var outsidePolicy = []string{"", "name", "kind", "mode", "type", "policy", "actor"}
-
-// inPolicy replaces the fields of an error by their paths in the body, such as policy.lease.
-func inPolicy(err error) error {
-	e, ok := errors.AsType[*eventstore.Error](err)
-	if !ok {
-		return err
-	}
-	renamed := *e
-	renamed.Field = policyPath(e.Field)
-	renamed.Errors = slices.Clone(e.Errors)
-	for i := range renamed.Errors {
-		renamed.Errors[i].Field = policyPath(renamed.Errors[i].Field)
-	}
-	return &renamed
-}
-
-func policyPath(field string) string {
-	if slices.Contains(outsidePolicy, field) {
-		return field
-	}
-	return "policy." + field
-}
-
-func policyPatch(p api.PolicyPatch) commands.PolicyPatch {
-	return commands.PolicyPatch{
-		Lease:         (*time.Duration)(p.Lease),
-		MaxDeliveries: p.MaxDeliveries,
-		Retry: commands.RetryPatch{
-			Strategy:  p.Retry.Strategy,
-			BaseDelay: (*time.Duration)(p.Retry.BaseDelay),
-			MaxDelay:  (*time.Duration)(p.Retry.MaxDelay),
-			Jitter:    p.Retry.Jitter,
-		},
-		NonRetryable:      p.NonRetryable,
-		DeadLetterExpired: p.DeadLetterExpired,
-		DedupWindow:       (*time.Duration)(p.DedupWindow),
-		PriorityAgeing:    (*time.Duration)(p.PriorityAgeing),
-		MaxPriority:       p.MaxPriority,
-		MessageTTL:        (*time.Duration)(p.MessageTTL),
-		DeleteAfter:       (*time.Duration)(p.DeleteAfter),
-
-		DeadLetterTo:        p.DeadLetterTo,
-		DeadLetterKey:       p.DeadLetterKey,
-		DeadLetterKeep:      p.DeadLetterKeep,
-		DeadLetterRetention: (*time.Duration)(p.DeadLetterRetention),
-		Audited:             p.Audited,
-		Paused:              p.Paused,
-		Circuit: commands.CircuitPatch{
-			Enabled:   p.Circuit.Enabled,
-			CoolDown:  (*time.Duration)(p.Circuit.CoolDown),
-			Threshold: p.Circuit.Threshold,
-		},
-		Retention: commands.RetentionPatch{
-			Age:      (*time.Duration)(p.Retention.Age),
-			Bytes:    p.Retention.Bytes,
-			Messages: p.Retention.Messages,
-		},
-		Limit:          commands.LimitPatch(p.Limit),
-		Producers:      p.Producers,
-		PublishRate:    p.PublishRate,
-		DeliveryRate:   p.DeliveryRate,
-		KeyConcurrency: p.KeyConcurrency,
-	}
-}
-
 func channelOf(c commands.Channel) api.Channel {
-	channel := api.Channel{
-		Name:       c.Name,
-		Kind:       c.Kind,
-		Mode:       c.Mode,
-		Type:       c.Type,
-		DeclaredAt: c.DeclaredAt.UTC(),
-		Epoch:      c.Epoch,
-		Policy: &api.Policy{
-			DedupWindow: api.Duration(c.Policy.DedupWindow),
-			Audited:     c.Policy.Audited,
-			Producers:   notNil(c.Policy.Producers),
-			PublishRate: c.Policy.PublishRate,
-		},
+	return api.Channel{
+		Name: c.Name, Kind: c.Kind, Mode: c.Mode, Type: c.Type, Policy: c.Policy.Spec(c.Kind, c.Mode), DeclaredAt: c.DeclaredAt.UTC(), Epoch: c.Epoch,
 	}
-	if c.Kind != commands.Exchange {
-		channel.Policy.DeleteAfter = new(api.Duration(c.Policy.DeleteAfter))
-	}
-	switch c.Kind {
-	case commands.Queue:
-		channel.Policy.QueuePolicy = queuePolicyOf(c.Mode, c.Policy)
-	case commands.Stream:
-		r := c.Policy.Retention
-		channel.Policy.Retention = &api.Retention{Age: api.Duration(r.Age), Bytes: r.Bytes, Messages: r.Messages}
-	}
-	return channel
-}
-
-func queuePolicyOf(mode string, p commands.Policy) *api.QueuePolicy {
-	policy := &api.QueuePolicy{
-		Lease:         api.Duration(p.Lease),
-		MaxDeliveries: p.MaxDeliveries,
-		Retry: api.Retry{
-			Strategy:  p.Retry.Strategy,
-			BaseDelay: api.Duration(p.Retry.BaseDelay),
-			MaxDelay:  api.Duration(p.Retry.MaxDelay),
-			Jitter:    p.Retry.Jitter,
-		},
-		NonRetryable:      notNil(p.NonRetryable),
-		DeadLetterExpired: p.DeadLetterExpired,
-		PriorityAgeing:    api.Duration(p.PriorityAgeing),
-		MaxPriority:       p.MaxPriority,
-		MessageTTL:        api.Duration(p.MessageTTL),
-
-		Paused:              p.Paused,
-		DeadLetterTo:        p.DeadLetterTo,
-		DeadLetterKey:       p.DeadLetterKey,
-		DeadLetterKeep:      p.DeadLetterKeep,
-		DeadLetterRetention: api.Duration(p.DeadLetterRetention),
-
-		Limit:        api.Limit(p.Limit),
-		DeliveryRate: p.DeliveryRate,
-	}
-	if mode == commands.Standard {
-		policy.KeyConcurrency = &p.KeyConcurrency
-	}
-	if p.Circuit != (commands.Circuit{}) {
-		policy.Circuit = &api.Circuit{
-			Enabled: p.Circuit.Enabled, CoolDown: api.Duration(p.Circuit.CoolDown), Threshold: p.Circuit.Threshold,
-		}
-	}
-	return policy
 }
 
 // storedChannel is channelOf for the channels that queries return.
 func storedChannel(c queries.Channel) api.Channel {
-	return channelOf(commands.Channel{
-		Name: c.Name,
-		Kind: c.Kind,
-		Mode: c.Mode,
-		Type: c.Type,
-		Policy: commands.Policy{
-			Lease:         c.Lease,
-			MaxDeliveries: c.MaxDeliveries,
-			Retry: commands.Retry{
-				Strategy: c.RetryStrategy, BaseDelay: c.BaseDelay, MaxDelay: c.MaxDelay, Jitter: c.Jitter,
-			},
-			NonRetryable:      c.NonRetryable,
-			DeadLetterExpired: c.DeadLetterExpired,
-			DedupWindow:       c.DedupWindow,
-			PriorityAgeing:    c.PriorityAgeing,
-			MaxPriority:       c.MaxPriority,
-			MessageTTL:        c.MessageTTL,
-			DeleteAfter:       c.DeleteAfter,
-
-			DeadLetterTo:        c.DeadLetterTo,
-			DeadLetterKey:       c.DeadLetterKey,
-			DeadLetterKeep:      c.DeadLetterKeep,
-			DeadLetterRetention: c.DeadLetterRetention,
-			Audited:             c.Audited,
-			Paused:              c.Paused,
-			Circuit:             commands.Circuit{Enabled: c.Circuit, CoolDown: c.CircuitCoolDown, Threshold: c.CircuitThreshold},
-			Retention:           commands.Retention{Age: c.RetentionAge, Bytes: c.RetentionBytes, Messages: c.RetentionMessages},
-			Limit:               commands.Limit{Messages: c.LimitMessages, Bytes: c.LimitBytes, Overflow: c.Overflow},
-			Producers:           c.Producers,
-			PublishRate:         c.PublishRate,
-			DeliveryRate:        c.DeliveryRate,
-			KeyConcurrency:      c.KeyConcurrency,
-		},
-		DeclaredAt: c.DeclaredAt,
-		Epoch:      c.Epoch,
-	})
+	return api.Channel{Name: c.Name, Kind: c.Kind, Mode: c.Mode, Type: c.Type, Policy: c.Policy(), DeclaredAt: c.DeclaredAt.UTC(), Epoch: c.Epoch}
 }
 
 func channelWithCounts(c queries.ChannelStatus) api.Channel {

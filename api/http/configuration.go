@@ -2,12 +2,9 @@ package httpapi
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"reflect"
 	"slices"
-
-	"github.com/jackc/pgx/v5"
 
 	"leat/api"
 	"leat/api/access"
@@ -40,7 +37,7 @@ func (s *server) getConfiguration(c *call) error {
 	if err != nil {
 		return err
 	}
-	all := newDeclared(declared).configuration
+	all := declared.Catalog().Configuration
 	if s.Access.Check(c.identity, access.Administer, "") != nil {
 		all.Users = nil
 	}
@@ -79,7 +76,9 @@ func (s *server) planConfiguration(c *call) error { return s.answerPlan(c, false
 func (s *server) applyConfiguration(c *call) error { return s.answerPlan(c, true) }
 
 func (s *server) answerPlan(c *call, apply bool) error {
-	how := configuring{actor: c.actor, apply: apply, prune: c.query.flag("prune", false), force: c.query.flag("force", false)}
+	how := commands.ConfigureRequest{
+		Reader: s.Queries, Actor: c.actor, Apply: apply, Prune: c.query.flag("prune", false), Force: c.query.flag("force", false),
+	}
 	if c.query.err != nil {
 		return c.query.err
 	}
@@ -88,7 +87,7 @@ func (s *server) answerPlan(c *call, apply bool) error {
 		return err
 	}
 	forbidden := s.Access.Check(c.identity, access.Administer, "")
-	how.users = forbidden == nil
+	how.Users = forbidden == nil
 	if len(data) > 0 || c.r.Header.Get("Content-Type") != "" { // an empty file is no request for the last configuration
 		file, err := ParseConfiguration(data)
 		if err != nil {
@@ -97,12 +96,12 @@ func (s *server) answerPlan(c *call, apply bool) error {
 		if file.Users != nil && forbidden != nil {
 			return forbidden
 		}
-		how.file = &file
+		how.File = &file
 	}
 	if err := s.allowPlan(c, how); err != nil {
 		return err
 	}
-	plan, _, err := s.configure(c.ctx(), how)
+	plan, _, err := s.Commands.Configure(c.ctx(), how)
 	if err != nil {
 		return err
 	}
@@ -116,19 +115,19 @@ func (s *server) answerPlan(c *call, apply bool) error {
 }
 
 // allowPlan lets operators plan everything, and others what they may declare without a configuration.
-func (s *server) allowPlan(c *call, how configuring) error {
+func (s *server) allowPlan(c *call, how commands.ConfigureRequest) error {
 	operator := s.allow(c, access.Operate, "")
-	if operator == nil || how.prune || how.file == nil || how.file.Relays != nil || how.file.Mirrors != nil || how.file.Schedules != nil || how.file.Users != nil {
+	if operator == nil || how.Prune || how.File == nil || how.File.Relays != nil || how.File.Mirrors != nil || how.File.Schedules != nil || how.File.Users != nil {
 		return operator
 	}
 	var channels []string
-	for name, spec := range how.file.Channels {
+	for name, spec := range how.File.Channels {
 		channels = append(channels, name)
 		if to := spec.Policy.DeadLetterTo; to != nil && *to != "" {
 			channels = append(channels, *to)
 		}
 	}
-	for _, link := range how.file.Links {
+	for _, link := range how.File.Links {
 		channels = append(channels, link.Source, link.Target)
 	}
 	return s.allow(c, access.Configure, channels...)
@@ -137,7 +136,14 @@ func (s *server) allowPlan(c *call, how configuring) error {
 // ApplyOnce applies the file of a broker that starts, unless the file was applied before. In that case it changes
 // nothing, and the plan says what differs. If another configuration has replaced the file since, instead describes it.
 func (h *Handler) ApplyOnce(ctx context.Context, actor string, file api.Configuration) (plan api.Plan, instead *queries.Configuration, err error) {
-	return h.server.configure(ctx, configuring{actor: actor, file: &file, apply: true, once: true, users: true})
+	s := h.server
+	plan, later, err := s.Commands.Configure(ctx, commands.ConfigureRequest{
+		Reader: s.Queries, Actor: actor, File: &file, Apply: true, Once: true, Users: true,
+	})
+	if later != nil {
+		instead = &queries.Configuration{Position: later.Applied.Position, At: later.Applied.At, Actor: later.Applied.Actor, Data: later.AppliedData}
+	}
+	return plan, instead, err
 }
 
 // drift describes the configuration that was applied last, and counts what differs from it. It returns nil if none
@@ -147,83 +153,8 @@ func (s *server) drift(ctx context.Context) (*api.Applied, error) {
 		return nil, err
 	}
 	stored, err := s.Queries.Declared(ctx)
-	if err != nil || stored.Applied == nil {
-		return nil, err
-	}
-	now := newDeclared(stored)
-	last, err := now.last()
 	if err != nil {
 		return nil, err
 	}
-	about := api.Applied{Position: stored.Applied.Position, At: stored.Applied.At.UTC(), Actor: stored.Applied.Actor}
-	for _, change := range now.plan(last, last.Configuration, false) {
-		if change.Action != api.ActionKeep {
-			about.Drift++
-		}
-	}
-	return &about, nil
-}
-
-// configuring says what to do with a configuration.
-type configuring struct {
-	actor        string
-	file         *api.Configuration // nil: the configuration that was applied last
-	apply        bool               // false: only plan
-	once         bool               // leave out a file that was applied before
-	users        bool               // the caller may change users
-	prune, force bool
-}
-
-// errPlanned undoes everything after a plan.
-var errPlanned = errors.New("only planned")
-
-// configure plans or applies a configuration. A plan carries out all changes too, and then undoes them: so it
-// knows what is impossible.
-func (s *server) configure(ctx context.Context, how configuring) (plan api.Plan, instead *queries.Configuration, err error) {
-	err = s.Commands.Together(ctx, func(tx pgx.Tx, d commands.Declarations) error {
-		stored, err := queries.DeclaredIn(ctx, tx)
-		if err != nil {
-			return err
-		}
-		now := newDeclared(stored)
-		before, err := now.last()
-		if err != nil {
-			return err
-		}
-		to, digest := before.Configuration, before.file()
-		if how.file != nil {
-			to, digest = *how.file, digestOf(*how.file)
-		} else if digest == "" {
-			return eventstore.NewError(eventstore.NotFound, "No configuration was applied yet.")
-		}
-		if !how.users {
-			to.Users = nil
-		}
-		if err := now.checkLinks(to); err != nil {
-			return err
-		}
-		plan.Changes = now.plan(before, to, how.prune)
-		if how.once && slices.Contains(before.Files, digest) {
-			if digest != before.file() {
-				instead = now.Applied
-			}
-			return errPlanned
-		}
-		work := now.changing(tx, d, to, how)
-		if err := work.carryOut(ctx, plan.Changes); err != nil {
-			return err
-		}
-		if !how.apply {
-			return errPlanned
-		}
-		if err := refusalOf(plan.Changes); err != nil {
-			return err
-		}
-		plan.Position, err = work.note(ctx, before, before.next(to, digest, plan.Changes), plan.Changes)
-		return err
-	})
-	if errors.Is(err, errPlanned) {
-		err = nil
-	}
-	return plan, instead, err
+	return commands.Drift(stored.Catalog())
 }

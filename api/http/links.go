@@ -28,7 +28,7 @@ func (s *server) declareLink(c *call) error {
 	if err := s.allow(c, access.Configure, spec.Source, spec.Target); err != nil {
 		return err
 	}
-	link, created, err := s.Commands.DeclareLink(c.ctx(), c.actor, linkSpec(spec))
+	link, created, err := s.Commands.DeclareLink(c.ctx(), c.actor, commands.LinkSpecOf(spec))
 	if err != nil {
 		return err
 	}
@@ -37,15 +37,6 @@ func (s *server) declareLink(c *call) error {
 		status = http.StatusCreated
 	}
 	return c.answer(status, linkOf(link))
-}
-
-func linkSpec(spec api.LinkSpec) commands.LinkSpec {
-	return commands.LinkSpec{
-		Source: spec.Source, Target: spec.Target, RewriteKey: spec.RewriteKey, Enabled: spec.Enabled,
-		Match: commands.Match{
-			Type: spec.Match.Type, Pattern: spec.Match.Pattern, Headers: notNull(spec.Match.Headers), Mode: spec.Match.Mode,
-		},
-	}
 }
 
 // notNull returns nil for null. So null means the same as a missing field.

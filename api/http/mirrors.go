@@ -39,7 +39,7 @@ func (s *server) declareMirror(c *call) error {
 	if err := c.decode(&spec); err != nil {
 		return err
 	}
-	wanted, err := mirrorSpec(c.name(), spec)
+	wanted, err := commands.MirrorSpecOf(c.name(), spec)
 	if err != nil {
 		return err
 	}
@@ -52,16 +52,6 @@ func (s *server) declareMirror(c *call) error {
 		status = http.StatusCreated
 	}
 	return s.answerMirror(c, status)
-}
-
-func mirrorSpec(name string, spec api.MirrorSpec) (commands.MirrorSpec, error) {
-	if spec.Log == (spec.Stream != "") {
-		return commands.MirrorSpec{}, invalid("stream", "must be given, or log instead")
-	}
-	if spec.From != "" && spec.From != "earliest" && spec.From != "latest" {
-		return commands.MirrorSpec{}, invalid("from", "must be earliest or latest")
-	}
-	return commands.MirrorSpec{Name: name, Stream: spec.Stream, Target: spec.Target, Latest: spec.From == "latest"}, nil
 }
 
 var getMirrorDoc = operation{

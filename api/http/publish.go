@@ -14,6 +14,7 @@ import (
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/spec"
 )
 
 var publishDoc = operation{
@@ -202,28 +203,15 @@ func messageFrom(item []byte) (commands.Message, error) {
 // messageOf makes a message for package commands. It takes the payload from one of two fields, and
 // removes headers that are null.
 func messageOf(m *api.Message) (commands.Message, error) {
-	payload := []byte(m.Payload)
-	contentType := m.ContentType
-	switch {
-	case m.Payload != nil && m.PayloadBase64 != nil:
-		return commands.Message{}, invalid("payloadBase64", "and payload cannot be given together")
-	case m.Payload == nil && m.PayloadBase64 == nil:
-		return commands.Message{}, invalid("payload", "is missing: give payload for JSON, or payloadBase64 for any bytes")
-	case m.PayloadBase64 != nil:
-		payload = m.PayloadBase64
-		if contentType == "" {
-			contentType = bytesType
-		}
-	}
-	headers := m.Headers
-	if string(headers) == "null" {
-		headers = nil
+	payload, contentType, err := spec.Payload(m.Payload, m.PayloadBase64, m.ContentType)
+	if err != nil {
+		return commands.Message{}, err
 	}
 	return commands.Message{
 		RoutingKey:  m.RoutingKey,
 		Payload:     payload,
 		ContentType: contentType,
-		Headers:     headers,
+		Headers:     notNull(m.Headers),
 		Priority:    m.Priority,
 		Delay:       time.Duration(m.Delay),
 		DeliverAt:   timeOf(m.DeliverAt),

@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"net/http"
-	"time"
 
 	"leat/api"
 	"leat/commands"
@@ -40,7 +39,7 @@ func (s *server) declareRelay(c *call) error {
 	if err := c.decode(&spec); err != nil {
 		return err
 	}
-	wanted, err := relaySpec(c.name(), spec)
+	wanted, err := commands.RelaySpecOf(c.name(), spec)
 	if err != nil {
 		return err
 	}
@@ -53,29 +52,6 @@ func (s *server) declareRelay(c *call) error {
 		status = http.StatusCreated
 	}
 	return s.answerRelay(c, status)
-}
-
-func relaySpec(name string, spec api.RelaySpec) (commands.RelaySpec, error) {
-	if (spec.Topic == "") == (spec.Table == "") {
-		return commands.RelaySpec{}, invalid("topic", "must be given, or table instead")
-	}
-	if spec.From != "" && spec.From != "earliest" && spec.From != "latest" {
-		return commands.RelaySpec{}, invalid("from", "must be earliest or latest")
-	}
-	return commands.RelaySpec{
-		Name: name, Schema: spec.Schema, Table: relayTable(spec), Channel: spec.Channel, Key: spec.Key, Remove: spec.Delete,
-		Every: time.Duration(spec.Every), Latest: spec.From == "latest",
-	}, nil
-}
-
-// publisherTable begins the names of the tables of Watermill's SQL publisher.
-const publisherTable = "watermill_"
-
-func relayTable(spec api.RelaySpec) string {
-	if spec.Topic != "" {
-		return publisherTable + spec.Topic
-	}
-	return spec.Table
 }
 
 var getRelayDoc = operation{

@@ -52,7 +52,7 @@ func (s *server) declareSchedule(c *call) error {
 	if _, err := s.scheduleFor(c, access.Publish); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ScheduleNotFound}) {
 		return err
 	}
-	wanted, err := scheduleSpec(c.param("schedule"), &spec)
+	wanted, err := commands.ScheduleSpecOf(c.param("schedule"), spec)
 	if err != nil {
 		return err
 	}
@@ -70,17 +70,6 @@ func (s *server) declareSchedule(c *call) error {
 		return err
 	}
 	return c.answer(status, scheduleOf(&schedule))
-}
-
-func scheduleSpec(name string, spec *api.ScheduleSpec) (commands.ScheduleSpec, error) {
-	m, err := messageOf(&api.Message{
-		RoutingKey: spec.RoutingKey, Payload: spec.Payload, PayloadBase64: spec.PayloadBase64, ContentType: spec.ContentType,
-		Headers: spec.Headers, Priority: spec.Priority, TTL: spec.TTL,
-	})
-	return commands.ScheduleSpec{
-		Name: name, Cron: spec.Cron, Zone: spec.Zone, Channel: spec.Channel, RoutingKey: m.RoutingKey, Payload: m.Payload,
-		ContentType: m.ContentType, Headers: m.Headers, Priority: m.Priority, TTL: m.TTL,
-	}, err
 }
 
 var getScheduleDoc = operation{

@@ -42,14 +42,6 @@ func permissionsOf(list []queries.Permission) []api.Permission {
 	return permissions
 }
 
-func permissionsFrom(list []api.Permission) []commands.Permission {
-	permissions := make([]commands.Permission, len(list))
-	for i, p := range list {
-		permissions[i] = commands.Permission(p)
-	}
-	return permissions
-}
-
 var createUserDoc = operation{
 	id: "createUser", summary: "Create a user",
 	about:   "As soon as there is a user, every request needs credentials. So the first user must have the role admin, and a password or a token.",
@@ -63,7 +55,7 @@ func (s *server) createUser(c *call) error {
 		return err
 	}
 	spec := commands.UserSpec{
-		Name: wire.Name, Role: wire.Role, Password: wire.Password, Permissions: permissionsFrom(wire.Permissions), Claims: wire.Claims,
+		Name: wire.Name, Role: wire.Role, Password: wire.Password, Permissions: commands.PermissionsOf(wire.Permissions), Claims: wire.Claims,
 	}
 	token := ""
 	if wire.Token {
@@ -116,7 +108,7 @@ func (s *server) alterUser(c *call) error {
 	}
 	patch := commands.UserPatch{Role: wire.Role, Password: wire.Password, Disabled: wire.Disabled, Claims: wire.Claims}
 	if wire.Permissions != nil {
-		patch.Permissions = new(permissionsFrom(*wire.Permissions))
+		patch.Permissions = new(commands.PermissionsOf(*wire.Permissions))
 	}
 	if err := s.Commands.AlterUser(c.ctx(), c.actor, c.param("user"), patch); err != nil {
 		return err

@@ -64,3 +64,12 @@ type ProblemItem struct {
 	Code   eventstore.Code `json:"code"`
 	Detail string          `json:"detail"`
 }
+
+// Catalog is everything that is declared, in the form that plans compare.
+type Catalog struct {
+	Configuration                        // declares everything, without defaults
+	LinkIDs       []eventstore.LinkID    // of Links
+	Defaults      map[string]PolicyPatch // of new channels, by kind followed by mode
+	Applied       *Applied               // nil if no configuration was applied; without Drift
+	AppliedData   json.RawMessage        // payload of its event
+}

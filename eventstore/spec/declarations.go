@@ -41,6 +41,9 @@ type Match struct {
 	Mode    string          `json:"mode,omitempty" enum:"all,any" doc:"headers: whether a message needs all of the headers, the default, or any one"`
 }
 
+// WatermillPrefix and a topic make the name of a table of Watermill's SQL publisher.
+const WatermillPrefix = "watermill_"
+
 // RelaySpec declares a relay. Missing fields have their defaults.
 type RelaySpec struct {
 	Topic   string   `json:"topic,omitempty" maxLength:"240" doc:"topic of Watermill's SQL publisher, whose table is watermill_<topic>"`

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // PolicyField describes a field of PolicyPatch, from its struct tags. A field inherits for and topic from its group.
@@ -68,3 +69,31 @@ func splitDefault(doc string) (rest, value string) {
 		return strings.Replace(doc, "; default ", "; ", 1), m[1]
 	}
 }
+
+// Or returns p, with the fields that it does not set taken from defaults.
+func (p PolicyPatch) Or(defaults PolicyPatch) PolicyPatch {
+	return p.combine(defaults, func(own, other reflect.Value) {
+		if own.IsNil() {
+			own.Set(other)
+		}
+	})
+}
+
+// Without returns p without the fields that have the same value in defaults.
+func (p PolicyPatch) Without(defaults PolicyPatch) PolicyPatch {
+	return p.combine(defaults, func(own, other reflect.Value) {
+		if reflect.DeepEqual(own.Interface(), other.Interface()) {
+			own.SetZero()
+		}
+	})
+}
+
+func (p PolicyPatch) combine(q PolicyPatch, each func(own, other reflect.Value)) PolicyPatch {
+	own, other := reflect.ValueOf(&p).Elem(), reflect.ValueOf(q)
+	for _, field := range sharedFields() {
+		each(own.FieldByIndex(field.Index), other.FieldByIndex(field.Index))
+	}
+	return p
+}
+
+var sharedFields = sync.OnceValue(PolicyFields)

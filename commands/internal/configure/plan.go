@@ -1,21 +1,18 @@
-package httpapi
+package configure
 
 import (
 	"cmp"
-	"crypto/sha256"
 	"encoding/json"
-	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
-	"leat/api"
+	"leat/eventstore/spec"
 )
 
 // applied is the data of a config.applied event.
 type applied struct {
 	// Configuration is what holds now. Kinds that the file left out are as they were before.
-	Configuration api.Configuration `json:"configuration"`
+	Configuration spec.Configuration `json:"configuration"`
 	// Unlisted has what earlier configurations have declared and this one does not list.
 	Unlisted []item `json:"unlisted,omitempty"`
 	// Files has the digests of the files that were applied. The last one holds now.
@@ -28,7 +25,7 @@ const mostFiles = 100
 // last returns what was applied last.
 func (d declared) last() (a applied, err error) {
 	if d.Applied != nil {
-		err = json.Unmarshal(d.Applied.Data, &a)
+		err = json.Unmarshal(d.AppliedData, &a)
 	}
 	return a, err
 }
@@ -41,16 +38,8 @@ func (a applied) file() string {
 	return a.Files[len(a.Files)-1]
 }
 
-func digestOf(c api.Configuration) string {
-	text, err := json.Marshal(c)
-	if err != nil {
-		panic(err) // it was parsed before
-	}
-	return fmt.Sprintf("%x", sha256.Sum256(text))
-}
-
 // next returns what is to be noted after the changes of a plan.
-func (a applied) next(c api.Configuration, file string, changes []api.Change) applied {
+func (a applied) next(c spec.Configuration, file string, changes []spec.Change) applied {
 	next := applied{Configuration: c}
 	for _, it := range a.Unlisted {
 		if !mentions(c, it.Kind) {
@@ -58,7 +47,7 @@ func (a applied) next(c api.Configuration, file string, changes []api.Change) ap
 		}
 	}
 	for _, change := range changes {
-		if change.Action == api.ActionKeep {
+		if change.Action == spec.ActionKeep {
 			next.Unlisted = append(next.Unlisted, item{change.Kind, change.Name})
 		}
 	}
@@ -87,25 +76,28 @@ func (a applied) next(c api.Configuration, file string, changes []api.Change) ap
 
 // plan returns the changes that lead from what is declared now to a configuration. before is what was
 // applied last. With prune, what the configuration does not list any more is deleted.
-func (d declared) plan(before applied, c api.Configuration, prune bool) []api.Change {
-	changes := []api.Change{}
-	live, wanted := d.items(d.configuration), d.items(c)
+func (d declared) plan(before applied, c spec.Configuration, prune bool) []spec.Change {
+	changes := []spec.Change{}
+	live, wanted := d.items(d.Configuration), d.items(c)
 	for it, to := range wanted {
-		change := api.Change{Action: api.ActionChange, Kind: it.Kind, Name: it.Name}
+		change := spec.Change{Action: spec.ActionChange, Kind: it.Kind, Name: it.Name}
 		from, exists := live[it]
 		if !exists {
-			change.Action, from = api.ActionCreate, settings{}
+			change.Action, from = spec.ActionCreate, spec.Settings{}
 			if it.Kind == aChannel {
-				from = d.defaultsOf(c.Channels[it.Name])
+				s := c.Channels[it.Name]
+				from = spec.SettingsOf(d.complete(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}))
 				from["kind"] = `"queue"`
 				if to["mode"] != "" {
 					from["mode"] = `"standard"`
 				}
 			}
 		}
-		change.Settings = from.until(to)
+		change.Settings = slices.DeleteFunc(from.Until(to), func(s spec.SettingChange) bool {
+			return s.Setting == aPause && (len(s.To) == 0 || len(s.From) == 0 && string(s.To) == `""`)
+		})
 		if exists && (from["kind"] != to["kind"] || from["mode"] != to["mode"]) { // which is impossible, and brings other settings
-			change.Settings = slices.DeleteFunc(change.Settings, func(s api.SettingChange) bool { return strings.HasPrefix(s.Setting, "policy.") })
+			change.Settings = slices.DeleteFunc(change.Settings, func(s spec.SettingChange) bool { return strings.HasPrefix(s.Setting, "policy.") })
 		}
 		if !exists || len(change.Settings) > 0 {
 			changes = append(changes, change)
@@ -115,30 +107,15 @@ func (d declared) plan(before applied, c api.Configuration, prune bool) []api.Ch
 		if _, listed := wanted[it]; listed || live[it] == nil || !mentions(c, it.Kind) {
 			continue
 		}
-		change := api.Change{Action: api.ActionKeep, Kind: it.Kind, Name: it.Name}
+		change := spec.Change{Action: spec.ActionKeep, Kind: it.Kind, Name: it.Name}
 		if prune {
-			change.Action = api.ActionDelete
+			change.Action = spec.ActionDelete
 		}
 		changes = append(changes, change)
 	}
-	slices.SortFunc(changes, func(a, b api.Change) int {
+	slices.SortFunc(changes, func(a, b spec.Change) int {
 		return cmp.Or(cmp.Compare(kindIndex(a.Kind), kindIndex(b.Kind)), cmp.Compare(a.Name, b.Name))
 	})
-	return changes
-}
-
-// until returns the changes from one state to another.
-func (s settings) until(to settings) (changes []api.SettingChange) {
-	if maps.Equal(s, to) {
-		return nil
-	}
-	paths := maps.Clone(s)
-	maps.Copy(paths, to)
-	for _, path := range slices.Sorted(maps.Keys(paths)) {
-		if s[path] != to[path] && (path != aPause || to[path] != "") {
-			changes = append(changes, api.SettingChange{Setting: path, From: json.RawMessage(s[path]), To: json.RawMessage(to[path])})
-		}
-	}
 	return changes
 }
 
@@ -155,7 +132,7 @@ func (a applied) owned(d declared) map[item]bool {
 }
 
 // mentions reports whether a configuration says anything about a kind.
-func mentions(c api.Configuration, kind string) bool {
+func mentions(c spec.Configuration, kind string) bool {
 	return kind == aChannel && c.Channels != nil || kind == aLink && c.Links != nil ||
 		kind == aRelay && c.Relays != nil || kind == aMirror && c.Mirrors != nil || kind == aSchedule && c.Schedules != nil || kind == aUser && c.Users != nil
 }

@@ -1,0 +1,49 @@
+package commands
+
+import (
+	"context"
+
+	"leat/commands/internal/configure"
+	"leat/eventstore/spec"
+)
+
+// ConfigureRequest says what to do with a configuration.
+type ConfigureRequest = configure.Request
+
+// Configure plans or applies a configuration. An apply makes all changes or none. If req.Once skips a file
+// that a later one has replaced, instead is the catalog with that later configuration.
+func (b *Broker) Configure(ctx context.Context, req ConfigureRequest) (plan spec.Plan, instead *spec.Catalog, err error) {
+	return configure.Run(ctx, b.Declarations, req)
+}
+
+// Drift counts the objects that differ from the configuration applied last. It returns nil if there is none.
+func Drift(c spec.Catalog) (*spec.Applied, error) { return configure.Drift(c) }
+
+// ChannelSpecOf converts the JSON form of a channel.
+func ChannelSpecOf(name string, s spec.ChannelSpec) (ChannelSpec, error) {
+	return configure.ChannelSpec(name, s)
+}
+
+// RelaySpecOf converts the JSON form of a relay.
+func RelaySpecOf(name string, s spec.RelaySpec) (RelaySpec, error) {
+	return configure.RelaySpec(name, s)
+}
+
+// MirrorSpecOf converts the JSON form of a mirror.
+func MirrorSpecOf(name string, s spec.MirrorSpec) (MirrorSpec, error) {
+	return configure.MirrorSpec(name, s)
+}
+
+// ScheduleSpecOf converts the JSON form of a schedule.
+func ScheduleSpecOf(name string, s spec.ScheduleSpec) (ScheduleSpec, error) {
+	return configure.ScheduleSpec(name, s)
+}
+
+// LinkSpecOf converts the JSON form of a link.
+func LinkSpecOf(s spec.LinkSpec) LinkSpec { return configure.LinkSpec(s) }
+
+// PermissionsOf converts the JSON form of permissions.
+func PermissionsOf(list []spec.Permission) []Permission { return configure.Permissions(list) }
+
+// InPolicy gives the policy fields in an error their paths in the JSON form of a channel, such as policy.lease.
+func InPolicy(err error) error { return configure.InPolicy(err) }

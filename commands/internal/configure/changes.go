@@ -1,0 +1,267 @@
+package configure
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/catalog"
+	"leat/commands/internal/policy"
+	"leat/eventstore"
+	"leat/eventstore/spec"
+)
+
+// changing carries out the changes of a plan.
+type changing struct {
+	catalog.Declarations
+	tx     pgx.Tx
+	actor  string
+	force  bool // delete channels with their messages
+	to     spec.Configuration
+	now    declared
+	reader Reader
+	links  map[string]spec.LinkSpec     // those of the configuration, by their names in plans
+	linked map[string]eventstore.LinkID // those that exist
+}
+
+func (d declared) changing(tx pgx.Tx, c catalog.Declarations, to spec.Configuration, how Request) *changing {
+	work := &changing{
+		Declarations: c, tx: tx, actor: how.Actor, force: how.Force, to: to, now: d, reader: how.Reader,
+		links: map[string]spec.LinkSpec{}, linked: map[string]eventstore.LinkID{},
+	}
+	for _, s := range to.Links {
+		work.links[d.linkName(to, s)] = s
+	}
+	for i, s := range d.Configuration.Links {
+		work.linked[d.linkName(spec.Configuration{}, s)] = d.LinkIDs[i]
+	}
+	return work
+}
+
+// itemKinds says how to carry out a change of each kind. Things are created in this order, and deleted in the reverse order.
+var itemKinds = []struct {
+	kind  string
+	carry func(c *changing, ctx context.Context, action string, change *spec.Change) error
+}{
+	{aChannel, (*changing).channel},
+	{aLink, (*changing).link},
+	{aRelay, (*changing).relay},
+	{aMirror, (*changing).mirror},
+	{aSchedule, (*changing).schedule},
+	{aUser, (*changing).user},
+}
+
+func kindIndex(kind string) int {
+	for i, k := range itemKinds {
+		if k.kind == kind {
+			return i
+		}
+	}
+	return -1
+}
+
+// step is a change of a plan, or a part of it.
+type step struct {
+	action string
+	change *spec.Change
+}
+
+// rank is the place of a step among the others. Links are deleted first, because they may be in the way of new
+// ones. New administrators come before the old ones leave.
+func (s step) rank() int {
+	kind := kindIndex(s.change.Kind)
+	switch {
+	case slices.ContainsFunc(s.change.Settings, func(c spec.SettingChange) bool { return c.Setting == "role" && string(c.To) == `"admin"` }):
+		return 2 * kind
+	case s.action == spec.ActionDelete && s.change.Kind == aLink:
+		return -1
+	case s.action == spec.ActionDelete:
+		return 3*len(itemKinds) - kind
+	case s.action == spec.ActionChange:
+		return 2*kind + 1
+	default:
+		return 2 * kind
+	}
+}
+
+// carryOut makes all changes that are possible, and notes on the others why they are not.
+func (c *changing) carryOut(ctx context.Context, changes []spec.Change) error {
+	var steps []step
+	for i := range changes {
+		change := &changes[i]
+		if change.Action == spec.ActionKeep {
+			continue
+		}
+		steps = append(steps, step{change.Action, change})
+		if s := c.to.Channels[change.Name]; change.Action == spec.ActionCreate && change.Kind == aChannel && s.Policy.DeadLetterTo != nil {
+			steps = append(steps, step{spec.ActionChange, change})
+		}
+	}
+	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.rank(), b.rank()) })
+	for _, s := range steps {
+		err := itemKinds[kindIndex(s.change.Kind)].carry(c, ctx, s.action, s.change)
+		refusal, ok := errors.AsType[*eventstore.Error](err)
+		if err != nil && (!ok || refusal.Code.Temporary()) {
+			return err
+		}
+		if ok && s.change.Refused == nil {
+			refuse(s.change, refusal)
+		}
+	}
+	return nil
+}
+
+// refuse notes why a change is impossible.
+func refuse(change *spec.Change, refusal *eventstore.Error) {
+	faults := refusal.Errors
+	if len(faults) == 0 {
+		faults = []eventstore.Error{*refusal}
+	}
+	for _, fault := range faults {
+		field := strings.TrimSuffix(change.Kind+"s."+change.Name+"."+fault.Field, ".")
+		change.Refused = append(change.Refused, spec.ProblemItem{Field: field, Code: fault.Code, Detail: fault.Message})
+	}
+}
+
+// refusalOf returns the error for a plan with impossible changes, or nil.
+func refusalOf(changes []spec.Change) error {
+	var faults []eventstore.Error
+	for _, change := range changes {
+		for _, r := range change.Refused {
+			faults = append(faults, eventstore.Error{Code: r.Code, Field: r.Field, Message: r.Detail, Index: -1})
+		}
+	}
+	if len(faults) == 0 {
+		return nil
+	}
+	refusal := faults[0]
+	refusal.Code, refusal.Errors = eventstore.ConfigRefused, faults
+	return &refusal
+}
+
+// note notes in the log what was applied, if anything has changed.
+func (c *changing) note(ctx context.Context, before, after applied, changes []spec.Change) (eventstore.Position, error) {
+	same := before.file() == after.file() && slices.Equal(before.Unlisted, after.Unlisted)
+	if same && !slices.ContainsFunc(changes, func(c spec.Change) bool { return c.Action != spec.ActionKeep }) {
+		return 0, nil
+	}
+	data, err := json.Marshal(after)
+	if err != nil {
+		return 0, err
+	}
+	return c.NoteConfiguration(ctx, c.actor, data)
+}
+
+func (c *changing) channel(ctx context.Context, action string, change *spec.Change) error {
+	name := change.Name
+	s := c.to.Channels[name]
+	switch action {
+	case spec.ActionDelete:
+		return c.DeleteChannel(ctx, c.actor, name, c.force)
+	case spec.ActionCreate:
+		s.Policy.DeadLetterTo = nil // that channel may come later
+		channel, err := ChannelSpec(name, s)
+		if err == nil {
+			_, _, err = c.DeclareChannel(ctx, c.actor, channel)
+		}
+		return InPolicy(err)
+	}
+	// This refuses another kind, mode or type.
+	if _, _, err := c.DeclareChannel(ctx, c.actor, catalog.ChannelSpec{Name: name, Kind: s.Kind, Mode: s.Mode, Type: s.Type}); err != nil {
+		return err
+	}
+	if _, err := c.AlterChannel(ctx, c.actor, name, policy.PatchOf(c.now.complete(s).Policy)); err != nil {
+		return InPolicy(err)
+	}
+	return c.checkRetention(ctx, change)
+}
+
+// checkRetention refuses a shorter retention that would remove messages at once, unless this is forced.
+func (c *changing) checkRetention(ctx context.Context, change *spec.Change) error {
+	i := slices.IndexFunc(change.Settings, func(s spec.SettingChange) bool {
+		return strings.HasPrefix(s.Setting, "policy.retention.") || s.Setting == "policy.deadLetterRetention"
+	})
+	if c.force || change.Action == spec.ActionCreate || i < 0 {
+		return nil
+	}
+	messages, err := c.reader.OutdatedTx(ctx, c.tx, change.Name)
+	if err != nil || messages == 0 {
+		return err
+	}
+	refusal := eventstore.NewError(eventstore.ChannelNotEmpty, "would remove messages at once, at least %d. Force it, if you want that.", messages)
+	refusal.Field = change.Settings[i].Setting
+	return refusal
+}
+
+func (c *changing) link(ctx context.Context, action string, change *spec.Change) error {
+	name := change.Name
+	s := c.links[name]
+	switch action {
+	case spec.ActionDelete:
+		return c.DeleteLink(ctx, c.actor, c.linked[name])
+	case spec.ActionCreate:
+		_, _, err := c.DeclareLink(ctx, c.actor, LinkSpec(s))
+		return err
+	}
+	enabled := s.Enabled == nil || *s.Enabled
+	_, err := c.AlterLink(ctx, c.actor, c.linked[name], catalog.LinkPatch{
+		RewriteKey: s.RewriteKey, KeepKey: s.RewriteKey == nil, Enabled: &enabled,
+	})
+	return err
+}
+
+// relay refuses to change a relay, as DeclareRelay does.
+func (c *changing) relay(ctx context.Context, action string, change *spec.Change) error {
+	name := change.Name
+	if action == spec.ActionDelete {
+		return c.DeleteRelay(ctx, c.actor, name)
+	}
+	s, err := RelaySpec(name, c.to.Relays[name])
+	if err == nil {
+		_, err = c.DeclareRelay(ctx, c.actor, s)
+	}
+	return err
+}
+
+func (c *changing) mirror(ctx context.Context, action string, change *spec.Change) error {
+	name := change.Name
+	if action == spec.ActionDelete {
+		return c.DeleteMirror(ctx, c.actor, name)
+	}
+	s, err := MirrorSpec(name, c.to.Mirrors[name])
+	if err == nil {
+		_, err = c.DeclareMirror(ctx, c.actor, s)
+	}
+	return err
+}
+
+func (c *changing) schedule(ctx context.Context, action string, change *spec.Change) error {
+	name := change.Name
+	if action == spec.ActionDelete {
+		return c.DeleteSchedule(ctx, c.actor, name)
+	}
+	s, err := ScheduleSpec(name, c.to.Schedules[name])
+	if err == nil {
+		_, err = c.DeclareSchedule(ctx, c.actor, s)
+	}
+	return err
+}
+
+func (c *changing) user(ctx context.Context, action string, change *spec.Change) error {
+	name := change.Name
+	s := c.to.Users[name]
+	role, permissions, claims := cmp.Or(s.Role, catalog.RoleApplication), Permissions(s.Permissions), append([]string{}, s.Claims...)
+	switch action {
+	case spec.ActionDelete:
+		return c.DeleteUser(ctx, c.actor, name)
+	case spec.ActionCreate:
+		_, err := c.CreateUser(ctx, c.actor, catalog.UserSpec{Name: name, Role: role, Permissions: permissions, Claims: claims})
+		return err
+	}
+	return c.AlterUser(ctx, c.actor, name, catalog.UserPatch{Role: &role, Permissions: &permissions, Claims: &claims})
+}

@@ -1,0 +1,108 @@
+// Package configure plans and applies configurations.
+//
+// It flattens the current catalog and the configuration into settings (items.go), compares them (plan.go), and
+// runs each difference as a catalog command, all in one transaction (changes.go).
+package configure
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/catalog"
+	"leat/eventstore"
+	"leat/eventstore/spec"
+)
+
+// Reader reads the state on which a plan is decided. *queries.Queries implements it.
+type Reader interface {
+	// CatalogTx returns everything that is declared.
+	CatalogTx(ctx context.Context, tx pgx.Tx) (spec.Catalog, error)
+	// OutdatedTx counts the messages that the retention of a channel would remove at once.
+	OutdatedTx(ctx context.Context, tx pgx.Tx, channel string) (int64, error)
+}
+
+// Request says what to do with a configuration.
+type Request struct {
+	Reader Reader
+	Actor  string
+	File   *spec.Configuration // nil: the configuration that was applied last
+	Apply  bool                // false: only plan
+	Once   bool                // only plan a file that was applied before
+	Users  bool                // the caller may change users
+	Prune  bool                // delete what earlier configurations declared and this one does not list
+	Force  bool                // proceed even if messages are lost
+}
+
+// errPlanned undoes everything after a plan.
+var errPlanned = errors.New("only planned")
+
+// Run plans or applies a configuration. A plan carries out all changes too, and then undoes them: so it
+// knows what is impossible.
+func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Plan, instead *spec.Catalog, err error) {
+	err = catalog.Together(ctx, d, func(tx pgx.Tx, d catalog.Declarations) error {
+		stored, err := how.Reader.CatalogTx(ctx, tx)
+		if err != nil {
+			return err
+		}
+		now := declared{stored}
+		before, err := now.last()
+		if err != nil {
+			return err
+		}
+		to, digest := before.Configuration, before.file()
+		if how.File != nil {
+			to, digest = *how.File, digestOf(*how.File)
+		} else if digest == "" {
+			return eventstore.NewError(eventstore.NotFound, "No configuration was applied yet.")
+		}
+		if !how.Users {
+			to.Users = nil
+		}
+		if err := now.checkLinks(to); err != nil {
+			return err
+		}
+		plan.Changes = now.plan(before, to, how.Prune)
+		if how.Once && slices.Contains(before.Files, digest) {
+			if digest != before.file() {
+				instead = &stored
+			}
+			return errPlanned
+		}
+		work := now.changing(tx, d, to, how)
+		if err := work.carryOut(ctx, plan.Changes); err != nil {
+			return err
+		}
+		if !how.Apply {
+			return errPlanned
+		}
+		if err := refusalOf(plan.Changes); err != nil {
+			return err
+		}
+		plan.Position, err = work.note(ctx, before, before.next(to, digest, plan.Changes), plan.Changes)
+		return err
+	})
+	if errors.Is(err, errPlanned) {
+		err = nil
+	}
+	return plan, instead, err
+}
+
+// Drift describes the configuration that was applied last, and counts the objects that differ from it. It
+// returns nil if none was applied.
+func Drift(c spec.Catalog) (*spec.Applied, error) {
+	now := declared{c}
+	last, err := now.last()
+	if err != nil || c.Applied == nil {
+		return nil, err
+	}
+	about := *c.Applied
+	for _, change := range now.plan(last, last.Configuration, false) {
+		if change.Action != spec.ActionKeep {
+			about.Drift++
+		}
+	}
+	return &about, nil
+}

@@ -1,0 +1,133 @@
+package configure
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"leat/commands/internal/catalog"
+	"leat/commands/internal/check"
+	"leat/commands/internal/policy"
+	"leat/eventstore"
+	"leat/eventstore/spec"
+)
+
+// ChannelSpec converts the JSON form of a channel.
+func ChannelSpec(name string, s spec.ChannelSpec) (c catalog.ChannelSpec, err error) {
+	c = catalog.ChannelSpec{Name: name, Kind: s.Kind, Mode: s.Mode, Type: s.Type, Policy: policy.PatchOf(s.Policy)}
+	if s.AMQP == nil {
+		return c, nil
+	}
+	a := *s.AMQP
+	a.Durable, a.Arguments = cmp.Or(a.Durable, new(true)), notNull(a.Arguments)
+	switch err := check.Headers(a.Arguments); {
+	case err != nil:
+		return c, invalid("amqp.arguments", "%v", err)
+	case len(a.Arguments) > check.MaxHeaders:
+		return c, invalid("amqp.arguments", "are more than %d bytes", check.MaxHeaders)
+	case a.Fallback != "" && !eventstore.IsName(a.Fallback):
+		return c, invalid("amqp.fallback", eventstore.NameRule)
+	case a.Fallback != "" && s.Kind == catalog.Stream:
+		return c, invalid("amqp.fallback", "is for queues and exchanges only")
+	}
+	c.AMQP, err = json.Marshal(a)
+	return c, err
+}
+
+// ScheduleSpec converts the JSON form of a schedule.
+func ScheduleSpec(name string, s spec.ScheduleSpec) (catalog.ScheduleSpec, error) {
+	payload, contentType, err := spec.Payload(s.Payload, s.PayloadBase64, s.ContentType)
+	return catalog.ScheduleSpec{
+		Name: name, Cron: s.Cron, Zone: s.Zone, Channel: s.Channel, RoutingKey: s.RoutingKey, Payload: payload,
+		ContentType: contentType, Headers: notNull(s.Headers), Priority: s.Priority, TTL: time.Duration(s.TTL),
+	}, err
+}
+
+// LinkSpec converts the JSON form of a link.
+func LinkSpec(s spec.LinkSpec) catalog.LinkSpec {
+	return catalog.LinkSpec{
+		Source: s.Source, Target: s.Target, RewriteKey: s.RewriteKey, Enabled: s.Enabled,
+		Match: catalog.Match{
+			Type: s.Match.Type, Pattern: s.Match.Pattern, Headers: notNull(s.Match.Headers), Mode: s.Match.Mode,
+		},
+	}
+}
+
+// RelaySpec converts the JSON form of a relay.
+func RelaySpec(name string, s spec.RelaySpec) (catalog.RelaySpec, error) {
+	if (s.Topic == "") == (s.Table == "") {
+		return catalog.RelaySpec{}, invalid("topic", "must be given, or table instead")
+	}
+	if s.From != "" && s.From != "earliest" && s.From != "latest" {
+		return catalog.RelaySpec{}, invalid("from", "must be earliest or latest")
+	}
+	return catalog.RelaySpec{
+		Name: name, Schema: s.Schema, Table: relayTable(s), Channel: s.Channel, Key: s.Key, Remove: s.Delete,
+		Every: time.Duration(s.Every), Latest: s.From == "latest",
+	}, nil
+}
+
+func relayTable(s spec.RelaySpec) string {
+	if s.Topic != "" {
+		return spec.WatermillPrefix + s.Topic
+	}
+	return s.Table
+}
+
+// MirrorSpec converts the JSON form of a mirror.
+func MirrorSpec(name string, s spec.MirrorSpec) (catalog.MirrorSpec, error) {
+	if s.Log == (s.Stream != "") {
+		return catalog.MirrorSpec{}, invalid("stream", "must be given, or log instead")
+	}
+	if s.From != "" && s.From != "earliest" && s.From != "latest" {
+		return catalog.MirrorSpec{}, invalid("from", "must be earliest or latest")
+	}
+	return catalog.MirrorSpec{Name: name, Stream: s.Stream, Target: s.Target, Latest: s.From == "latest"}, nil
+}
+
+// Permissions converts the JSON form of permissions.
+func Permissions(list []spec.Permission) []catalog.Permission {
+	permissions := make([]catalog.Permission, len(list))
+	for i, p := range list {
+		permissions[i] = catalog.Permission(p)
+	}
+	return permissions
+}
+
+// InPolicy replaces the fields of an error by their paths in the body, such as policy.lease.
+func InPolicy(err error) error {
+	e, ok := errors.AsType[*eventstore.Error](err)
+	if !ok {
+		return err
+	}
+	renamed := *e
+	renamed.Field = policyPath(e.Field)
+	renamed.Errors = slices.Clone(e.Errors)
+	for i := range renamed.Errors {
+		renamed.Errors[i].Field = policyPath(renamed.Errors[i].Field)
+	}
+	return &renamed
+}
+
+func policyPath(field string) string {
+	if slices.Contains(slices.Collect(maps.Values(policy.FieldOf)), field) {
+		return "policy." + field
+	}
+	return field
+}
+
+func notNull(raw []byte) []byte {
+	if string(raw) == "null" {
+		return nil
+	}
+	return raw
+}
+
+func invalid(field, format string, args ...any) error {
+	var f check.Faults
+	f.Invalid(-1, field, format, args...)
+	return f.Err()
+}

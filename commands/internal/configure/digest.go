@@ -1,0 +1,76 @@
+package configure
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"leat/eventstore/spec"
+)
+
+// digestOrder fixes the order of members in the digested JSON, by path. Other members follow alphabetically.
+// Databases hold such digests, so this table never changes, not even for a new field.
+var digestOrder = map[string]string{
+	"":            "channels links relays mirrors schedules users",
+	"/channels/*": "kind mode type policy",
+	"/channels/*/policy": "lease maxDeliveries retry nonRetryable deadLetterExpired dedupWindow priorityAgeing maxPriority " +
+		"messageTtl deleteAfter deadLetterTo deadLetterKey deadLetterKeep deadLetterRetention circuit audited " +
+		"paused retention limit producers publishRate deliveryRate keyConcurrency",
+	"/channels/*/policy/retry":   "strategy baseDelay maxDelay jitter",
+	"/channels/*/policy/circuit": "enabled coolDown threshold",
+	"/channels/*/policy/limit":   "messages bytes overflow",
+	"/links/*":                   "source target match rewriteKey enabled",
+	"/links/*/match":             "type pattern headers mode",
+	"/relays/*":                  "topic table schema channel key delete every from",
+	"/mirrors/*":                 "stream log target from",
+	"/schedules/*":               "cron zone channel routingKey payload payloadBase64 contentType headers priority ttl",
+	"/users/*":                   "role permissions claims",
+}
+
+// verbatim are the paths of users' JSON, which is digested in its own order.
+var verbatim = []string{"/links/*/match/headers", "/schedules/*/payload", "/schedules/*/headers"}
+
+// digestOf identifies a configuration file, regardless of the order of struct fields.
+func digestOf(c spec.Configuration) string {
+	text, err := json.Marshal(c)
+	if err != nil {
+		panic(err) // it was parsed before
+	}
+	return fmt.Sprintf("%x", sha256.Sum256(ordered("", text)))
+}
+
+// ordered rewrites valid, compact JSON in the order of digestOrder.
+func ordered(path string, value json.RawMessage) []byte {
+	var (
+		items   []json.RawMessage
+		members map[string]json.RawMessage
+		parts   [][]byte
+	)
+	switch {
+	case slices.Contains(verbatim, path):
+		return value
+	case value[0] == '[' && json.Unmarshal(value, &items) == nil:
+		for _, item := range items {
+			parts = append(parts, ordered(path+"/*", item))
+		}
+	case value[0] == '{' && json.Unmarshal(value, &members) == nil:
+		for _, name := range append(strings.Fields(digestOrder[path]), slices.Sorted(maps.Keys(members))...) {
+			below := path + "/" + name
+			if strings.Count(path, "/") == 1 { // name is that of a channel, a user or the like
+				below = path + "/*"
+			}
+			if member, ok := members[name]; ok {
+				quoted, _ := json.Marshal(name) // a string always has a JSON form
+				parts = append(parts, fmt.Appendf(quoted, ":%s", ordered(below, member)))
+				delete(members, name)
+			}
+		}
+	default:
+		return value
+	}
+	return slices.Concat([]byte{value[0]}, bytes.Join(parts, []byte{','}), []byte{value[len(value)-1]})
+}

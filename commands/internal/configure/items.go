@@ -1,0 +1,102 @@
+package configure
+
+import (
+	"cmp"
+	"slices"
+
+	"leat/commands/internal/catalog"
+	"leat/eventstore/spec"
+)
+
+// item names something that a configuration declares.
+type item struct {
+	Kind string `json:"kind"`
+	Name string `json:"name"`
+}
+
+// Kinds of items.
+const (
+	aChannel  = "channel"
+	aLink     = "link"
+	aRelay    = "relay"
+	aMirror   = "mirror"
+	aSchedule = "schedule"
+	aUser     = "user"
+)
+
+// aPause is a setting for the moment. So a configuration that leaves it out does not change it.
+const aPause = "policy.paused"
+
+// declared is what is declared now.
+type declared struct{ spec.Catalog }
+
+// complete fills in the kind, the mode and the policy that a channel has by default. AMQP attributes count only
+// at creation, so they are omitted.
+func (d declared) complete(s spec.ChannelSpec) spec.ChannelSpec {
+	if s.Kind, s.AMQP = cmp.Or(s.Kind, catalog.Queue), nil; s.Kind == catalog.Queue {
+		s.Mode = cmp.Or(s.Mode, catalog.Standard)
+	}
+	defaults := d.Defaults[s.Kind+s.Mode]
+	defaults.Paused = nil
+	s.Policy = s.Policy.Or(defaults)
+	return s
+}
+
+// linkName returns the name of a link in plans. Its source may be one that c declares.
+func (d declared) linkName(c spec.Configuration, s spec.LinkSpec) string {
+	source, ok := c.Channels[s.Source]
+	if !ok {
+		source = d.Channels[s.Source]
+	}
+	s.Match.Type = cmp.Or(s.Match.Type, spec.DefaultMatch(source.Type))
+	return s.Name()
+}
+
+// items returns what a configuration declares, with all defaults.
+func (d declared) items(c spec.Configuration) map[item]spec.Settings {
+	items := map[item]spec.Settings{}
+	known := map[spec.ChannelSpec]spec.Settings{} // thousands of channels may have the same spec, without a policy
+	for name, s := range c.Channels {
+		if known[s] == nil {
+			known[s] = spec.SettingsOf(d.complete(s))
+		}
+		items[item{aChannel, name}] = known[s]
+	}
+	for _, s := range c.Links {
+		items[item{aLink, d.linkName(c, s)}] = s.Settings()
+	}
+	for name, s := range c.Relays {
+		s.Table, s.Topic, s.From = relayTable(s), "", ""
+		s.Every = cmp.Or(s.Every, spec.Duration(catalog.RelayEvery))
+		s.Schema = cmp.Or(s.Schema, d.Relays[name].Schema)
+		items[item{aRelay, name}] = spec.SettingsOf(s)
+	}
+	for name, s := range c.Mirrors {
+		s.From = ""
+		items[item{aMirror, name}] = spec.SettingsOf(s)
+	}
+	for name, s := range c.Schedules {
+		items[item{aSchedule, name}] = s.Settings()
+	}
+	for name, user := range c.Users {
+		user.Role = cmp.Or(user.Role, catalog.RoleApplication)
+		user.Permissions = slices.Clone(user.Permissions)
+		slices.SortFunc(user.Permissions, func(a, b spec.Permission) int { return cmp.Compare(a.Channels, b.Channels) })
+		user.Claims = slices.Sorted(slices.Values(user.Claims))
+		items[item{aUser, name}] = spec.SettingsOf(user)
+	}
+	return items
+}
+
+// checkLinks refuses a configuration that has a link twice.
+func (d declared) checkLinks(c spec.Configuration) error {
+	seen := map[string]bool{}
+	for _, s := range c.Links {
+		name := d.linkName(c, s)
+		if seen[name] {
+			return invalid("links", "has %s twice", name)
+		}
+		seen[name] = true
+	}
+	return nil
+}

@@ -1,0 +1,107 @@
+package spec
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+// Settings are the values of a declaration in JSON, by their paths, such as policy.retry.jitter.
+type Settings map[string]string
+
+// SettingsOf flattens a declaration. It panics if v has no JSON form.
+func SettingsOf(v any) Settings {
+	text, err := json.Marshal(v)
+	if err != nil {
+		panic(fmt.Errorf("read the settings of %T: %w", v, err))
+	}
+	s := Settings{}
+	s.add("", text)
+	return s
+}
+
+func (s Settings) add(path string, value json.RawMessage) {
+	var members map[string]json.RawMessage
+	if value[0] != '{' || json.Unmarshal(value, &members) != nil {
+		s[path] = canonical(value)
+	}
+	for name, member := range members {
+		s.add(strings.TrimPrefix(path+"."+name, "."), member)
+	}
+}
+
+// Until returns the changes from s to other settings, ordered by path.
+func (s Settings) Until(to Settings) (changes []SettingChange) {
+	if maps.Equal(s, to) {
+		return nil
+	}
+	paths := Settings{}
+	maps.Copy(paths, s)
+	maps.Copy(paths, to)
+	for _, path := range slices.Sorted(maps.Keys(paths)) {
+		if s[path] != to[path] {
+			changes = append(changes, SettingChange{Setting: path, From: json.RawMessage(s[path]), To: json.RawMessage(to[path])})
+		}
+	}
+	return changes
+}
+
+// canonical returns JSON without white space, and with the members of objects in order.
+func canonical(value []byte) string {
+	v := jsontext.Value(value).Clone()
+	_ = v.Canonicalize(jsontext.CanonicalizeRawInts(false), jsontext.CanonicalizeRawFloats(false)) // other text stays as it is
+	return string(v)
+}
+
+// Settings returns all settings of the schedule. JSON that differs only in its formatting is equal.
+func (s ScheduleSpec) Settings() Settings {
+	payload, headers := canonical(s.Payload), strings.TrimPrefix(canonical(s.Headers), "null")
+	if s.PayloadBase64 != nil {
+		s.ContentType = cmp.Or(s.ContentType, ContentBytes)
+	}
+	s.Zone, s.ContentType, s.Payload, s.Headers = cmp.Or(s.Zone, "UTC"), cmp.Or(s.ContentType, ContentJSON), nil, nil
+	all := SettingsOf(s)
+	all["payload"], all["headers"] = payload, headers
+	return all
+}
+
+// Settings returns the settings of the link that can change.
+func (s LinkSpec) Settings() Settings {
+	all := map[string]any{"enabled": s.Enabled == nil || *s.Enabled}
+	if s.RewriteKey != nil {
+		all["rewriteKey"] = s.RewriteKey
+	}
+	return SettingsOf(all)
+}
+
+// Name identifies the link by its channels and its match, whose type must be set.
+func (s LinkSpec) Name() string {
+	m, name := s.Match, s.Source+" -> "+s.Target
+	if m.Type != "all" {
+		name += " " + m.Type
+	}
+	if m.Pattern != nil {
+		name += fmt.Sprintf(" %q", *m.Pattern)
+	}
+	if headers := canonical(m.Headers); headers != "" && headers != "null" {
+		name += " " + cmp.Or(m.Mode, "all") + " " + headers
+	}
+	return name
+}
+
+// DefaultMatch returns the match type for the links of an exchange of this type, or of another channel for "".
+func DefaultMatch(exchangeType string) string {
+	switch exchangeType {
+	case "direct":
+		return "exact"
+	case "topic", "headers":
+		return exchangeType
+	default:
+		return "all"
+	}
+}

@@ -1,0 +1,124 @@
+package queries
+
+import (
+	"context"
+	"encoding/json"
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/spec"
+)
+
+// CatalogTx returns everything that is declared, as a transaction sees it.
+func (*Queries) CatalogTx(ctx context.Context, tx pgx.Tx) (spec.Catalog, error) {
+	d, err := DeclaredIn(ctx, tx)
+	return d.Catalog(), err
+}
+
+// OutdatedTx is Outdated.
+func (*Queries) OutdatedTx(ctx context.Context, tx pgx.Tx, channel string) (int64, error) {
+	return Outdated(ctx, tx, channel)
+}
+
+// Catalog returns the declarations in the form of a configuration, without the settings that have their defaults.
+func (d Declared) Catalog() spec.Catalog {
+	c := spec.Catalog{Defaults: map[string]spec.PolicyPatch{}}
+	for _, n := range d.New {
+		c.Defaults[n.Kind+n.Mode] = n.Policy().Patch()
+	}
+	c.Channels = make(map[string]spec.ChannelSpec, len(d.Channels))
+	for _, ch := range d.Channels {
+		c.Channels[ch.Name] = spec.ChannelSpec{
+			Kind: unless(ch.Kind, kindQueue), Mode: unless(ch.Mode, "standard"), Type: ch.Type,
+			Policy: ch.Policy().Patch().Without(c.Defaults[ch.Kind+ch.Mode]), AMQP: amqpSpec(ch.AMQP),
+		}
+	}
+	for _, l := range d.Links {
+		s := spec.LinkSpec{Source: l.Source, Target: l.Target, Match: spec.Match(l.Match), RewriteKey: l.RewriteKey}
+		s.Match.Type, s.Match.Mode = unless(s.Match.Type, spec.DefaultMatch(c.Channels[l.Source].Type)), unless(s.Match.Mode, "all")
+		if !l.Enabled {
+			s.Enabled = &l.Enabled
+		}
+		c.Links, c.LinkIDs = append(c.Links, s), append(c.LinkIDs, l.ID)
+	}
+	c.Relays, c.Mirrors = specsByName(d.Relays, relaySpec), specsByName(d.Mirrors, mirrorSpec)
+	c.Schedules, c.Users = specsByName(d.Schedules, scheduleSpec), specsByName(d.Users, userSpec)
+	if a := d.Applied; a != nil {
+		c.Applied, c.AppliedData = &spec.Applied{Position: a.Position, At: a.At.UTC(), Actor: a.Actor}, a.Data
+	}
+	return c
+}
+
+// unless returns the zero value in place of the default.
+func unless[T comparable](value, byDefault T) (zero T) {
+	if value == byDefault {
+		return zero
+	}
+	return value
+}
+
+// specsByName returns nil for no rows, so that a configuration does not mention the kind.
+func specsByName[R, S any](rows []R, convert func(R) (string, S)) map[string]S {
+	if len(rows) == 0 {
+		return nil
+	}
+	specs := make(map[string]S, len(rows))
+	for _, row := range rows {
+		name, s := convert(row)
+		specs[name] = s
+	}
+	return specs
+}
+
+func amqpSpec(stored json.RawMessage) (a *spec.AMQPSpec) {
+	if stored == nil || json.Unmarshal(stored, &a) != nil || a == nil {
+		return nil
+	}
+	if a.Durable != nil && *a.Durable {
+		a.Durable = nil
+	}
+	if reflect.ValueOf(*a).IsZero() {
+		return nil
+	}
+	return a
+}
+
+func relaySpec(r DeclaredRelay) (string, spec.RelaySpec) {
+	s := spec.RelaySpec{
+		Table: r.Table, Schema: r.Schema, Channel: r.Channel, Key: r.Key, Delete: r.Remove, Every: spec.Duration(unless(r.Every, time.Second)),
+	}
+	if topic, ok := strings.CutPrefix(r.Table, spec.WatermillPrefix); ok {
+		s.Topic, s.Table = topic, ""
+	}
+	return r.Name, s
+}
+
+func mirrorSpec(m Mirror) (string, spec.MirrorSpec) {
+	return m.Name, spec.MirrorSpec{Stream: m.Stream, Log: m.Stream == "", Target: m.Target}
+}
+
+func scheduleSpec(r Schedule) (string, spec.ScheduleSpec) {
+	s := spec.ScheduleSpec{
+		Cron: r.Cron, Zone: unless(r.Zone, "UTC"), Channel: r.Channel, RoutingKey: r.RoutingKey, Priority: r.Priority, TTL: spec.Duration(r.TTL),
+	}
+	if spec.Embeddable(r.Payload, r.ContentType) {
+		s.Payload, s.ContentType = r.Payload, unless(r.ContentType, spec.ContentJSON)
+	} else {
+		s.PayloadBase64, s.ContentType = r.Payload, unless(r.ContentType, spec.ContentBytes)
+	}
+	if string(r.Headers) != "{}" {
+		s.Headers = r.Headers
+	}
+	return r.Name, s
+}
+
+func userSpec(u User) (string, spec.UserSettings) {
+	s := spec.UserSettings{Role: unless(u.Role, "application"), Claims: u.Claims}
+	for _, p := range u.Permissions {
+		s.Permissions = append(s.Permissions, spec.Permission(p))
+	}
+	return u.Name, s
+}
