@@ -1,6 +1,6 @@
-import type { Transport } from './transport.js'
 import { type LeatError, refusal } from './error.js'
 import { Reader } from './reader.js'
+import type { Transport } from './transport.js'
 import { type Received, received, type Schemas } from './types.js'
 
 /** A message of a queue. */

@@ -1,6 +1,6 @@
-import type { Transport } from './transport.js'
 import { LeatError } from './error.js'
 import { pauses, sleep } from './pauses.js'
+import type { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
 
 type PublishResult = Schemas['PublishResult']

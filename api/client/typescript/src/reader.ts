@@ -1,6 +1,6 @@
-import type { Address, Transport } from './transport.js'
 import { LeatError, refusal } from './error.js'
 import { pauses, sleep } from './pauses.js'
+import type { Address, Transport } from './transport.js'
 import type { Schemas } from './types.js'
 
 const handshakeWithin = 10_000
