@@ -62,7 +62,7 @@ create type leat.written as (
     statuses   smallint[], -- of each message; null: all are stored
     offsets    bigint[],   -- of each new message of a stream
     notes      text[],     -- of a duplicate: leat.dedup.answer; of a message over a limit: the queue's name
-    ns         integer[],  -- of each arrival: the index of its message
+    ns         integer[],  -- of each arrival: the index of its message; may be null if none is a copy or dead
     channels   integer[],  -- of each arrival
     dead       boolean[],  -- of each arrival: an open circuit dead-lettered it; null: none
     target_ids integer[],  -- the channels that links lead to

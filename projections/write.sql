@@ -1,8 +1,9 @@
 -- The write path. Every message enters its channel here: publishes of brokers and SQL callers, copies
 -- along links, and messages that are dead-lettered to another channel, redriven or republished.
 --
--- Starting a statement costs as much as writing several messages. So each feature has its own
--- statements behind a condition, and bookkeeping is done in expressions.
+-- Starting a statement costs as much as writing several messages, and PostgreSQL initializes every
+-- expression again in each transaction. So each feature has its own statements behind a condition, and
+-- rare features share a condition.
 
 -- Appends messages to one channel, copies them along its links, and projects them into the queues.
 -- An array has an element for each message, or is null if no message uses it. The status of a
@@ -53,20 +54,20 @@ set enable_bitmapscan = off as $$
 declare
     size     integer := cardinality(routing_keys);
     w        leat.written;
-    known    record;
     step     record;
+    lost     boolean;         -- the queue views are lost or being rebuilt
     entry    leat.channels;
     target   leat.channels;
-    targets  leat.channels[]; -- where messages arrive, in the order of the arrivals
+    targets  leat.channels[]; -- where messages arrive, in the order of the arrivals; null: only in the channel itself
     fifos    integer[];       -- the targets that are FIFO queues,
     streams  integer[];       -- streams,
     limited  integer[];       -- and queues with a limit
-    reached  integer[];
-    names    text[];          -- of reached: the targets of links
-    own      integer[];
+    reached  integer[];       -- the targets of links
+    names    text[];          -- of reached
     ids      bigint[];
     statuses smallint[];
     offsets  bigint[];
+    data     jsonb[];
     arrived  bigint[];        -- the id of each arrival
     parcels  leat.parcel[];
     now_     timestamptz;
@@ -74,78 +75,78 @@ declare
 begin
     -- The lock keeps the channel, and every channel that its links reach, from being deleted. The
     -- next statement sees any deletion that the lock has waited for.
-    if wait then
-        done := pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel);
-    elsif not pg_try_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel) then
+    if not (case
+        when wait then pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel) is not null
+        else pg_try_advisory_xact_lock_shared(leat_core.lock_class('channel'), channel)
+        end)
+    then
         w.statuses := array_fill(3, array[size]);
         return w;
     end if;
-    select c as entry, (select coalesce(v.low_until > clock_timestamp(), false) from leat.views_alive v) as disk_low -- null: the views are lost
-    into known
-    from leat.channels c
-    where c.id = channel and c.deleted_at is null;
+    select c.* into entry from leat.channels c
+    where c.id = channel and c.deleted_at is null and exists (select from leat.views_alive v where v.low_until is null);
     if not found then
-        w.statuses := array_fill(4, array[size]);
-        return w;
-    elsif known.disk_low and cause is null then
-        raise exception 'The disk of the database is almost full, so publishes are refused. Acks and recoveries go on. leat status tells how much space is missing.' using errcode = 'LE080',
-            hint = 'Give the database more space, or set a retention of the log.';
-    end if;
-    entry := known.entry;
-
-    -- Route. From here on ns, channels and keys list all arrivals, the channel's own first.
-    if entry.linked or version is not null then
-        select array(select c from leat.channels c where c.id = any (channels) order by c.id) into targets
-        from leat.route_versions v
-        where v.channel_id = channel and v.version = version;
+        select c.* into entry from leat.channels c where c.id = channel and c.deleted_at is null;
         if not found then
-            w.stale := true;
-            select r.ns, r.channels, r.keys, array(select c from leat.channels c where c.id = any (r.channels) order by c.id)
-            into ns, channels, keys, targets
-            from leat_core.route(channel, routing_keys, headers, origins) r;
+            w.statuses := array_fill(4, array[size]);
+            return w;
+        elsif cause is null and exists (select from leat.views_alive v where v.low_until > clock_timestamp()) then
+            raise exception 'The disk of the database is almost full, so publishes are refused. Acks and recoveries go on. leat status tells how much space is missing.' using errcode = 'LE080',
+                hint = 'Give the database more space, or set a retention of the log.';
+        end if;
+        lost := not exists (select from leat.views_alive);
+    end if;
+
+    -- Route and lock. Ids are drawn afterwards, so they follow the commit order within a key or stream.
+    if entry.mode <> 'standard' or entry.linked or version is not null or entry.limit_messages + entry.limit_bytes > 0 then
+        if entry.linked or version is not null then
+            select array(select c from leat.channels c where c.id = any (channels) order by c.id) into targets
+            from leat.route_versions v
+            where v.channel_id = channel and v.version = version;
+            if not found then
+                w.stale := true;
+                select r.ns, r.channels, r.keys, array(select c from leat.channels c where c.id = any (r.channels) order by c.id)
+                into ns, channels, keys, targets
+                from leat_core.route(channel, routing_keys, headers, origins) r;
+            end if;
+        end if;
+        if entry.kind <> 'exchange' then -- from here on, the routes list all arrivals
+            ns := leat_core.series(size) || ns;
+            channels := array_fill(channel, array[size]) || channels;
+            keys := routing_keys || keys;
+            targets := entry || targets;
+        elsif targets is null then
+            targets := '{}';
         end if;
         foreach target in array targets loop
-            reached := reached || target.id;
-            names := names || target.name;
+            if target.id <> channel then
+                reached := reached || target.id;
+                names := names || target.name;
+            end if;
+            if target.mode = 'fifo' then
+                fifos := fifos || target.id;
+            elsif target.mode = 'stream' then
+                streams := streams || target.id;
+            end if;
+            if target.limit_messages + target.limit_bytes > 0 then
+                limited := limited || target.id;
+            end if;
         end loop;
-        w.target_ids := reached;
-        w.names := names;
-    end if;
-    if entry.kind <> 'exchange' then
-        for n in 1 .. size loop
-            own[n] := n;
-        end loop;
-        ns := own || ns;
-        channels := array_fill(channel, array[size]) || channels;
-        keys := routing_keys || keys;
-        targets := entry || targets;
-    end if;
-    foreach target in array coalesce(targets, '{}') loop
-        if target.mode = 'fifo' then
-            fifos := fifos || target.id;
-        elsif target.mode = 'stream' then
-            streams := streams || target.id;
+        if coalesce(fifos, streams, limited) is not null then
+            statuses := leat_core.hold_keys(size, ns, channels, keys, fifos, streams || case when cause is null then limited end, wait, patience);
         end if;
-        if target.limit_messages + target.limit_bytes > 0 then
-            limited := limited || target.id;
-        end if;
-    end loop;
-
-    -- Lock, and then draw ids, so that they follow the commit order within a key or stream.
-    if coalesce(fifos, streams, limited) is not null then
-        statuses := leat_core.hold_keys(size, ns, channels, keys, fifos, streams || case when cause is null then limited end, wait, patience);
     end if;
     if current_setting('transaction_isolation') <> 'read committed' then
         perform leat_core.check_snapshot(channel || channels);
     end if;
     done := leat_core.fence();
     now_ := clock_timestamp();
+    for n in 1 .. case when cause is null then size else 0 end loop
+        ids[n] := nextval('leat.position_seq');
+    end loop;
 
     -- Admit.
-    if cause is null then
-        for n in 1 .. size loop
-            ids[n] := nextval('leat.position_seq');
-        end loop;
+    if cause is null and (dedup_ids is not null or limited is not null or entry.producers <> '{}') then
         if entry.producers <> '{}' then -- before dedup, so that a refused producer cannot use up an id
             statuses := leat_core.check_producers(entry.producers, size, actors, statuses);
         end if;
@@ -156,77 +157,95 @@ begin
             statuses := step.statuses;
         end if;
         if limited is not null then
-            if wait and known.disk_low is null then -- such a caller takes no busy for an answer
+            if wait and lost then -- such a caller cannot be told to try again later
                 perform leat_core.need_views();
-                known.disk_low := false;
+                lost := false;
             end if;
-            step := leat_core.check_limits(targets, known.disk_low is not null, wait, ns, channels, requests, payloads,
+            step := leat_core.check_limits(targets, lost is not true, wait, ns, channels, requests, payloads,
                 leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses));
             statuses := step.statuses;
             w.notes := step.refusers;
         end if;
-        origins := ids;
-    end if;
-    if statuses is not null then
-        statuses := leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses);
-        w.statuses := statuses;
-        select array_agg(a.n), array_agg(a.channel), array_agg(a.key) into ns, channels, keys
-        from unnest(ns, channels, keys) a (n, channel, key)
-        where statuses[a.n] = 0;
-    end if;
-    if coalesce(delays, ttls) is not null then
-        for n in 1 .. size loop
-            due_ats[n] := coalesce(due_ats[n], now_ + delays[n]);
-            expires_ats[n] := coalesce(expires_ats[n], now_ + ttls[n]);
-        end loop;
     end if;
 
-    -- Append.
-    if ns is not null then
-        step := leat_core.pack(now_, targets, case when cause is null then channel end, ns, channels, keys,
-            origins, parents, actors, case when cause is not null then headers end, priorities, due_ats, expires_ats, payloads);
-        parcels := step.parcels;
-        arrived := step.ids;
-        if entry.kind = 'stream' then
-            offsets := array_fill(null::bigint, array[size]);
-            for i in 1 .. cardinality(ns) loop
-                exit when channels[i] <> channel;
-                offsets[ns[i]] := parcels[1].first_offset + i - 1;
+    -- Pack. New messages that are all alike and stay in their channel are one parcel as they are.
+    if num_nonnulls(names, cause, statuses, priorities, due_ats, expires_ats, delays, ttls) = 0
+        and entry.message_ttl = '0' and entry.kind = 'queue' and size <= 1000
+    then
+        parcels := array[leat_core.parcel(entry.id, entry.mode, entry.key_concurrency, routing_keys, ids)];
+    else
+        if targets is null then
+            ns := leat_core.series(size);
+            channels := array_fill(channel, array[size]);
+            keys := routing_keys;
+            targets := array[entry];
+        end if;
+        if statuses is not null then
+            statuses := leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses);
+            select array_agg(a.n), array_agg(a.channel), array_agg(a.key) into ns, channels, keys
+            from unnest(ns, channels, keys) a (n, channel, key)
+            where statuses[a.n] = 0;
+        end if;
+        if coalesce(delays, ttls) is not null then
+            for n in 1 .. size loop
+                due_ats[n] := coalesce(due_ats[n], now_ + delays[n]);
+                expires_ats[n] := coalesce(expires_ats[n], now_ + ttls[n]);
+            end loop;
+        end if;
+        if entry.kind = 'stream' and cause is null then
+            offsets := leat_core.take_offsets(channel, payloads, statuses);
+        end if;
+        if ns is not null and (offsets is null or names is not null) then
+            step := leat_core.pack(now_, targets, case when cause is null then channel end, ns, channels, keys, coalesce(origins, ids),
+                parents, actors, case when cause is not null then headers end, priorities, due_ats, expires_ats, payloads);
+            parcels := step.parcels;
+            arrived := step.ids;
+        end if;
+        if entry.message_ttl > '0' or entry.max_priority < any (priorities) then -- the event has what counts in the channel
+            for n in 1 .. size loop
+                expires_ats[n] := leat_core.expiry(now_, due_ats[n], expires_ats[n], entry.message_ttl);
+                data[n] := case when priorities[n] > entry.max_priority then
+                    jsonb_strip_nulls(jsonb_build_object('priority', entry.max_priority, 'dedupId', dedup_ids[n])) end;
             end loop;
         end if;
     end if;
-    if (coalesce(ids[1], arrived[1]) - 1) / 65536 <> greatest(ids[size], arrived[cardinality(arrived)]) / 65536 then
+
+    -- Append.
+    if coalesce(ids[1], arrived[1]) % 65536 + size + coalesce(cardinality(arrived), 0) >= 65536 then
         perform leat_core.make_partitions(ahead => 2); -- brokers make more ahead, but perhaps none is running
     end if;
-    if cause is null then
-        done := leat_core.log_published(now_, entry, statuses, ids, offsets, routing_keys, payloads, actors, headers, content_types,
-            priorities, due_ats, expires_ats, dedup_ids);
-    end if;
+    insert into leat.events (position, at, kind, channel_id, stream_offset, routing_key, payload, content_type, headers,
+        priority, due_at, expires_at, actor, data)
+    select ids[n], now_, 'message.published', channel, offsets[n], routing_keys[n], payloads[n], nullif(content_types[n], 'application/json'),
+        nullif(headers[n], '{}'), nullif(priorities[n], 0), due_ats[n], expires_ats[n], actors[n],
+        coalesce(data[n], jsonb_set('{}', '{dedupId}', to_jsonb(dedup_ids[n])))
+    from generate_subscripts(ids, 1) n
+    where coalesce(statuses[n], 0) = 0;
 
     -- Project.
-    if parcels is not null then
+    if targets is null then
+        done := leat_core.place_standard(now_, parcels, lost is not true);
+    elsif parcels is not null then
         if cause is not null or names is not null then
             done := leat_core.log_copies(now_, coalesce(cause, 'link'), coalesce(source, channel), parcels);
         end if;
         if fifos is not null then
-            w.dead := leat_core.place_fifo(now_, parcels, fifos, arrived, known.disk_low is not null, wait);
+            w.dead := leat_core.place_fifo(now_, parcels, fifos, coalesce(arrived, ids), lost is not true, wait);
         end if;
         if coalesce(cardinality(fifos || streams), 0) < cardinality(targets) then
-            done := leat_core.place_standard(now_, parcels, known.disk_low is not null);
+            done := leat_core.place_standard(now_, parcels, lost is not true);
         end if;
         if limited is not null then
-            done := leat_core.grow_queues(now_, targets, ns, channels, w.dead, origins, case when cause is null then arrived[1] end);
-        end if;
-        if wait or cause is not null then -- a broker announces its own publishes
-            if exists (select from leat.listeners) then
-                done := leat_core.wake(channels);
-            end if;
+            done := leat_core.grow_queues(now_, targets, ns, channels, w.dead, coalesce(origins, ids),
+                case when cause is null then coalesce(arrived[1], ids[1]) end);
         end if;
     end if;
-    w.ids := ids;
-    w.offsets := offsets;
-    w.ns := ns;
-    w.channels := channels;
+    if (wait or cause is not null) and (targets is null or ns is not null) then -- a broker announces its own publishes
+        if exists (select from leat.listeners) then
+            done := leat_core.wake(coalesce(channels, array[channel]));
+        end if;
+    end if;
+    w := row(ids, statuses, offsets, w.notes, ns, channels, w.dead, reached, names, w.stale)::leat.written;
     if dedup_ids is not null and (w.dead is not null or 1 = any (statuses)) then
         return leat_core.answer_duplicates(w, channel, targets, dedup_ids);
     end if;

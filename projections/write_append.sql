@@ -1,5 +1,25 @@
 -- How leat_core.write_messages appends what it has admitted. These functions run under its settings.
 
+-- Returns the array of the numbers from 1 to size, without starting a statement.
+create function leat_core.series(size integer) returns integer[]
+language sql immutable as $$
+    select array_positions(array_fill(true, array[size]), true)
+$$;
+
+-- Returns a parcel without times or a priority. Its runs stay below the 2 kB from which PostgreSQL
+-- compresses a row. They are not mixed in a queue that picks by key.
+create function leat_core.parcel(
+    channel integer, mode text, key_concurrency integer, keys text[], ids bigint[],
+    origins bigint[] default null, parents bigint[] default null, actor text default null, headers jsonb default null
+) returns leat.parcel
+language sql stable as $$
+    select row(channel, mode, case
+            when keys[1] = all (keys) then case when origins is null then 200 else 100 end
+            when key_concurrency > 0 then 1
+            else 1600 / (16 + pg_column_size(keys) / cardinality(keys)) end,
+        null, null, null, null, null, actor, headers, case when keys[1] = all (keys) then keys[1] end, keys, ids, origins, parents)::leat.parcel
+$$;
+
 -- Gives arrivals their ids and offsets, applies the TTL and priority bound of their channels, and groups
 -- them into parcels. Arrivals in the channel home are the messages themselves; all others are copies.
 create function leat_core.pack(
@@ -39,7 +59,7 @@ begin
                 ids[high] := origins[ns[high]];
             end if;
         end loop;
-        continue when high < low;
+        continue when high < low or (target.mode = 'stream' and not copies); -- a stream has nothing to place
         head := null;
         turns := null;
         if target.mode = 'stream' then
@@ -66,15 +86,10 @@ begin
                     (priorities[m], due_ats[m], expires_ats[m], headers[m]) is not distinct from (priorities[n], due_ats[n], expires_ats[n], headers[n]));
             end if;
 
-            -- A run stays below the 2 kB from which PostgreSQL compresses a row.
-            p := row(target.id, target.mode, case when copies then 100 else 200 end, head, null, null, null, null, actors[n], headers[n],
-                keys[i], p_keys, p_ids, p_origins, nullif(p_parents, p_origins))::leat.parcel;
-            if keys[i] <> any (p_keys) then
-                p.routing_key := null;
-                p.run_size := case when target.key_concurrency > 0 then 1
-                    else 1600 / (1600 / p.run_size + pg_column_size(p.keys) / cardinality(p_keys)) end;
-            end if;
+            p := leat_core.parcel(target.id, target.mode, target.key_concurrency, p_keys, p_ids, p_origins, nullif(p_parents, p_origins),
+                actors[n], headers[n]);
             if head is not null then
+                p.first_offset := head;
                 head := head + cardinality(p_ids);
             elsif varied or target.message_ttl > '0' then
                 p.due_at := due_ats[n];
@@ -142,35 +157,20 @@ begin
 end
 $$;
 
--- Appends a message.published event for each new message that is stored.
-create function leat_core.log_published(
-    now_ timestamptz, entry leat.channels, statuses smallint[], ids bigint[], offsets bigint[], keys text[], payloads bytea[], actors text[],
-    headers jsonb[], content_types text[], priorities smallint[], due_ats timestamptz[], expires_ats timestamptz[], dedup_ids text[]
-) returns void
+-- Returns the offset of each new message that a stream stores.
+create function leat_core.take_offsets(stream integer, payloads bytea[], statuses smallint[], out offsets bigint[])
 language plpgsql as $$
-#variable_conflict use_variable
 declare
-    data jsonb[];
+    stored integer[] := coalesce(array_positions(statuses, 0::smallint), leat_core.series(cardinality(payloads)));
+    head   bigint;
 begin
-    if dedup_ids is not null or priorities is not null or entry.message_ttl > '0' then
-        for n in 1 .. cardinality(ids) loop
-            if dedup_ids[n] is not null then
-                data[n] := jsonb_object(array['dedupId', dedup_ids[n]]);
-            end if;
-            if priorities[n] > entry.max_priority then
-                data[n] := coalesce(data[n], '{}') || jsonb_build_object('priority', entry.max_priority);
-            end if;
-            if entry.message_ttl > '0' then
-                expires_ats[n] := leat_core.expiry(now_, due_ats[n], expires_ats[n], entry.message_ttl);
-            end if;
+    offsets := array_fill(null::bigint, array[cardinality(payloads)]);
+    if stored <> '{}' then
+        head := leat_core.take_offset(stream, cardinality(stored), leat_core.payload_bytes(stored, payloads, null));
+        for i in 1 .. cardinality(stored) loop
+            offsets[stored[i]] := head + i - 1;
         end loop;
     end if;
-    insert into leat.events (position, at, kind, channel_id, stream_offset, routing_key, payload, content_type, headers,
-        priority, due_at, expires_at, actor, data)
-    select ids[n], now_, 'message.published', entry.id, offsets[n], keys[n], payloads[n], nullif(content_types[n], 'application/json'),
-        nullif(headers[n], '{}'), nullif(priorities[n], 0), due_ats[n], expires_ats[n], actors[n], data[n]
-    from (select generate_series(1, cardinality(ids)) as n) m
-    where coalesce(statuses[n], 0) = 0;
 end
 $$;
 
@@ -186,6 +186,18 @@ declare
     froms  bigint[]; -- of each parcel of copies: the position of its actor's event,
     places bigint[]; -- and that of its own
 begin
+    one := parcels[cardinality(parcels)];
+    if cause = 'link' and one.origins is not null and parcels[cardinality(parcels) - 1].origins is null then
+        -- A single parcel of copies needs no grouping.
+        places := array[nextval('leat.position_seq'), nextval('leat.position_seq')];
+        insert into leat.events (position, at, kind, channel_id, actor, message_ids, data,
+            stream_offset, routing_key, priority, due_at, expires_at, origin_ids)
+        values (places[1], now_, 'message.routed', source, one.actor, one.origins, jsonb_build_object('cause', cause, 'to', places[2:]),
+                null, null, null, null, null, null),
+            (places[2], now_, 'message.copied', one.channel_id, one.actor, one.ids, leat_core.copied_data(places[1], null, one.routing_key, one.keys),
+                one.first_offset, one.routing_key, one.priority, one.due_at, one.expires_at, one.origins);
+        return;
+    end if;
     foreach one in array parcels loop
         continue when one.origins is null;
         if array_position(actors, one.actor) is null then
@@ -204,8 +216,14 @@ begin
     from (select a, array_positions(froms, routed[a]) as own from (select generate_subscripts(routed, 1) as a) s) r
     union all
     select places[p.ordinality], now_, 'message.copied', p.channel_id, p.actor, p.ids,
-        jsonb_strip_nulls(jsonb_build_object('from', froms[p.ordinality], 'parents', p.parents, 'keys', case when p.routing_key is null then p.keys end)),
+        leat_core.copied_data(froms[p.ordinality], p.parents, p.routing_key, p.keys),
         p.first_offset, p.routing_key, p.priority, p.due_at, p.expires_at, p.headers, p.origins
     from unnest(copies) with ordinality p;
 end
+$$;
+
+-- Returns the data of a message.copied event.
+create function leat_core.copied_data(routed bigint, parents bigint[], routing_key text, keys text[]) returns jsonb
+language sql stable as $$
+    select jsonb_strip_nulls(jsonb_build_object('from', routed, 'parents', parents, 'keys', case when routing_key is null then keys end))
 $$;
