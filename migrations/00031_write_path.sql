@@ -70,6 +70,9 @@ create type leat.written as (
     stale      boolean     -- the caller's routes were outdated, and the database routed instead
 );
 
+-- A waiting run of a FIFO key, as a claim sees it.
+create type leat.lane_run as (tid tid, size integer, expired boolean, delayed boolean);
+
 create table leat.route_versions (
     channel_id integer primary key,
     version    bigint not null

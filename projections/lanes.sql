@@ -1,3 +1,15 @@
+-- Returns the waiting runs of a FIFO key in order, from the head of its lane on. due_at is that of a
+-- delayed run. The planner inlines this function.
+create function leat_core.lane_runs(queue integer, key text, head bigint)
+returns table (tid tid, first_id bigint, size integer, ids bigint[], due_at timestamptz, expires_at timestamptz)
+language sql stable as $$
+    select r.ctid, r.first_id, cardinality(r.ids), r.ids, case when r.state = 1 then r.due_at end, r.expires_at
+    from leat.queue_runs r
+    where r.channel_id = queue and r.routing_key = key and r.state <= 1 and r.rank = 9
+      and r.first_id >= case when head = 9223372036854775807 then 0 else head end
+    order by r.first_id
+$$;
+
 -- Updates the lanes of keys after their messages have moved. counts says how many messages of a
 -- key are no longer in flight. heads has the id from which on messages of a key wait again. null
 -- means that there are no such messages. channels has one element for each key, or one element
@@ -17,76 +29,47 @@ create function leat_core.free_lanes(
 ) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    parked record;
+    seen record;
 begin
-    with freed as (
-        select l.tid, l.head_id, l.in_flight - x.count as in_flight, h.first_id, h.due_at, coalesce(h.waits, false) as waits
-        from (
-            select coalesce(u.channel, channels[1]) as channel, u.key, coalesce(sum(u.count), 0) as count, min(u.head) as head
-            from unnest(channels, keys, counts, heads) u (channel, key, count, head)
-            group by 1, 2
-        ) x
-        cross join lateral (
-            select l.ctid as tid, l.state, l.in_flight,
-                case when l.head_id = 9223372036854775807 then l.head_id else least(l.head_id, x.head) end as head_id
-            from leat.lanes l
-            where l.channel_id = x.channel and l.routing_key = x.key
-            order by l.turn desc
-            limit 1
-        ) l
-        left join lateral (
-            -- An expired message need not become due: a claim settles the message before the key
-            -- goes on.
-            select r.first_id, r.due_at, r.state = 1 and r.due_at > now_ and coalesce(r.expires_at > now_, true) as waits
-            from leat.queue_runs r
-            where r.channel_id = x.channel and r.routing_key = x.key and r.state <= 1 and r.rank = 9
-              and r.first_id >= case when l.head_id = 9223372036854775807 then 0 else l.head_id end
-            order by r.rank, r.first_id
-            limit 1
-        ) h on true
-        where l.state <> 3
-    ), updated as (
-        update leat.lanes l
-        set turn = default,
-            in_flight = f.in_flight,
-            state = case when f.in_flight > 0 then 2 when f.waits then 1 else 0 end,
-            due_at = case when f.in_flight = 0 and f.waits then f.due_at end,
-            head_id = case when f.in_flight > 0 then f.head_id else coalesce(f.first_id, 9223372036854775807) end
-        from freed f
-        where l.ctid = f.tid
-        returning l.ctid as tid, l.head_id, l.in_flight, case when f.head_id = 9223372036854775807 then 0 else f.head_id end as from_id
-    )
-    select array_agg(u.tid) as lanes, array_agg(u.from_id) as from_ids into parked
-    from updated u
-    -- If a claim has taken messages of a parked lane, the lane is not empty.
-    where u.head_id = 9223372036854775807 and u.in_flight = 0;
-
-    -- An empty lane is marked as gone only if this transaction gets its append lock. A later
-    -- statement must also find the lane still empty. Otherwise the lane stays parked behind the
-    -- others. If the transaction is not read committed, a later statement does not see new
-    -- messages, so the lane stays, too.
-    if parked.lanes is null or current_setting('transaction_isolation') <> 'read committed' then
-        return;
-    end if;
-    select array_agg(l.ctid) as lanes, array_agg(u.from_id) as from_ids into parked
-    from unnest(parked.lanes, parked.from_ids) u (tid, from_id)
-    join leat.lanes l on l.ctid = u.tid
-    where pg_try_advisory_xact_lock(leat_core.lock_class('key'), leat_core.append_lock(l.channel_id, l.routing_key));
-    update leat.lanes l
-    set turn = default, state = case when e.first_id is null then 3 else 0 end, head_id = coalesce(e.first_id, l.head_id),
-        due_at = case when e.first_id is null then now_ + interval '1 minute' end
+    -- An empty lane is gone only if this transaction gets its append lock, and the next statement
+    -- still finds it empty. Otherwise it stays parked behind the others. If the transaction is not
+    -- read committed, the next statement does not see new messages, so the lane stays, too.
+    select array_agg(l.tid) as lanes, array_agg(l.head_id) as heads, array_agg(l.in_flight) as in_flight,
+        array_agg(case
+            when l.in_flight = 0 and current_setting('transaction_isolation') = 'read committed'
+                and (select r.first_id from leat_core.lane_runs(x.channel, x.key, l.head_id) r limit 1) is null
+            then pg_try_advisory_xact_lock(leat_core.lock_class('key'), leat_core.append_lock(x.channel, x.key)) end) as locked
+    into seen
     from (
-        select l.ctid as tid, h.first_id
-        from unnest(parked.lanes, parked.from_ids) u (tid, from_id)
-        join leat.lanes l on l.ctid = u.tid
-        left join lateral (
-            select r.first_id from leat.queue_runs r
-            where r.channel_id = l.channel_id and r.routing_key = l.routing_key and r.state <= 1 and r.rank = 9 and r.first_id >= u.from_id
-            order by r.rank, r.first_id
+        select coalesce(u.channel, channels[1]) as channel, u.key, coalesce(sum(u.count), 0) as count, min(u.head) as head
+        from (select unnest(channels) as channel, unnest(keys) as key, unnest(counts) as count, unnest(heads) as head) u
+        group by 1, 2
+    ) x
+    cross join lateral (
+        select l.ctid as tid, l.state, l.in_flight - x.count as in_flight,
+            case when l.head_id = 9223372036854775807 then l.head_id else least(l.head_id, x.head) end as head_id
+        from leat.lanes l
+        where l.channel_id = x.channel and l.routing_key = x.key
+        order by l.turn desc
+        limit 1
+    ) l
+    where l.state <> 3;
+
+    update leat.lanes l
+    set turn = default, in_flight = s.in_flight, (state, due_at, head_id) = (
+        select case when s.in_flight > 0 then 2 when h.first_id is null and s.locked then 3 when h.until is not null then 1 else 0 end,
+            case when h.first_id is null and s.locked then now_ + interval '1 minute' else h.until end,
+            case when s.in_flight > 0 then s.head else coalesce(h.first_id, 9223372036854775807) end
+        from (select) one
+        left join (
+            -- An expired message need not become due: a claim settles it before the key goes on.
+            select r.first_id, case when r.due_at > now_ and coalesce(r.expires_at > now_, true) then r.due_at end as until
+            from leat_core.lane_runs(l.channel_id, l.routing_key, s.head) r
+            where s.in_flight <= 0
             limit 1
-        ) h on true
-    ) e
-    where l.ctid = e.tid;
+        ) h on true)
+    from (select unnest(seen.lanes) as tid, unnest(seen.heads) as head, unnest(seen.in_flight) as in_flight, unnest(seen.locked) as locked) s
+    where l.ctid = s.tid;
 end
 $$;
 

@@ -1,7 +1,7 @@
--- Picks messages of a FIFO queue. Locks a free lane, and reads its runs in a later statement,
--- which sees everything that was committed before the lock. A lane serves only one request, so
--- that a key has only one delivery in flight. When a request has got at least grain messages, the
--- next request gets the next lane.
+-- Picks messages of a FIFO queue. Locks as many free lanes as seem necessary, and reads their runs in
+-- a later statement, which sees everything that was committed before the locks. A lane serves only
+-- one request, so that a key has only one delivery in flight. When a request has got at least grain
+-- messages, the next request gets the next lane.
 --
 -- If the first message of a key has expired, the function settles this message before the key
 -- goes on. An expired message behind others ends what the claim takes from the key.
@@ -16,14 +16,17 @@ create function leat_core.pick_fifo(
 language plpgsql
 set enable_sort = off as $$ -- leat_core.claim sets the rest
 declare
+    total   integer := 0; -- messages that the requests still want
+    most    integer := 0; -- the greatest want
     every cursor for
-        select l.routing_key, l.head_id
+        select l.routing_key, l.head_id, case when most = 1 then 1 else (
+            select sum(r.size) from (select w.size from leat_core.lane_runs(queue, l.routing_key, l.head_id) w limit most) r) end as likely
         from leat.lanes l
         where l.channel_id = queue and l.state = 0 and l.head_id >= from_id
         order by l.head_id
         for update skip locked;
     keyed cursor for
-        select k.key as routing_key, l.head_id
+        select k.key as routing_key, l.head_id, most::bigint as likely
         from (select distinct u.key from unnest(routing_keys) u (key)) k
         cross join lateral (
             select l.head_id, l.state, l.due_at
@@ -35,23 +38,31 @@ declare
         ) l
         where l.state = 0 or (l.state = 1 and l.due_at <= now_);
     source  refcursor;
-    channel leat.channels;
     lane    record;
-    run     record;
+    run     leat.lane_run;
+    keys    text[];   -- the lanes of this pass,
+    heads   bigint[];
+    likely  integer;  -- and how many messages they probably have
+    again   text[];   -- lanes that begin with the expired runs
+    behind  bigint[];
+    expired tid[];
+    budget  integer := 100; -- expired runs that one claim settles; the sweeper settles the others
     picks   leat.pick[] := '{}';
     needs   integer[] := wants;
-    open    integer[] := array(select generate_subscripts(wants, 1)); -- requests that want more messages
-    turn    integer := 1;                                             -- index in open: whose turn it is
+    open    integer[] := leat_core.series(cardinality(wants)); -- requests that want more messages
+    turn    integer := 1;                                      -- index in open: whose turn it is
     request integer;
-    need    integer;
     streak  integer := 0; -- messages that the request got in its turn
     part    integer;
     got     integer;
-    stray   boolean;
-    empty   text[] := '{}';
-    expired tid[];
-    budget  integer := 100; -- expired runs that one claim settles; the sweeper settles the others
+    served  text[];
+    counts  integer[];
+    empty   text[];
 begin
+    foreach part in array wants loop
+        total := total + part;
+        most := greatest(most, part);
+    end loop;
     if routing_keys is not null then
         open keyed;
         source := keyed;
@@ -59,71 +70,68 @@ begin
         open every;
         source := every;
     end if;
-    loop
-        exit when open = '{}';
-        fetch source into lane;
-        exit when not found;
-        request := open[turn];
-        need := needs[request];
-        got := 0;
-        stray := false;
+    while total > 0 loop
+        keys := again;
+        heads := behind;
+        likely := case when again is null then 0 else total end;
+        while likely < total loop
+            fetch source into lane;
+            exit when not found;
+            keys := keys || lane.routing_key;
+            heads := heads || lane.head_id;
+            likely := likely + least(coalesce(lane.likely, 0), most);
+        end loop;
+        exit when keys is null;
+        again := null;
+        behind := null;
+
+        for lane in
+            select k.key, k.head, c.admitted, array(
+                select row(r.tid, r.size, r.expires_at <= now_, r.due_at > now_)::leat.lane_run
+                from leat_core.lane_runs(queue, k.key, k.head) r
+                where c.admitted is null or r.ids <@ c.admitted or r.expires_at <= now_
+                limit most + case when budget < 100 then budget else 0 end) as runs
+            from (select unnest(keys) as key, unnest(heads) as head) k
+            left join lateral (
+                select c.admitted from leat.circuits c where c.channel_id = queue and c.routing_key = k.key and c.state <> 'closed' limit 1
+            ) c on true
         loop
-            expired := '{}';
-            for run in
-                select r.ctid as tid, cardinality(r.ids) as size, r.state, r.due_at, r.expires_at,
-                    not r.ids <@ (
-                        select c.admitted from leat.circuits c
-                        where c.channel_id = queue and c.routing_key = lane.routing_key and c.state <> 'closed') as held
-                from leat.queue_runs r
-                where r.channel_id = queue and r.routing_key = lane.routing_key and r.state <= 1 and r.rank = 9
-                  and r.first_id >= case when lane.head_id = 9223372036854775807 then 0 else lane.head_id end
-                order by r.first_id
-            loop
-                if run.expires_at <= now_ then
-                    exit when got > 0 or cardinality(expired) >= budget;
+            if lane.admitted is not null then
+                -- Messages may have been published while the circuit opened. The sweeper dead-letters them.
+                update leat.circuits c set late_arrivals = true
+                where c.channel_id = queue and c.routing_key = lane.key and not c.late_arrivals
+                  and exists (select from leat_core.lane_runs(queue, lane.key, lane.head) r where not r.ids <@ lane.admitted);
+            end if;
+            if (lane.runs[1]).expired then
+                continue when budget = 0;
+                foreach run in array lane.runs loop
+                    exit when run.expired is not true or budget = 0;
                     expired := expired || run.tid;
-                    continue;
-                end if;
-                exit when expired <> '{}';
-                if run.held then
-                    -- The message was published while the circuit opened. The sweeper moves it to
-                    -- the dead letters.
-                    stray := true;
-                    continue;
-                end if;
-                exit when run.state = 1 and run.due_at > now_;
-                part := least(need - got, run.size);
+                    budget := budget - 1;
+                end loop;
+                again := again || lane.key;
+                behind := behind || lane.head;
+                continue;
+            end if;
+            request := open[turn];
+            got := 0;
+            foreach run in array lane.runs loop
+                exit when run.expired or run.delayed or got = needs[request];
+                part := least(needs[request] - got, run.size);
                 picks := picks || row(run.tid, request, 1, part, run.size)::leat.pick;
                 got := got + part;
-                exit when got = need;
             end loop;
-            exit when expired = '{}';
-            if leat_core.queues_losing_target(array[queue]) = '{}' then
-                select c.* into channel from leat.channels c where c.id = queue;
-                perform leat_core.expire_runs(channel, now_, expired);
-                budget := budget - cardinality(expired);
-            else
-                budget := 0;
+            if got = 0 then
+                empty := empty || lane.key;
+                continue;
             end if;
-        end loop;
-        if stray then
-            update leat.circuits c set late_arrivals = true
-            where c.channel_id = queue and c.routing_key = lane.routing_key and not c.late_arrivals;
-        end if;
-        if got = 0 then
-            continue when budget = 0; -- the lane may still have an expired message at its head
-            empty := empty || lane.routing_key;
-        else
-            update leat.lanes l
-            set turn = default, state = 2, in_flight = got, due_at = null
-            where l.ctid = (
-                select n.ctid from leat.lanes n
-                where n.channel_id = queue and n.routing_key = lane.routing_key
-                order by n.turn desc
-                limit 1);
-            needs[request] := need - got;
+            served := served || lane.key;
+            counts := counts || got;
+            total := total - got;
+            exit when total = 0;
+            needs[request] := needs[request] - got;
             streak := streak + got;
-            if need = got then
+            if needs[request] = 0 then
                 open := open[:turn - 1] || open[turn + 1:];
                 streak := 0;
             elsif streak >= grain then
@@ -133,10 +141,28 @@ begin
             if turn > cardinality(open) then
                 turn := 1;
             end if;
+        end loop;
+
+        if expired is not null then
+            if leat_core.queues_losing_target(array[queue]) = '{}' then
+                perform leat_core.expire_runs(c, now_, expired) from leat.channels c where c.id = queue;
+            else
+                budget := 0;
+            end if;
+            expired := null;
         end if;
     end loop;
     close source;
-    if empty <> '{}' then
+    if served is not null then
+        update leat.lanes l
+        set turn = default, state = 2, in_flight = s.count, due_at = null
+        from (select unnest(served) as key, unnest(counts) as count) s
+        cross join lateral (
+            select n.ctid as tid from leat.lanes n where n.channel_id = queue and n.routing_key = s.key order by n.turn desc limit 1
+        ) n
+        where l.ctid = n.tid;
+    end if;
+    if empty is not null then
         perform leat_core.free_lanes(now_, array[queue], empty);
     end if;
     return picks;

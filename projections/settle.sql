@@ -67,12 +67,12 @@ begin
         using asked a
         where r.delivery = any (ack_many.deliveries) and r.state = 2 and coalesce(r.due_at > clock_timestamp(), false)
           and r.delivery = a.delivery and r.channel_id = a.channel
-          and r.ids = a.ids[array_position(a.ids, r.first_id):array_position(a.ids, r.first_id) + cardinality(r.ids) - 1]
-        returning a.start - 1 + array_position(a.ids, r.first_id) as place, cardinality(r.ids) as size, r.fifo,
-            r.channel_id, r.routing_key
+          -- The runs of FIFO keys interleave. For the others, comparing a slice is cheaper.
+          and case when r.fifo then r.ids <@ a.ids
+              else r.ids = a.ids[width_bucket(r.first_id, a.ids):width_bucket(r.first_id, a.ids) + cardinality(r.ids) - 1] end
+        returning a.start, r.ids, cardinality(r.ids) as size, r.fifo, r.channel_id, r.routing_key
     ), total as materialized (
-        select coalesce(sum(g.size), 0) = cardinality(message_ids) as all_gone, array_agg(g.place) as places,
-            array_agg(g.size) as sizes,
+        select coalesce(sum(g.size), 0) = cardinality(message_ids) as all_gone,
             array_agg(g.channel_id) filter (where g.fifo) as channels,
             array_agg(g.routing_key) filter (where g.fifo) as keys,
             array_agg(g.size) filter (where g.fifo) as counts
@@ -90,15 +90,16 @@ begin
             group by a.channel, a.actor
         ) g
     )
-    select t.*, k.alive into whole from total t, known k;
+    select t.*, k.alive, case when not t.all_gone then array(select array_position(message_ids, unnest(g.ids), g.start) from gone g) end as places
+    into whole
+    from total t, known k;
 
     if not whole.all_gone then
         if not whole.alive then
             perform leat_core.need_views();
         end if;
         select r.* into rest
-        from leat_core.ack_rest(channels, actors, deliveries, starts, message_ids,
-            array(select generate_series(u.place, u.place + u.size - 1) from unnest(whole.places, whole.sizes) u (place, size))) r;
+        from leat_core.ack_rest(channels, actors, deliveries, starts, message_ids, whole.places) r;
         whole.channels := whole.channels || rest.of_channels;
         whole.keys := whole.keys || rest.keys;
         whole.counts := whole.counts || rest.counts;
