@@ -1,0 +1,68 @@
+package commands_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/queries"
+)
+
+// publishMixed publishes one batch whose payloads are their routing keys, k0 to k9 in turn.
+func (b broker) publishMixed(channel string, n int) {
+	b.t.Helper()
+	messages := make([]commands.Message, n)
+	for i := range messages {
+		key := fmt.Sprint("k", i%10)
+		messages[i] = commands.Message{RoutingKey: key, Payload: []byte(key)}
+	}
+	b.publish(channel, messages...)
+}
+
+func TestMixedRunsKeepTheirKeys(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.exchange("x", commands.Fanout)
+	b.link("x", "q", commands.Match{})
+	b.publishMixed("q", 100)
+	b.publishMixed("x", 100)
+	require.Equal(t, []string{"4"}, texts(t, b.pool, `select count(*)::text from leat.queue_runs`))
+
+	listed, _, err := queries.New(b.pool).Messages(ctx, "q", queries.MessagesFilter{RoutingKey: new("k3"), Payload: 2})
+	require.NoError(t, err)
+	require.Len(t, listed, 20)
+	for _, m := range listed {
+		require.Equal(t, "k3 k3", m.RoutingKey+" "+string(m.Payload))
+	}
+
+	first := b.receive("q", 10)
+	b.ack("q", first[1], first[4])
+	_, err = b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", first[5:8]...), Action: commands.DeadLetterAction})
+	require.NoError(t, err)
+	require.Equal(t, []string{"k5", "k6", "k7"}, texts(t, b.pool, `select routing_key from leat.dead_letters order by message_id`))
+	exec(t, b.pool, `select leat_core.checkpoint(0)`)
+	require.Empty(t, texts(t, b.pool, `select v::text from leat_core.verify_views(true) v`))
+
+	filtered := b.poll(commands.PollRequest{Queue: "q", RoutingKeys: []string{"k9"}})
+	require.Len(t, filtered, 19)
+	rest := b.receive("q", 171)
+	for i, d := range rest {
+		require.Equal(t, string(d.Payload), d.RoutingKey)
+		require.True(t, i == 0 || rest[i-1].MessageID < d.MessageID, "the queue keeps its order")
+	}
+	b.verify()
+}
+
+func TestKeyConcurrencyCountsMixedRuns(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.publishMixed("q", 40)
+	b.receive("q", 7)
+	exec(t, b.pool, `select leat_core.alter_channel('q', '{"key_concurrency": 1}', 'test')`)
+	require.ElementsMatch(t, []string{"k7", "k8", "k9"}, payloads(b.poll(commands.PollRequest{Queue: "q"})))
+	b.verify()
+}

@@ -1,0 +1,73 @@
+package commands_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+)
+
+// The brokers do not notify each other, so only the version check can tell that a cached route is stale.
+func TestLinkRoutesTheNextPublishAtEveryBroker(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	other := serve(t, b.pool, commands.Config{})
+	b.exchange("front", commands.Fanout)
+	b.exchange("back", commands.Topic)
+	b.exchange("unrelated", commands.Fanout)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.link("front", "back", commands.Match{})
+	routedTo := func() []string {
+		res, err := other.Publish(ctx, commands.PublishRequest{Channel: "front", Messages: []commands.Message{{RoutingKey: "a.b"}}})
+		require.NoError(t, err)
+		return res.Messages[0].RoutedTo
+	}
+	require.Empty(t, routedTo())
+	link := b.link("back", "q", topic("a.*"))
+	require.Equal(t, []string{"q"}, routedTo())
+
+	const versionSQL = `select v.version::text from leat.route_versions v join leat.channels c on c.id = v.channel_id where c.name = 'front'`
+	version := texts(t, b.pool, versionSQL)
+	require.Len(t, version, 1)
+	b.link("unrelated", "q", commands.Match{})
+	require.Equal(t, version, texts(t, b.pool, versionSQL))
+
+	other = serve(t, b.pool, commands.Config{})
+	require.Equal(t, []string{"q"}, routedTo())
+	require.NoError(t, b.DeleteLink(ctx, "", link.ID))
+	require.Empty(t, routedTo())
+
+	b.link("back", "q", topic("#"))
+	exec(t, b.pool, `delete from leat.route_versions`)
+	require.Equal(t, []string{"q"}, routedTo())
+}
+
+// routes compares Go with SQL, here for each pair of header values.
+func TestRoutesByStructuredHeaders(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.exchange("x", commands.Headers)
+	values := []string{
+		`1`, `1.0`, `10e-1`, `"1"`, `9007199254740993`, `9007199254740992`, `null`, `[]`, `{}`, `[1]`, `[2, 1, 1]`, `[[1]]`,
+		`{"a": null}`, `{"a": 1, "b": [1, {"c": 2}]}`, `{"b": [{}]}`, `"\u0031"`,
+	}
+	var letters []letter
+	for i, value := range values {
+		queue, headers := fmt.Sprint("q", i), `{"h": `+value+`}`
+		b.declare(queue, commands.Standard, commands.PolicyPatch{})
+		b.link("x", queue, commands.Match{Type: commands.MatchHeaders, Headers: json.RawMessage(headers)})
+		letters = append(letters, letter{"x", "", headers})
+	}
+	require.Equal(t, []copied{{"q0", ""}, {"q1", ""}, {"q2", ""}, {"q6", ""}}, b.routes(letters...)[0])
+
+	b.exchange("t", commands.Topic)
+	b.link("t", "q0", topic("k"))
+	for headers, copies := range map[string]int{
+		`{"amqp-keys": "k"}`: 1, `{"amqp\u002dkeys": [1, "k"]}`: 1, `{"amqp-keys": [["k"]]}`: 1, `{"amqp-keys": [[["k"]]]}`: 0, `{"amqp-keys": null}`: 0,
+	} {
+		require.Len(t, b.routes(letter{"t", "", headers})[0], copies, headers)
+	}
+}
