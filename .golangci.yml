@@ -136,6 +136,10 @@ linters:
       - path: _test\.go$
         linters:
           - funlen # a table of cases is long, not complicated
+      - path: compat(_test)?\.go$
+        linters:
+          - staticcheck
+        text: SA1019 # deprecated names are their subject
       - path: codec/methods\.go$
         linters:
           - revive

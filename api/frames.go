@@ -43,13 +43,15 @@ type SubscribedFrame struct {
 	Member  string              `json:"member,omitempty" doc:"name of the subscriber, if it reads with a point"`
 	Resumed bool                `json:"resumed" doc:"true: the subscription continues from a point that existed before"`
 	Leases  []eventstore.Lease  `json:"leases,omitzero" doc:"partitions of this member of a group; perhaps none at first"`
+
+	Partitions []int `json:"partitions,omitzero" deprecated:"true" doc:"deprecated: use leases"`
 }
 
 // SubscribedFrameOf makes the first frame of a subscription.
 func SubscribedFrameOf(at eventstore.Subscribed) SubscribedFrame {
 	return SubscribedFrame{
 		Type: FrameSubscribed, Stream: at.Stream, Epoch: at.Next.Epoch, Next: at.Next.Offset, First: at.First, End: at.End,
-		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases,
+		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases, Partitions: at.Partitions,
 	}
 }
 
@@ -79,6 +81,8 @@ type CommittedFrame struct {
 type AssignedFrame struct {
 	Type   string             `json:"type" enum:"assigned"`
 	Leases []eventstore.Lease `json:"leases" nullable:"false" doc:"all partitions that the member has now; other members get the messages of all other partitions"`
+
+	Partitions []int `json:"partitions" nullable:"false" deprecated:"true" doc:"deprecated: use leases"`
 }
 
 // ConsumingFrame says how a push consumer began.

@@ -59,6 +59,9 @@ type Tail struct {
 type Broker struct {
 	ID    string    `json:"id" doc:"a random id, new at each start"`
 	Since time.Time `json:"since"`
+
+	Tail   string `json:"tail" enum:"wal,notify" deprecated:"true" doc:"deprecated: use tail.mode in that broker's status"`
+	Reason string `json:"reason,omitempty" deprecated:"true" doc:"deprecated: use tail.reason in that broker's status"`
 }
 
 // Database is the PostgreSQL server behind the broker.
@@ -120,6 +123,8 @@ type Difference struct {
 type RebuildResult struct {
 	Messages    int64   `json:"messages" doc:"number of messages in the queue views"`
 	TookSeconds Seconds `json:"tookSeconds"`
+
+	Took Duration `json:"took" deprecated:"true" doc:"deprecated: use tookSeconds"`
 }
 
 // Readiness returns the health routes.

@@ -73,6 +73,8 @@ type Point struct {
 	CreatedAt  time.Time           `json:"createdAt"`
 	Partitions []PointPartition    `json:"partitions,omitempty" nullable:"false" doc:"partitions of a group"`
 	Members    []PointMember       `json:"members" nullable:"false" doc:"consumers that read with the point now"`
+
+	Age Duration `json:"age" deprecated:"true" doc:"deprecated: use lagSeconds"`
 }
 
 // PointPartition is the place of a group in one partition.

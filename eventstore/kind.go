@@ -3,6 +3,7 @@ package eventstore
 import (
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // Kind says what happened, in the past tense. Kinds are never renamed.
@@ -111,8 +112,11 @@ var kinds = []Kind{
 // Kinds lists all kinds that this version writes.
 func Kinds() []Kind { return slices.Clone(kinds) }
 
-// ParseKind accepts one of Kinds.
+// ParseKind accepts one of Kinds, and replay.*, the former names of republish.*.
 func ParseKind(s string) (Kind, error) {
+	if rest, ok := strings.CutPrefix(s, "replay."); ok {
+		s = "republish." + rest
+	}
 	if !slices.Contains(kinds, Kind(s)) {
 		return "", fmt.Errorf("parse kind %q: no such kind of event", s)
 	}

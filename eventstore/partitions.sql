@@ -84,4 +84,4 @@ create function leat.make_partitions() returns integer
 language sql security definer set search_path = '' as $$
     select leat_core.make_partitions()
 $$;
-comment on function leat.make_partitions is 'Makes partitions of the log ahead of time. Brokers call it all the time.';
+comment on function leat.make_partitions() is 'Makes partitions of the log ahead of time. Brokers call it all the time.';

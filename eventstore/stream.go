@@ -166,6 +166,8 @@ type Subscribed struct {
 	Resumed bool
 	// Leases are the partitions that this member has now. It is nil without a group.
 	Leases []Lease
+
+	Partitions []int // the partitions of Leases
 }
 
 // StreamBatch is the result of one read from a subscription.
@@ -183,6 +185,8 @@ type StreamBatch struct {
 	// member may already get messages of the partitions that this member has lost.
 	Assigned bool
 	Held     []Lease
+
+	Partitions []int // the partitions of Held
 }
 
 // Point is a replication point.

@@ -38,7 +38,7 @@ begin
         from (values
             ('leat_publisher', '{publish,publish_batch}'::text[]),
             ('leat_consumer', '{poll,ack,nack,extend,release}'),
-            ('leat_operator', '{recover,recover_all,open_circuit,close_circuit,declare_link,alter_link,delete_link,sweep,make_partitions}')
+            ('leat_operator', '{recover,recover_all,redrive,redrive_all,open_circuit,close_circuit,declare_link,alter_link,delete_link,sweep,make_partitions}')
         ) g (role, names)
         join pg_catalog.pg_proc p on p.proname = any (g.names) and p.pronamespace = 'leat'::regnamespace
         where g.role = any (roles)

@@ -73,6 +73,8 @@ type MessagesFilter struct {
 	Cursor     string    // from an earlier page
 	Limit      int       // 1 to MaxLimit; 0 is DefaultLimit
 	Payload    int       // how many bytes of each payload to read: 0 to WholePayload
+
+	WithPayload bool // the same as Payload: WholePayload
 }
 
 // messagesSQL reads the first runs after the cursor, as many as the page has rows, and the
@@ -238,6 +240,9 @@ func (q *Queries) Messages(ctx context.Context, queue string, f MessagesFilter) 
 	}
 	if err := f.check(); err != nil {
 		return nil, "", err
+	}
+	if f.WithPayload {
+		f.Payload = WholePayload
 	}
 	var rows []sized[Message]
 	if f.AsOf != nil {

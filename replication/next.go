@@ -82,6 +82,7 @@ func (s *Subscription) step() (batch eventstore.StreamBatch, w awaited, err erro
 		s.err = err
 		batch = s.batch(nil, nil)
 		batch.Assigned, batch.Held = news, s.leases()
+		batch.Partitions = partitionsOf(batch.Held)
 		return batch, awaited{over: news}, err
 	}
 	room := s.room()

@@ -39,6 +39,7 @@ func (s *Subscription) join(ctx context.Context) error {
 	}
 	s.subscribed.Point, s.subscribed.Member, s.subscribed.Resumed = m.point, m.member, m.resumed
 	s.subscribed.Leases = s.leases()
+	s.subscribed.Partitions = partitionsOf(s.subscribed.Leases)
 	return nil
 }
 

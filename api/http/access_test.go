@@ -148,6 +148,13 @@ GET /v1/status: operator auditor
 GET /v1/doctor: operator auditor
 POST /v1/views/verify: operator auditor
 POST /v1/views/rebuild: operator
+POST /v1/replays: operator
+GET /v1/replays: operator auditor
+GET /v1/replays/{id}: operator auditor
+POST /v1/replays/{id}/resume: operator
+POST /v1/projections/verify: operator auditor
+POST /v1/projections/rebuild: operator
+GET /healthz: operator auditor configure publish consume recover read anonymous
 GET /livez: operator auditor configure publish consume recover read anonymous
 GET /readyz: operator auditor configure publish consume recover read anonymous
 GET /metrics: operator auditor configure publish consume recover read

@@ -188,6 +188,8 @@ func TestContract(t *testing.T) {
 	call(422, "POST", "/v1/log/verify?expect=7&cursor=x", "")
 	call(200, "POST", "/v1/views/verify", "")
 	call(200, "POST", "/v1/views/rebuild", "")
+	call(200, "POST", "/v1/projections/verify", "")
+	call(200, "POST", "/v1/projections/rebuild", "")
 	for _, path := range []string{"/v1/channels", "/v1/channels/q", "/v1/queues/q/messages", "/v1/queues/q/dead-letters", "/v1/messages/" + id} {
 		call(200, "GET", path+"?asOf="+id, "")
 		call(409, "GET", path+"?asOf=99999999", "")
@@ -282,6 +284,11 @@ func TestContract(t *testing.T) {
 	call(404, "GET", "/v1/republishes/1", "")
 	call(200, "POST", "/v1/republishes/"+republished+"/resume", "")
 	call(404, "POST", "/v1/republishes/x/resume", "")
+	call(200, "POST", "/v1/replays", `{"source":"q","target":"s","dryRun":true}`)
+	require.Contains(t, string(call(200, "GET", "/v1/replays", "").body), `{"replays":[{"id":`+republished)
+	call(200, "GET", "/v1/replays/"+republished, "")
+	call(200, "POST", "/v1/replays/"+republished+"/resume", "")
+	require.EqualValues(t, "replay_not_found", read[api.Problem](call(404, "GET", "/v1/replays/1", "")).Code)
 	call(200, "POST", "/v1/find", `{"routingKey":"k","headers":{"h":"1"},"channels":"q.#","from":1}`)
 	call(400, "POST", "/v1/find", `{"channels":"q"}`)
 	call(404, "POST", "/v1/find", `{"channels":"nowhere","dedupId":"x"}`)
@@ -310,7 +317,7 @@ func TestContract(t *testing.T) {
 	call(204, "DELETE", "/v1/users/bob", "")
 	call(404, "DELETE", "/v1/users/bob", "")
 	call(201, "POST", "/v1/tickets", "")
-	for _, path := range []string{"/livez", "/readyz", "/readyz?verbose", "/openapi.json", "/metrics"} {
+	for _, path := range []string{"/livez", "/healthz", "/readyz", "/readyz?verbose", "/openapi.json", "/metrics"} {
 		call(200, "GET", path, "")
 	}
 	for _, operation := range c.operations() {

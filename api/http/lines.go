@@ -263,7 +263,7 @@ func (f *sse) id(b []byte, last eventstore.Offset) []byte {
 func (f *sse) sign(b []byte, batch *eventstore.StreamBatch) []byte {
 	if batch.Assigned {
 		b = append(b, "event: assigned\ndata: "...)
-		frame := api.AssignedFrame{Type: api.FrameAssigned, Leases: append([]eventstore.Lease{}, batch.Held...)}
+		frame := api.AssignedFrame{Type: api.FrameAssigned, Leases: append([]eventstore.Lease{}, batch.Held...), Partitions: batch.Partitions}
 		return append(appendJSON(b, frame), "\n\n"...)
 	}
 	b = append(b, ": heartbeat\n"...)

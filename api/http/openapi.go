@@ -55,6 +55,7 @@ func (r route) document(registry huma.Registry) *huma.Operation {
 		Path:        r.path,
 		Summary:     r.op.summary,
 		Description: r.op.about,
+		Deprecated:  r.op.deprecated,
 		Tags:        []string{tagOf(r.path)},
 		Parameters:  r.parameters(registry),
 		Responses:   map[string]*huma.Response{},

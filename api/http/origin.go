@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"errors"
 	"fmt"
 	"net/http"
 	"net/netip"
@@ -12,6 +11,7 @@ import (
 
 	"leat/api"
 	"leat/api/durable"
+	"leat/api/internal/origin"
 	"leat/eventstore"
 )
 
@@ -75,17 +75,12 @@ var hostPattern = regexp.MustCompile(`\A[a-z0-9_-]+(\.[a-z0-9_-]+)*\z`)
 
 // checkOrigin refuses subscriptions and consumers of pages that may not have them.
 func (s *server) checkOrigin(r *http.Request) error {
+	if s.Origins.Allow(r) {
+		return nil
+	}
 	origin := r.Header.Get("Origin")
 	if origin == "" {
-		// Programs send no origin. Browsers leave it out where the page cannot read the
-		// answer, but the call alone can take a replication point over.
-		if slices.Contains([]string{"", "none", "same-origin"}, r.Header.Get("Sec-Fetch-Site")) {
-			return nil
-		}
 		return eventstore.NewError(api.CrossOrigin, "The browser says that another site makes this call.")
-	}
-	if u, err := url.Parse(origin); err == nil && u.Host != "" && strings.EqualFold(u.Host, r.Host) || s.Origins.Match(origin) {
-		return nil
 	}
 	return eventstore.NewError(api.CrossOrigin,
 		"Pages of %q may not connect. To allow them, start the broker with --allow-origin (LEAT_ALLOW_ORIGIN).", origin)
@@ -93,46 +88,12 @@ func (s *server) checkOrigin(r *http.Request) error {
 
 // Origins are the origins of pages that may read streams and consume queues,
 // besides those of the broker's own host.
-type Origins struct {
-	patterns []*regexp.Regexp
-}
+type Origins = origin.Origins
 
 // ParseOrigins reads patterns such as https://shop.example, http://localhost:*
 // or https://*.example. A * stands for any characters except /. The pattern *
 // allows every origin.
-func ParseOrigins(patterns []string) (Origins, error) {
-	var o Origins
-	for _, p := range patterns {
-		if err := checkPattern(p); err != nil {
-			return Origins{}, fmt.Errorf("origin %q: %w", p, err)
-		}
-		if p == "*" {
-			p = "*://*"
-		}
-		text := strings.ReplaceAll(regexp.QuoteMeta(strings.ToLower(p)), `\*`, `[^/]*`)
-		o.patterns = append(o.patterns, regexp.MustCompile(`\A`+text+`\z`))
-	}
-	return o, nil
-}
-
-func checkPattern(p string) error {
-	if p == "*" {
-		return nil
-	}
-	scheme, host, found := strings.Cut(p, "://")
-	switch {
-	case !found || scheme == "" || host == "":
-		return errors.New("must be scheme://host or scheme://host:port, with * for any characters, or * alone")
-	case strings.ContainsAny(host, "/?#@") || strings.ContainsAny(p, " \t\r\n,"):
-		return errors.New("must end with the host or the port")
-	}
-	return nil
-}
-
-// Match reports whether a pattern allows the origin.
-func (o Origins) Match(origin string) bool {
-	return slices.ContainsFunc(o.patterns, func(p *regexp.Regexp) bool { return p.MatchString(strings.ToLower(origin)) })
-}
+func ParseOrigins(patterns []string) (Origins, error) { return origin.Parse(patterns) }
 
 // readable reports whether pages of allowed origins may read the answers of a route.
 func (r route) readable() bool {

@@ -76,20 +76,28 @@ var listRepublishesDoc = operation{
 }
 
 func (s *server) listRepublishes(c *call) error {
+	page, err := s.republishPage(c)
+	if err != nil {
+		return err
+	}
+	return c.answer(http.StatusOK, page)
+}
+
+func (s *server) republishPage(c *call) (api.RepublishPage, error) {
 	q := &c.query
 	filter := queries.RepublishesFilter{Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit)}
 	if q.err != nil {
-		return q.err
+		return api.RepublishPage{}, q.err
 	}
 	republishes, next, err := s.Queries.Republishes(c.ctx(), filter)
 	if err != nil {
-		return err
+		return api.RepublishPage{}, err
 	}
 	page := api.RepublishPage{Republishes: make([]api.Republish, len(republishes)), NextCursor: next}
 	for i := range republishes {
 		page.Republishes[i] = republishOf(republishes[i])
 	}
-	return c.answer(http.StatusOK, page)
+	return page, nil
 }
 
 var getRepublishDoc = operation{

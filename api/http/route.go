@@ -38,6 +38,8 @@ type operation struct {
 	bodies   []body // one for each content type
 	answers  []answer
 	frames   []reflect.Type // frames of the WebSocket, for the document
+
+	deprecated bool // an alias for clients of an earlier release
 }
 
 // parameter is a query parameter or a header.

@@ -19,7 +19,7 @@ const (
 // query names a channel, the right on this channel is enough (route.channel). Handlers of routes that need
 // access.SignedIn check the rest.
 func (s *server) routes() []route { //nolint:funlen // a table is long, not complicated
-	return append([]route{
+	return s.withAliases(append([]route{
 		{get, "/v1/channels", access.SignedIn, s.listChannels, listChannelsDoc},
 		{put, "/v1/channels/{name}", access.Configure, s.declareChannel, declareChannelDoc},
 		{get, "/v1/channels/{name}", access.OnChannel, s.getChannel, getChannelDoc},
@@ -109,7 +109,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/projections/{name}/rebuild", access.Operate, s.rebuildProjection, rebuildProjectionDoc},
 		{post, "/v1/projections/{name}/retry", access.Operate, s.turn((*async.Service).Retry), retryProjectionDoc},
 		{post, "/v1/projections/{name}/skip", access.Operate, s.turn((*async.Service).Skip), skipProjectionDoc},
-	}, s.ownRoutes()...)
+	}, s.ownRoutes()...))
 }
 
 // ownRoutes returns the routes about users, and about the broker itself.

@@ -63,6 +63,7 @@ func (s *server) getStatus(c *call) error {
 	for i, b := range status.Brokers {
 		wire.Brokers[i] = api.Broker{ID: b.ID, Since: b.Since.UTC()}
 	}
+	fillBrokerTails(&wire)
 	for i, n := range status.Sessions {
 		wire.Sessions[i] = api.Sessions{Application: n.Application, Count: n.Count}
 	}
@@ -159,5 +160,6 @@ func (s *server) rebuild(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(time.Since(started))})
+	took := time.Since(started)
+	return c.answer(http.StatusOK, api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(took), Took: api.Duration(took)})
 }

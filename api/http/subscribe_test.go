@@ -44,7 +44,8 @@ func setupFake(t *testing.T, config httpapi.Config) faked {
 		require.NoError(t, handler.Shutdown(ctx))
 		server.Close()
 		http.DefaultTransport.(*http.Transport).CloseIdleConnections()
-		require.Zero(t, stream.Subscribers(), "all subscriptions are closed")
+		// A handshake that overlaps the shutdown ends its session just after it.
+		require.Eventually(t, func() bool { return stream.Subscribers() == 0 }, patience, time.Millisecond, "all subscriptions are closed")
 	})
 	return faked{site{t: t, url: server.URL, close: server.Close}, stream, handler}
 }

@@ -40,6 +40,7 @@ func (h *subscriber) run(ctx context.Context, s *session) error {
 		return err
 	}
 	defer subscription.Close()
+	subscription = withOptionalLeases(subscription)
 	at := subscription.Subscribed()
 	h.begun.Store(&begun{subscription, at.Next.Epoch})
 	if err := s.send(ctx, api.SubscribedFrameOf(at)); err != nil {
@@ -60,7 +61,7 @@ func (h *subscriber) run(ctx context.Context, s *session) error {
 func sendBatch(ctx context.Context, s *session, batch *eventstore.StreamBatch) error {
 	if batch.Assigned {
 		leases := append([]eventstore.Lease{}, batch.Held...)
-		if err := s.send(ctx, api.AssignedFrame{Type: api.FrameAssigned, Leases: leases}); err != nil {
+		if err := s.send(ctx, api.AssignedFrame{Type: api.FrameAssigned, Leases: leases, Partitions: batch.Partitions}); err != nil {
 			return err
 		}
 	}

@@ -31,6 +31,8 @@ type benchConfig struct {
 	rate        int           // messages published per second; 0 is no limit
 	push        bool          // consume by WebSocket
 	subscribers int           // of a stream
+	mode        string        // of a queue; "" is standard
+	keys        int           // routing keys to use in turn; 0 is none
 }
 
 const (

@@ -73,7 +73,7 @@ func (l *load) measure(ctx context.Context) (err error) {
 			err = errors.Join(err, fmt.Errorf("delete channel %s: %w", l.channel, deleted))
 		}
 	}()
-	if _, err := l.broker.DeclareChannel(ctx, l.channel, api.ChannelSpec{Kind: kind}); err != nil {
+	if _, err := l.broker.DeclareChannel(ctx, l.channel, api.ChannelSpec{Kind: kind, Mode: l.mode}); err != nil {
 		return err
 	}
 	if l.work == benchConsume {
@@ -156,6 +156,9 @@ func (l *load) publishSome(ctx, until context.Context) {
 		payload := benchPayload(due, l.size)
 		for i := range messages {
 			messages[i].Payload = payload
+			if l.keys > 0 {
+				messages[i].RoutingKey = strconv.Itoa((first + i) % l.keys)
+			}
 		}
 		if _, err := l.broker.PublishBatch(ctx, l.channel, client.Batch{Messages: messages}); err != nil {
 			l.release(n)

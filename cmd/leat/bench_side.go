@@ -109,6 +109,10 @@ func (s *side) figure(began time.Time, size int) benchFigure {
 		}
 		return api.SecondsOf(time.Duration(micros+0.5) * time.Microsecond)
 	}
-	f.Latency = api.Latencies{Count: int64(s.took.GetCount()), P50: at(50), P90: at(90), P99: at(99), Max: at(100)}
+	span := func(percent float64) api.Duration { return api.Duration(at(percent).Duration()) }
+	f.Latency = api.Latencies{
+		Count: int64(s.took.GetCount()), P50: at(50), P90: at(90), P99: at(99), Max: at(100),
+		P50Duration: span(50), P90Duration: span(90), P99Duration: span(99), MaxDuration: span(100),
+	}
 	return f
 }

@@ -100,6 +100,9 @@ func commandRows(*testing.T) string {
 	var rows [][]string
 	var add func(cmd *cobra.Command)
 	add = func(cmd *cobra.Command) {
+		if cmd.Hidden {
+			return
+		}
 		for _, below := range cmd.Commands() {
 			add(below)
 		}
@@ -156,12 +159,18 @@ func routeRows(t *testing.T) string {
 	_, database := dbtest.NewURL(t)
 	broker := serveProcess(t, "--database-url", database)
 	var document struct {
-		Paths map[string]map[string]struct{ Summary string }
+		Paths map[string]map[string]struct {
+			Summary    string
+			Deprecated bool
+		}
 	}
 	require.NoError(t, json.Unmarshal(broker.get("/openapi.json"), &document))
 	var rows [][]string
 	for path, methods := range document.Paths {
 		for method, operation := range methods {
+			if operation.Deprecated {
+				continue
+			}
 			rows = append(rows, []string{code(strings.ToUpper(method) + " " + path), operation.Summary})
 		}
 	}

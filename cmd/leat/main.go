@@ -64,6 +64,7 @@ func root(c *cli) *cobra.Command {
 		tailCommand(c), consumeCommand(c), userCommand(c), tokenCommand(c), benchCommand(c),
 		configCommand(c), openAPICommand(),
 	)
+	addAliases(c, cmd)
 	c.checkUsage(cmd)
 	return cmd
 }

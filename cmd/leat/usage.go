@@ -49,14 +49,17 @@ func checkPositive(cmd *cobra.Command, names ...string) error {
 // their arguments.
 func (c *cli) checkUsage(cmd *cobra.Command) {
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return &usageError{cmd, err} })
+	args := positional
 	if cmd.HasSubCommands() {
-		cmd.Args = subcommand
+		args = subcommand
 		if cmd.RunE == nil {
 			cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 		}
 	} else {
-		cmd.Args = positional
 		cmd.ValidArgsFunction = c.complete
+	}
+	if cmd.Args == nil {
+		cmd.Args = args
 	}
 	for _, below := range cmd.Commands() {
 		c.checkUsage(below)

@@ -56,7 +56,8 @@ func (d direct) Verify(ctx context.Context, fromCheckpoint bool, limit int) (api
 func (d direct) Rebuild(ctx context.Context, wait time.Duration) (api.RebuildResult, error) {
 	began := time.Now()
 	messages, err := d.views.Rebuild(ctx, wait)
-	return api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(time.Since(began))}, eventstore.FromPg(err)
+	took := time.Since(began)
+	return api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(took), Took: api.Duration(took)}, eventstore.FromPg(err)
 }
 
 // Progress returns the progress of a rebuild.

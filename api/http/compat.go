@@ -1,0 +1,73 @@
+package httpapi
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"leat/api"
+	"leat/commands"
+	"leat/eventstore"
+	"leat/projections/async"
+	"leat/queries"
+)
+
+// The former names of the parts in a Config.
+//
+// Deprecated: Use the concrete types.
+type (
+	Async    = *async.Service
+	Commands = *commands.Broker
+	Head     = *eventstore.Head
+	Log      = *eventstore.Retention
+	Queries  = *queries.Queries
+)
+
+// withAliases adds the former paths of renamed routes. An alias needs the same right as its successor.
+func (s *server) withAliases(routes []route) []route {
+	alias := func(id, method, path, successor string) route {
+		r := routes[slices.IndexFunc(routes, func(r route) bool { return r.method == method && r.path == successor })]
+		r.path, r.op.id, r.op.deprecated = path, id, true
+		r.op.about = fmt.Sprintf("Use %s %s.", method, successor)
+		return r
+	}
+	list := alias("listReplays", get, "/v1/replays", "/v1/republishes")
+	list.run, list.op.answers = s.listReplays, ok[api.ReplayPage]("A page of republishes.")
+	return append(routes, list,
+		alias("replay", post, "/v1/replays", "/v1/republishes"),
+		alias("getReplay", get, "/v1/replays/{id}", "/v1/republishes/{id}"),
+		alias("resumeReplay", post, "/v1/replays/{id}/resume", "/v1/republishes/{id}/resume"),
+		alias("verifyProjectionsAlias", post, "/v1/projections/verify", "/v1/views/verify"),
+		alias("rebuildProjectionsAlias", post, "/v1/projections/rebuild", "/v1/views/rebuild"),
+		alias("healthz", get, "/healthz", "/livez"),
+	)
+}
+
+func (s *server) listReplays(c *call) error {
+	page, err := s.republishPage(c)
+	if err != nil {
+		return err
+	}
+	return c.answer(http.StatusOK, api.ReplayPage{Replays: page.Republishes, NextCursor: page.NextCursor})
+}
+
+// fillBrokerTails sets brokers[].tail and brokers[].reason. Brokers do not store their mode, so it is
+// known only for a single one.
+func fillBrokerTails(status *api.Status) {
+	tail := status.Tail
+	if len(status.Brokers) > 1 {
+		tail = api.Tail{Mode: "notify", Reason: "every broker uses LISTEN; its own status shows whether it also reads the WAL"}
+	}
+	for i := range status.Brokers {
+		status.Brokers[i].Tail, status.Brokers[i].Reason = tail.Mode, tail.Reason
+	}
+}
+
+// keepFormerCode makes /v1/replays respond with replay_not_found and replay_taken.
+func keepFormerCode(path string, p *api.Problem) {
+	if strings.HasPrefix(path, "/v1/replays") {
+		p.Code = eventstore.Code(strings.Replace(string(p.Code), "republish_", "replay_", 1))
+		p.Type = strings.Replace(p.Type, "republish", "replay", 1)
+	}
+}

@@ -1,0 +1,177 @@
+package ws
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"leat/api"
+	"leat/api/internal/origin"
+	"leat/eventstore"
+)
+
+// Origins are the origins of pages that may connect.
+//
+// Deprecated: Use httpapi.Origins.
+type Origins = origin.Origins
+
+// ParseOrigins parses origin patterns.
+//
+// Deprecated: Use httpapi.ParseOrigins.
+func ParseOrigins(patterns []string) (Origins, error) { return origin.Parse(patterns) }
+
+// maxSent bounds the uncommitted deliveries that a leaseless subscription remembers.
+const maxSent = 1 << 17
+
+// leaseless lets a group member ack and commit without a lease. The offset then stands for its message
+// and for everything sent before it on this connection. That is not every lower offset, because a
+// member that takes over a partition goes back in the stream.
+type leaseless struct {
+	api.Subscription
+
+	mu        sync.Mutex
+	named     bool              // the client names leases, so nothing is recorded
+	sent      []sent            // not yet committed, in delivery order
+	dropped   int               // how many entries came before sent[0]
+	acked     int               // how many entries are acked, dropped ones included
+	committed eventstore.Offset // after the highest committed offset
+}
+
+// sent is a delivered message, or a heartbeat if the lease is zero.
+type sent struct {
+	lease  eventstore.Lease
+	offset eventstore.Offset
+	end    eventstore.Offset // next-1 for the last message of a batch, otherwise offset
+}
+
+// withOptionalLeases wraps the subscription of a group member.
+func withOptionalLeases(s api.Subscription) api.Subscription {
+	if s.Subscribed().Leases == nil {
+		return s
+	}
+	return &leaseless{Subscription: s}
+}
+
+func (l *leaseless) Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error) {
+	batch, err := l.Subscription.Next(ctx, idle)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err != nil || l.named {
+		return batch, err
+	}
+	for i, lease := range batch.Leases {
+		l.sent = append(l.sent, sent{lease, batch.Messages[i].Offset, batch.Messages[i].Offset})
+	}
+	end, n := batch.Next.Offset-1, len(l.sent)
+	switch {
+	case len(batch.Leases) > 0:
+		l.sent[n-1].end = end
+	case !batch.Assigned && (n == 0 || l.sent[n-1].end != end):
+		l.sent = append(l.sent, sent{offset: end, end: end})
+	}
+	if n > maxSent {
+		l.compact(n / 2)
+	}
+	return batch, nil
+}
+
+// compact reduces the oldest n entries to the last one of each lease.
+func (l *leaseless) compact(n int) {
+	last := lastOffsets(l.sent[:n])
+	before := len(l.sent)
+	kept := slices.DeleteFunc(l.sent[:n], func(s sent) bool {
+		offset, ok := last[s.lease]
+		return !ok || offset != s.offset
+	})
+	l.sent = slices.Concat(kept, l.sent[n:])
+	l.dropped += before - len(l.sent)
+}
+
+func (l *leaseless) Ack(by eventstore.Lease, offset eventstore.Offset) error {
+	if l.names(by) {
+		return l.Subscription.Ack(by, offset)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	covered, through, known := l.cover(l.acked, offset)
+	if !known {
+		return l.Subscription.Ack(by, offset) // reports the missing lease
+	}
+	l.acked = through
+	for lease, last := range covered {
+		if err := l.Subscription.Ack(lease, last); err != nil && !isTaken(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// Commit moves every partition that the offset covers. If another member has one of them now, it
+// returns point_taken once, and the other partitions still move.
+func (l *leaseless) Commit(ctx context.Context, by eventstore.Lease, last eventstore.StreamPosition) error {
+	if l.names(by) {
+		return l.Subscription.Commit(ctx, by, last)
+	}
+	l.mu.Lock()
+	covered, through, known := l.cover(0, last.Offset)
+	l.mu.Unlock()
+	if !known {
+		return l.Subscription.Commit(ctx, by, last) // reports the missing lease
+	}
+	var commits errgroup.Group
+	taken := make(chan error, len(covered))
+	for lease, offset := range covered {
+		commits.Go(func() error {
+			err := l.Subscription.Commit(ctx, lease, eventstore.StreamPosition{Epoch: last.Epoch, Offset: offset})
+			if isTaken(err) {
+				taken <- err
+				return nil
+			}
+			return err
+		})
+	}
+	if err := commits.Wait(); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	n := min(max(through-l.dropped, 0), len(l.sent))
+	l.sent, l.dropped, l.committed = l.sent[n:], l.dropped+n, max(l.committed, last.Offset+1)
+	close(taken)
+	return <-taken
+}
+
+// names reports whether the client has ever named a lease.
+func (l *leaseless) names(by eventstore.Lease) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if by != (eventstore.Lease{}) {
+		l.named, l.sent = true, nil
+	}
+	return l.named
+}
+
+// cover returns the last offset of each lease, from entry number from through the first entry that offset
+// identifies. A repeated offset covers nothing. The caller holds mu.
+func (l *leaseless) cover(from int, offset eventstore.Offset) (last map[eventstore.Lease]eventstore.Offset, through int, known bool) {
+	identifies := func(s sent) bool { return s.offset == offset || s.end == offset }
+	skip := min(max(from-l.dropped, 0), len(l.sent))
+	n := slices.IndexFunc(l.sent[skip:], identifies) + 1
+	known = n > 0 || offset < l.committed || slices.ContainsFunc(l.sent[:skip], identifies)
+	return lastOffsets(l.sent[skip : skip+n]), l.dropped + skip + n, known
+}
+
+func lastOffsets(entries []sent) map[eventstore.Lease]eventstore.Offset {
+	last := map[eventstore.Lease]eventstore.Offset{}
+	for _, s := range entries {
+		last[s.lease] = s.offset
+	}
+	delete(last, eventstore.Lease{})
+	return last
+}
+
+func isTaken(err error) bool { return errors.Is(err, &eventstore.Error{Code: eventstore.PointTaken}) }

@@ -1,0 +1,26 @@
+package projections
+
+import (
+	"context"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"leat/eventstore"
+)
+
+// Run rebuilds lost views and writes checkpoints until ctx ends.
+//
+// Deprecated: Run Keep and Checkpoint with eventstore.Tasks.
+func (v *Views) Run(ctx context.Context) error {
+	tasks := &eventstore.Tasks{Logger: v.logger}
+	var group errgroup.Group
+	group.Go(func() error { return tasks.Every(ctx, time.Second, "views", v.Keep) })
+	group.Go(func() error {
+		return tasks.Every(ctx, time.Minute, "checkpoints", func(ctx context.Context) error {
+			_, err := v.Checkpoint(ctx)
+			return err
+		})
+	})
+	return group.Wait()
+}
