@@ -30,6 +30,7 @@ type benchConfig struct {
 	duration    time.Duration // 0 is no limit
 	rate        int           // messages published per second; 0 is no limit
 	push        bool          // consume by WebSocket
+	bare        bool          // messages have only a payload
 	subscribers int           // of a stream
 	mode        string        // of a queue; "" is standard
 	keys        int           // routing keys to use in turn; 0 is none
@@ -48,7 +49,8 @@ func benchCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bench",
 		Short: "Put load on a broker and measure it",
-		Long: "Put load on a broker with the Go client, by HTTP and WebSockets, and measure rates and latencies.\n\n" +
+		Long: "Put load on a broker with the Go client, by HTTP and WebSockets, and measure throughput and latency.\n" +
+			"Each message has one of 10,000 routing keys, two headers and a dedup id.\n\n" +
 			"It uses the broker at --url. If none is named and none answers, it starts one in this process, with\n" +
 			"a private PostgreSQL in a temporary folder (TMPDIR), and removes both at the end. Choose a folder on a\n" +
 			"real disk: in memory, syncing costs nothing.\n\n" +
@@ -79,6 +81,7 @@ func benchWork(c *cli, work, short, long string) *cobra.Command {
 	flags := cmd.Flags()
 	flags.IntVarP(&config.workers, "workers", "w", 8, fmt.Sprintf("publishers, or consumers, at once, 1 to %d", benchMaxWorkers))
 	flags.IntVarP(&config.size, "size", "s", 256, fmt.Sprintf("bytes of a payload, %d to %d", benchMinSize, benchMaxSize))
+	flags.BoolVar(&config.bare, "bare", false, "send only a payload: no routing key, headers or dedup id")
 	if work == benchConsume {
 		flags.IntVarP(&config.count, "count", "n", 20_000, "messages to consume")
 		flags.DurationVarP(&config.duration, "duration", "d", 0, "end after this time, even if messages are left")

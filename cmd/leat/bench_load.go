@@ -155,6 +155,9 @@ func (l *load) publishSome(ctx, until context.Context) {
 		messages := make([]api.Message, n)
 		payload := benchPayload(due, l.size)
 		for i := range messages {
+			if !l.bare {
+				messages[i] = everydayMessage()
+			}
 			messages[i].Payload = payload
 			if l.keys > 0 {
 				messages[i].RoutingKey = strconv.Itoa((first + i) % l.keys)
