@@ -9,13 +9,28 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// Roles are the roles that get rights from rights.sql.
+// Roles are the roles that get rights from rights.sql, with DefaultRolePrefix.
 var Roles = []string{"leat_publisher", "leat_consumer", "leat_operator", "leat_auditor", "leat_broker"}
 
 //go:embed rights.sql
 var rightsSQL string
 
 func grantRights(ctx context.Context, tx pgx.Tx) error {
+	prefix, err := claimRoles(ctx, tx)
+	if err != nil {
+		return err
+	}
+	return moveRights(ctx, tx, prefix, prefix)
+}
+
+const rightsArgumentsSQL = `-- migrations.rightsArguments
+select set_config('leat.revoked_roles', $1::text[]::text, true), set_config('leat.role_prefix', $2, true)`
+
+// moveRights takes all rights from the roles with one prefix, and grants those of rights.sql to the roles with another.
+func moveRights(ctx context.Context, tx pgx.Tx, from, to string) error {
+	if _, err := tx.Exec(ctx, rightsArgumentsSQL, roleNames(from), to); err != nil {
+		return err
+	}
 	if _, err := tx.Exec(ctx, rightsSQL); err != nil {
 		return fmt.Errorf("grant rights to the roles of Leat: %w", err)
 	}
@@ -39,7 +54,11 @@ join pg_catalog.pg_roles u on u.rolname = current_user
 join pg_catalog.pg_namespace n on n.nspname = 'leat'`
 
 func readRights(ctx context.Context, db querier) (r rights, err error) {
-	if err := db.QueryRow(ctx, rightsStateSQL, Roles).Scan(&r.missing, &r.wrong); err != nil {
+	prefix, _, err := rolePrefix(ctx, db)
+	if err != nil {
+		return r, err
+	}
+	if err := db.QueryRow(ctx, rightsStateSQL, roleNames(prefix)).Scan(&r.missing, &r.wrong); err != nil {
 		return r, fmt.Errorf("look at the roles of Leat: %w", err)
 	}
 	return r, nil

@@ -72,6 +72,7 @@ func TestRunWithoutOwnership(t *testing.T) {
 	functions := sqlFiles("f.sql", "create function leat.publish() returns int language sql as 'select 1'")
 	_, err := run(t, admin, numbered, functions)
 	require.NoError(t, err)
+	require.NoError(t, migrations.SetRolePrefix(t.Context(), admin, migrations.DefaultRolePrefix))
 	role := admin.Config().ConnConfig.Database + "_server"
 	do(t, admin, "create role "+role+" login in role leat_broker")
 	t.Cleanup(func() {

@@ -23,27 +23,35 @@ var Examined = []string{"durability", "autovacuum", "horizon", "log", "partition
 
 const restart = ` -- and restart PostgreSQL`
 
+// Conditions that recognize managed services.
+const (
+	// On Neon, a commit waits for the storage service as for a synchronous standby. The local disk is only a cache.
+	onNeon = `(current_setting('neon.timeline_id', true) <> '' and current_setting('synchronous_commit') not in ('off', 'local')) is true`
+	// RDS and Aurora have parameter groups instead of ALTER SYSTEM, and this role instead of the attribute REPLICATION.
+	onRDS = `to_regrole('rds_replication') is not null`
+)
+
 // Settings that are wrong, and where each of them was set.
 const wrongSettingsSQL = `-- queries.wrongSettings
 select w.name,
        format('%s is %s: %s', s.name, s.setting, w.why),
-       case s.source
+       case when s.name = 'wal_level' and ` + onRDS + ` then '-- set rds.logical_replication to 1 in the parameter group, and reboot'
+       else case s.source
            when 'database' then format('alter database %I reset %s', current_database(), s.name)
            when 'user' then format('alter role %I reset %s', current_user, s.name)
            when 'database user' then format('alter role %I in database %I reset %s', current_user, current_database(), s.name)
            when 'command line' then format('-- start PostgreSQL without %s=%s on its command line', s.name, s.setting)
            when 'client' then format('-- remove %s=%s from the URL of the database', s.name, s.setting)
            else format('alter system set %s = %s', s.name, w.good)
-       end || case when s.source in ('command line', 'client') then '' when s.context = 'postmaster' then '` + restart + `' else '; select pg_reload_conf()' end
+       end || case when s.source in ('command line', 'client') then '' when s.context = 'postmaster' then '` + restart + `' else '; select pg_reload_conf()' end end
 from (values
     ('durability', 'fsync', '{off}'::text[], 'on', 'a crash of the machine can destroy the database'),
     ('durability', 'full_page_writes', '{off}', 'on', 'a crash of the machine can destroy the database'),
-    ('durability', 'synchronous_commit', '{off}', 'on', 'a crash loses messages whose publish was confirmed'),
     ('autovacuum', 'autovacuum', '{off}', 'on', 'the tables of queues grow without end, and get slow'),
     ('autovacuum', 'track_counts', '{off}', 'on', 'autovacuum does not work without it, and the tables of queues grow without end'),
     ('streams', 'wal_level', '{minimal,replica}', 'logical', 'readers of streams get messages later, and cost more queries')
 ) w (name, setting, bad, good, why)
-join pg_catalog.pg_settings s on s.name = w.setting and s.setting = any (w.bad)
+join pg_catalog.pg_settings s on s.name = w.setting and s.setting = any (w.bad) and not (w.name = 'durability' and ` + onNeon + `)
 where w.name <> 'streams'
    or exists (select from leat.channels c where c.kind = 'stream' and c.deleted_at is null)`
 
@@ -114,11 +122,12 @@ union all
 select 'streams', s.detail, s.mend
 from (
     select format('the role %s may not replicate, and so not read the write-ahead log: readers of streams get messages later', r.rolname) as detail,
-           format('alter role %I replication', r.rolname) as mend
+           format(case when ` + onRDS + ` then 'grant rds_replication to %I' else 'alter role %I replication' end, r.rolname) as mend
     from pg_catalog.pg_roles r
     where r.rolname = current_user
       and not r.rolreplication
       and not r.rolsuper
+      and pg_has_role(to_regrole('rds_replication')::oid, 'member') is not true
     union all
     select format('the owner of the schema, %s, may not make the publication that streams need', pg_get_userbyid(n.nspowner)),
            format('grant create on database %I to %I', current_database(), pg_get_userbyid(n.nspowner))
@@ -133,16 +142,16 @@ const wrongSlotsSQL = `-- queries.wrongSlots
 select 'slots',
        format('nobody reads the replication slot %s, which keeps %s of the write-ahead log until the disk is full, and holds back vacuum', s.slot_name, s.kept),
        format('select pg_drop_replication_slot(%L)', s.slot_name)
-from (select s.*, coalesce(pg_size_pretty(pg_wal_lsn_diff(pg_current_wal_lsn(), s.restart_lsn)), 'nothing') as kept from pg_catalog.pg_replication_slots s) s
+from (select s.*, coalesce(pg_size_pretty(pg_wal_lsn_diff(leat_core.wal_end(), s.restart_lsn)), 'nothing') as kept from pg_catalog.pg_replication_slots s) s
 where not s.active
 union all
 select 'slots',
        format('process %s reads the replication slot %s, but is behind: the slot keeps %s of the write-ahead log', s.active_pid, s.slot_name,
-           pg_size_pretty(pg_wal_lsn_diff(pg_current_wal_lsn(), s.restart_lsn))),
+           pg_size_pretty(pg_wal_lsn_diff(leat_core.wal_end(), s.restart_lsn))),
        format('select pg_terminate_backend(%s) -- if it does not catch up; it connects again', s.active_pid)
 from pg_catalog.pg_replication_slots s
 where s.active
-  and pg_wal_lsn_diff(pg_current_wal_lsn(), s.restart_lsn) > 4294967296
+  and pg_wal_lsn_diff(leat_core.wal_end(), s.restart_lsn) > 4294967296
 union all
 select 'slots',
        format('%s is %s, and other programs use %s: %s brokers need one each to read streams', m.name, m.setting, m.used, b.brokers),
@@ -179,12 +188,14 @@ select 'durability',
            else '-- name the standbys in synchronous_standby_names' end
 from (` + standbysSQL + `) s
 where s.names <> ''
+  and not ` + onNeon + `
   and s.mode not in ('off', 'local')
   and (s.waited = 0 or s.readers is not null)
   and pg_has_role('pg_read_all_stats', 'usage')`
 
 const guaranteeSQL = `-- queries.guarantee
 select case
+           when ` + onNeon + ` then 'a confirmed message is in Neon''s storage service'
            when s.names = '' or s.mode = 'local' then 'a confirmed message is on the disk of this server'
                || coalesce(', and a moment later on that of ' || s.late, ' only')
            when s.mode = 'remote_write' then format('a confirmed message is on the disk of this server, and in the memory of a synchronous standby (%s)', s.names)

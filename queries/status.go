@@ -79,7 +79,7 @@ select current_setting('server_version'),
            select c.name || '/' || p.name from leat.points p join leat.channels c on c.id = p.channel_id where p.paused <> ''
            order by 1),
        (select count(*) from leat.channels c where c.limit_messages + c.limit_bytes > 0 and c.deleted_at is null and ` + fullSQL + ` >= 0.9),
-       case when pg_catalog.pg_is_in_recovery() then 0 else pg_catalog.pg_wal_lsn_diff(pg_catalog.pg_current_wal_lsn(), '0/0')::bigint end,
+       coalesce(leat_core.wal_end() - '0/0'::pg_lsn, 0)::bigint,
        h.restored,
        h.restored_at
 from leat.rebuild_seq r

@@ -20,7 +20,10 @@ func (s *server) live(c *call) error {
 
 var readyDoc = operation{
 	id: "readyz", summary: "Check that the broker can serve; it cannot while the database is unavailable, its disk is full, or the queue views are rebuilt", hot: true,
-	query: []parameter{query[bool]("verbose", "list all checks; default false")},
+	query: []parameter{
+		query[bool]("verbose", "list all checks; default false"),
+		query[bool]("views", "require the queue views; with false, the broker stays ready during a rebuild, when it can still publish and stream; default true"),
+	},
 	answers: []answer{
 		gives[api.Readiness](http.StatusOK, "The broker can serve."),
 		gives[api.Readiness](http.StatusServiceUnavailable, "The broker cannot serve now; the checks say why."),
@@ -28,12 +31,12 @@ var readyDoc = operation{
 }
 
 func (s *server) ready(c *call) error {
-	verbose := c.query.flag("verbose", false)
+	verbose, views := c.query.flag("verbose", false), c.query.flag("views", true)
 	if c.query.err != nil {
 		return c.query.err
 	}
 	checks := s.Readiness.Ready(c.ctx())
-	if slices.ContainsFunc(checks, func(check api.Check) bool { return !check.OK }) {
+	if slices.ContainsFunc(checks, func(check api.Check) bool { return !check.OK && (views || check.Name != "views") }) {
 		c.w.Header().Set("Retry-After", "1")
 		return c.answer(http.StatusServiceUnavailable, api.Readiness{Status: "unavailable", Checks: checks})
 	}

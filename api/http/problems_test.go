@@ -192,6 +192,9 @@ func TestReadiness(t *testing.T) {
 	require.NotEmpty(t, r.header.Get("Retry-After"))
 	require.JSONEq(t, `{"status":"unavailable","checks":[{"name":"database","ok":true},{"name":"views","ok":false,"detail":"rebuilding"}]}`, string(r.body))
 	s.must(200, "GET", "/livez", "")
+	s.must(200, "GET", "/readyz?views=false", "")
+	s, _ = serveFake(t, fake{checks: []api.Check{{Name: "database"}, {Name: "views"}}})
+	s.must(503, "GET", "/readyz?views=false", "")
 
 	s, _ = serveFake(t, fake{checks: []api.Check{{Name: "database", OK: true}}})
 	require.JSONEq(t, `{"status":"ok"}`, string(s.must(200, "GET", "/readyz", "").body))

@@ -37,17 +37,38 @@ func openReplica(ctx context.Context, primary *pgxpool.Pool, config Config) (*ev
 	return eventstore.NewReplica(ctx, primary, standby.Pool, config.Logger)
 }
 
-// open connects to the database, and brings its schema to the version of this binary.
-func open(ctx context.Context, config Config) (*pgxpool.Pool, error) {
-	logger := config.Logger
-	pool, err := Connect(ctx, config.DirectURL)
+// openPool opens the pool of a broker.
+func openPool(ctx context.Context, config Config, gate *restoreGate) (*pgxpool.Pool, error) {
+	database, err := pgsession.Parse(config.DatabaseURL)
 	if err != nil {
 		return nil, err
 	}
+	limit, err := database.Fit(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if size := database.Pool.MaxConns; limit != nil {
+		if limit.Free <= size { // LISTEN needs one more; streams work without the WAL tail
+			return nil, fmt.Errorf("a broker needs at least %d connections, and %s leaves %d: raise the limit, or use a pooler", size+1, limit.Name, limit.Free)
+		}
+		config.Logger.Warn("the connection pool is reduced to fit a limit; pool_max_conns in the URL chooses its size", "size", size, "limit", limit.Name, "free", limit.Free)
+		database.Pool.MinConns = size // so that brokers which start later count them as taken
+	}
+	database.Pool.AfterConnect = gate.check
+	return pgxpool.NewWithConfig(ctx, database.Pool)
+}
+
+// upgrade brings the schema to the version of this binary.
+func upgrade(ctx context.Context, config Config) error {
+	logger := config.Logger
+	pool, err := Connect(ctx, config.DirectURL)
+	if err != nil {
+		return err
+	}
+	defer pool.Close()
 	result, err := Migrate(ctx, pool, logger)
 	if err != nil {
-		pool.Close()
-		return nil, err
+		return err
 	}
 	if len(result.Applied) > 0 || result.Functions {
 		logger.Info("schema brought up to date", "from", result.From, "to", result.To)
@@ -55,7 +76,7 @@ func open(ctx context.Context, config Config) (*pgxpool.Pool, error) {
 	if result.Owner != "" {
 		logger.Warn("the SQL functions in the database are those of another leat: run leat migrate as their owner", "owner", result.Owner)
 	}
-	return pool, nil
+	return nil
 }
 
 // Migrate brings the schema to the version of this binary.
@@ -66,6 +87,9 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger) (resu
 	})
 	if err != nil {
 		return result, fmt.Errorf("migrate database: %w", err)
+	}
+	if prefix, _, err := migrations.RolePrefix(ctx, pool); err == nil && result.From == 0 && prefix != migrations.DefaultRolePrefix {
+		logger.Info("another database uses the roles leat_*, so this one has its own", "roles", prefix+"_*")
 	}
 	if len(result.Missing) > 0 {
 		logger.Warn("some roles for the rights of others are missing, and this one may not create roles: "+

@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"time"
+
+	"leat/eventstore/pgsession"
 )
 
 // task is a maintenance task with a constant pause between its runs.
@@ -18,6 +20,8 @@ func (b *broker) maintenance(config Config) []task {
 	tasks := []task{
 		{"partitions", 10 * time.Second, b.store.Maintain},
 		{"restores", time.Second, func(ctx context.Context) error { return b.store.NoticeRestore(ctx, false) }},
+		{"durability", 5 * time.Second, pgsession.FollowDurability(b.pool)},
+		{"frozen sessions", 3 * time.Second, (&frozenSessions{pool: b.pool, logger: b.logger, after: pgsession.IdleTimeout}).check},
 		{"disk", b.disk.every(), b.disk.check},
 		{"views", time.Second, b.views.Keep},
 		{"checkpoints", time.Minute, func(ctx context.Context) error {

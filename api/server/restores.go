@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
 )
@@ -14,14 +13,6 @@ import (
 // so no request sees the restored database with its old epochs.
 type restoreGate struct {
 	store atomic.Pointer[eventstore.Store] // nil until the broker has made its first check
-}
-
-// reopen closes a pool, and returns an equal one whose connections pass the gate.
-func (g *restoreGate) reopen(ctx context.Context, pool *pgxpool.Pool) (*pgxpool.Pool, error) {
-	config := pool.Config()
-	pool.Close()
-	config.AfterConnect = g.check
-	return pgxpool.NewWithConfig(ctx, config)
 }
 
 // check admits a connection whose check has failed: the task "restores" repeats it and reports the error.

@@ -22,8 +22,6 @@ import (
 )
 
 const (
-	// startWithin is the time after which the log says that the database delays the start.
-	startWithin = 10 * time.Second
 	// stopWithin bounds the time to stop the broker. A private PostgreSQL may then take the same
 	// time again.
 	stopWithin = 10 * time.Second
@@ -188,22 +186,12 @@ func runWithin(ctx context.Context, config Config, private *pgserver.Server) err
 }
 
 func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
-	slow := time.AfterFunc(startWithin, func() {
-		config.Logger.Warn("the start waits for the database: its answer takes long, or the connection hangs", "after", startWithin)
-	})
-	defer slow.Stop()
-	pool, err := open(ctx, config)
-	if err != nil {
+	if err := startStep(ctx, config, "migrate the schema", func() error { return upgrade(ctx, config) }); err != nil {
 		return err
 	}
-	if config.DirectURL != config.DatabaseURL {
-		pool.Close()
-		if pool, err = Connect(ctx, config.DatabaseURL); err != nil {
-			return err
-		}
-	}
 	var gate restoreGate
-	if pool, err = gate.reopen(ctx, pool); err != nil {
+	pool, err := openPool(ctx, config, &gate)
+	if err != nil {
 		return err
 	}
 	defer pool.Close()
@@ -220,13 +208,12 @@ func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
 	}
 	defer telemetry.stop(context.WithoutCancel(ctx))
 	b := newBroker(pool, replica, config, private, telemetry)
-	if err := b.prepare(ctx, config); err != nil {
+	if err := startStep(ctx, config, "prepare the log and the views", func() error { return b.prepare(ctx, config) }); err != nil {
 		return err
 	}
 	gate.store.Store(b.store)
-	if err := b.prepareAccess(ctx, config); err != nil {
+	if err := startStep(ctx, config, "load users and tokens", func() error { return b.prepareAccess(ctx, config) }); err != nil {
 		return err
 	}
-	slow.Stop()
 	return b.run(ctx, config)
 }

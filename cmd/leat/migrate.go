@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api/server"
+	"leat/migrations"
 )
 
 // database adds the flag for commands that use the database directly.
@@ -23,6 +24,7 @@ func migrateCommand(c *cli) *cobra.Command {
 		Long:  "Bring the schema of a database to the version of this program. leat serve does the same when it starts.",
 	}
 	url := database(cmd, "")
+	prefix := cmd.Flags().String("role-prefix", "", "move the database's privileges to the roles with this prefix, such as leat_shop for leat_shop_publisher")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if *url == "" {
 			return &usageError{cmd, errors.New("no database: give --database-url or LEAT_DATABASE_URL")}
@@ -33,6 +35,9 @@ func migrateCommand(c *cli) *cobra.Command {
 		}
 		defer pool.Close()
 		result, err := server.Migrate(cmd.Context(), pool, newLogger(slog.LevelInfo))
+		if err == nil && *prefix != "" {
+			err = migrations.SetRolePrefix(cmd.Context(), pool, *prefix)
+		}
 		if err != nil {
 			return err
 		}

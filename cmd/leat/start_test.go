@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"syscall"
 	"testing"
@@ -24,6 +25,7 @@ func TestSlowStart(t *testing.T) {
 	broker := startProcess(t, "serve", "--listen", "127.0.0.1:0", "--database-url", database)
 	says := func(text string) func() bool { return func() bool { return strings.Contains(broker.text(), text) } }
 	require.Eventually(t, says("the start waits for the database"), time.Minute, 100*time.Millisecond)
+	require.Eventually(t, says(fmt.Sprintf("a lock of process %d ", tx.Conn().PgConn().PID())), time.Minute, 100*time.Millisecond)
 	require.NotContains(t, broker.text(), "leat is serving")
 	require.NoError(t, tx.Rollback(t.Context()))
 	require.Eventually(t, says("leat is serving"), time.Minute, 100*time.Millisecond)

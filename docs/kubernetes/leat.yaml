@@ -27,7 +27,8 @@ spec:
           # At the first start, the broker makes the tables. An upgrade may change them.
           startupProbe: {httpGet: {path: /livez, port: http}, periodSeconds: 2, failureThreshold: 300}
           livenessProbe: {httpGet: {path: /livez, port: http}, timeoutSeconds: 5}
-          readinessProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 5, timeoutSeconds: 5}
+          # A rebuild of the queue views affects all pods at once, and they can still publish.
+          readinessProbe: {httpGet: {path: "/readyz?views=false", port: http}, periodSeconds: 5, timeoutSeconds: 5}
           # Meanwhile, the service learns that it must send no new connections here.
           lifecycle: {preStop: {sleep: {seconds: 5}}}
           resources: {requests: {cpu: 100m, memory: 128Mi}}

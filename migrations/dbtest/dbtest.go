@@ -139,7 +139,8 @@ func (e *environment) start(ctx context.Context) (err error) {
 	if _, err := migrations.Run(ctx, pool, e.functions...); err != nil {
 		return fmt.Errorf("migrate the template: %w", err)
 	}
-	return nil
+	// Tests name the default roles, also on a server that has the databases of other tests.
+	return migrations.SetRolePrefix(ctx, pool, migrations.DefaultRolePrefix)
 }
 
 // close stops the server. A server from URLEnv keeps running, and only loses the template.

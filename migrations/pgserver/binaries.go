@@ -46,7 +46,7 @@ type VersionError struct {
 }
 
 func (e *VersionError) Error() string {
-	return fmt.Sprintf("%s was written by PostgreSQL %d, but only %v found: install postgresql-%d, or move the data with pg_upgrade or pg_dump",
+	return fmt.Sprintf("%s was written by PostgreSQL %d, but only %v found: install postgresql-%d, or move the data with pg_upgrade or pg_dump (docs/operations/postgresql.md)",
 		e.Dir, e.Major, e.Found, e.Major)
 }
 

@@ -132,6 +132,9 @@ func (c *cluster) create(ctx context.Context, bin binaries, log *slog.Logger) er
 		}
 		c.major = bin.major
 	}
+	if err := c.adopt(log); err != nil {
+		return err
+	}
 	password, err := os.ReadFile(c.passwordFile())
 	if err != nil {
 		return err

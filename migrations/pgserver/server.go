@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/pgsession"
 )
 
 // role names the superuser and the database of the server.
@@ -256,7 +258,7 @@ func (s *Server) waitReady(ctx context.Context, child *process) error {
 	started := time.Now()
 	notice := started.Add(5 * time.Second)
 	for {
-		conn, err := pgx.Connect(ctx, s.url("postgres"))
+		conn, err := s.connect(ctx)
 		if err == nil {
 			return conn.Close(ctx)
 		}
@@ -270,18 +272,29 @@ func (s *Server) waitReady(ctx context.Context, child *process) error {
 		case <-time.After(20 * time.Millisecond):
 		}
 		if now := time.Now(); now.After(notice) {
-			s.log.Info("waiting for PostgreSQL to accept connections", "since", now.Sub(started).Round(time.Second))
+			s.log.Info("waiting for PostgreSQL to accept connections", "since", now.Sub(started).Round(time.Second), "error", err)
 			notice = now.Add(10 * time.Second)
 		}
 	}
 }
 
+func (s *Server) connect(ctx context.Context) (*pgx.Conn, error) {
+	config, err := pgsession.Parse(s.url("postgres"))
+	if err != nil {
+		return nil, err
+	}
+	return config.Connect(ctx, "leat start")
+}
+
 func (s *Server) createDatabase(ctx context.Context) error {
-	conn, err := pgx.Connect(ctx, s.url("postgres"))
+	conn, err := s.connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
+	if err := s.cluster.ensurePassword(ctx, conn); err != nil {
+		return err
+	}
 	var exists bool
 	err = conn.QueryRow(ctx, `select exists (select from pg_database where datname = $1)`, role).Scan(&exists)
 	if err != nil || exists {

@@ -1,0 +1,71 @@
+package server
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+// frozenSessions ends sessions whose broker stopped in the middle of a request or a response. PostgreSQL counts them as
+// active, so idle_in_transaction_session_timeout does not release their locks.
+type frozenSessions struct {
+	pool   *pgxpool.Pool
+	logger *slog.Logger
+	after  time.Duration
+
+	since map[stalledStatement]time.Time // when each was first seen, if it was seen at every check since
+}
+
+type stalledStatement struct {
+	PID   int32
+	Start time.Time
+}
+
+// Only sessions with this broker's role and application name count, and only if they write to Leat's tables.
+const stalledSQL = `-- server.stalled
+select a.pid, a.query_start
+from pg_catalog.pg_stat_activity a
+where case
+    when (a.datname, a.usename, a.application_name) = (current_database(), session_user, current_setting('application_name'))
+        and a.state = 'active' and a.wait_event_type = 'Client'
+    then exists (
+        select
+        from pg_catalog.pg_locks l
+        join pg_catalog.pg_class c on c.oid = l.relation
+        where l.pid = a.pid and l.mode <> 'AccessShareLock' and c.relnamespace = 'leat'::regnamespace)
+    end`
+
+const endStalledSQL = `-- server.endStalled
+select pg_terminate_backend(a.pid)
+from pg_catalog.pg_stat_activity a
+where a.pid = $1 and a.query_start = $2 and a.state = 'active'`
+
+func (f *frozenSessions) check(ctx context.Context) error {
+	rows, err := f.pool.Query(ctx, stalledSQL)
+	if err != nil {
+		return err
+	}
+	stalled, err := pgx.CollectRows(rows, pgx.RowToStructByPos[stalledStatement])
+	if err != nil {
+		return err
+	}
+	before := f.since
+	f.since = map[stalledStatement]time.Time{}
+	for _, s := range stalled {
+		first, seen := before[s]
+		if !seen {
+			first = time.Now()
+		}
+		if f.since[s] = first; !seen || time.Since(first) < f.after {
+			continue
+		}
+		f.logger.Warn("ending a session that holds locks while its broker does not respond", "pid", s.PID, "since", s.Start)
+		if _, err := f.pool.Exec(ctx, endStalledSQL, s.PID, s.Start); err != nil {
+			return err
+		}
+	}
+	return nil
+}
