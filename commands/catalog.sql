@@ -74,6 +74,11 @@ end
 $$;
 
 create function leat_core.lock_topology() returns void
-language sql as $$
-    select pg_advisory_xact_lock(leat_core.lock_class('topology'), 1)
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    perform pg_advisory_xact_lock(leat_core.lock_class('topology'), 1);
+    -- A snapshot from before the last change could miss a cycle or a deleted channel. It gets a serialization failure here.
+    insert into leat.topology_writer as w (transaction) values (pg_current_xact_id())
+    on conflict (singleton) do update set transaction = excluded.transaction where w.transaction <> excluded.transaction;
+end
 $$;

@@ -99,14 +99,14 @@ language plpgsql set search_path = '' as $$
 declare
     entry  leat.channels := leat_core.live_channel(channel);
     count  integer := coalesce(cardinality(payloads), 0);
-    type   text := left(pg_typeof(payloads)::text, -2);
+    type   text := replace(left(pg_typeof(payloads)::text, -2), '"', ''); -- the caller may have quote_all_identifiers
     bytes  bytea[];
     bad    record;
 begin
     if exists (
         select from unnest(array[array_dims(payloads), array_dims(routing_keys), array_dims(headers), array_dims(content_types),
             array_dims(priorities), array_dims(deliver_ats), array_dims(expires_ats), array_dims(dedup_ids)]) d
-        where d !~ '^\[1:[0-9]+\]$') -- the functions below read them by index
+        where d !~ '^[[]1:[0-9]+[]]$') -- the functions below read them by index
     then
         raise exception 'arrays must have one dimension and begin at index 1' using errcode = 'LE003';
     elsif count not between 1 and 10000 then

@@ -34,3 +34,9 @@ select s.system_identifier as cluster, d.oid as database,
     coalesce(leat_core.timeline(), (select h.timeline from leat.home h), 1) as timeline
 from pg_control_system() s, pg_database d
 where d.datname = current_database();
+
+create unlogged table leat.topology_writer (
+    singleton   boolean primary key default true check (singleton),
+    transaction xid8 not null
+);
+comment on table leat.topology_writer is 'ephemeral: the last transaction that held the topology lock. Writing it fails for a transaction whose snapshot is older.';

@@ -98,7 +98,7 @@ declare
         select s.since from leat.queue_sizes s where s.channel_id = queue and s.since is not null order by s.position desc limit 1), 0);
     next  bigint := first;
 begin
-    if drawn - first > 200 then
+    if drawn - first > 200 and current_setting('transaction_isolation') = 'read committed' then
         next := leat_core.settled_position(); -- before the next statement, which has to see all rows below it
     end if;
     with old as (

@@ -9,6 +9,7 @@ language plpgsql set search_path = '' set work_mem = '256MB' as $$
 declare
     held bigint;
 begin
+    perform leat_core.need_read_committed('A rebuild');
     perform pg_advisory_xact_lock(leat_core.lock_class('views'), 1);
     -- Claims commit asynchronously, so a crash may have lost some claims and their positions. The
     -- sequence skips these positions. Otherwise a new delivery could get the same receipts as a
@@ -188,6 +189,7 @@ declare
     held    bigint;
     before  bigint;
 begin
+    perform leat_core.need_read_committed('A checkpoint');
     perform leat_core.need_views();
     if not pg_try_advisory_xact_lock(leat_core.lock_class('checkpoint'), 1) then
         return null;

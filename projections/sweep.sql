@@ -22,6 +22,7 @@ declare
     n       integer;
     changed integer[];
 begin
+    perform leat_core.need_read_committed('leat.sweep');
     perform leat_core.need_views();
     channels := '{}';
     more := false;
