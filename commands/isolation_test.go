@@ -78,31 +78,32 @@ type isolationLab struct {
 	scenarios int
 }
 
-// play takes a snapshot, commits first in another session, and runs second with the snapshot. It retries a
-// serialization failure as a caller would.
+// play takes a snapshot, commits first in another session, and runs second with the snapshot. If the
+// snapshot or the isolation level is refused, it retries with read committed.
 func (l *isolationLab) play(t *testing.T, level pgx.TxIsoLevel, first, second string) (outcome string) {
 	t.Helper()
 	l.scenarios++
 	sql := strings.NewReplacer("^@", "^@", "@", fmt.Sprintf("s%d.", l.scenarios), "MODE", l.mode).Replace
 	exec(t, l.pool, sql(isolationFixture))
-	state := func(err error) string {
-		if pg, ok := errors.AsType[*pgconn.PgError](err); ok && (pg.Code == "40001" || strings.HasPrefix(pg.Code, "LE")) {
-			return pg.Code
+	refused := func(err error) bool {
+		if pg, ok := errors.AsType[*pgconn.PgError](err); ok && (pg.Code == "40001" || pg.Code == "25000") {
+			return true
+		} else if !ok || !strings.HasPrefix(pg.Code, "LE") {
+			require.NoError(t, err)
 		}
-		require.NoError(t, err)
-		return ""
+		return false
 	}
 	run := func(statement string) {
 		_, err := l.pool.Exec(ctx, sql(statement))
-		state(err)
+		require.False(t, refused(err))
 	}
-	if state(pgx.BeginTxFunc(ctx, l.pool, pgx.TxOptions{IsoLevel: level}, func(tx pgx.Tx) error {
+	if refused(pgx.BeginTxFunc(ctx, l.pool, pgx.TxOptions{IsoLevel: level}, func(tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, `select 1`)
 		require.NoError(t, err)
 		run(first)
 		_, err = tx.Exec(ctx, sql(second))
 		return err
-	})) == "40001" {
+	})) {
 		run(second)
 	}
 	run(`select leat.sweep(null)`)
@@ -110,7 +111,7 @@ func (l *isolationLab) play(t *testing.T, level pgx.TxIsoLevel, first, second st
 	return outcome
 }
 
-// A call with an old snapshot has the outcome of one of the two serial orders, or fails with a serialization error.
+// A call with an old snapshot has the outcome of one of the two serial orders, or is refused.
 func TestSQLCallsWithAnOldSnapshot(t *testing.T) {
 	t.Parallel()
 	changes := maps.Clone(isolationCalls)
@@ -160,7 +161,7 @@ func TestSQLCallsUnderHostileSettings(t *testing.T) {
 		exec(t, pool, `create table receipts (scenario text, receipt text)`)
 		caller := connect(t, dbtest.URL(pool), func(c *pgxpool.Config) {
 			for name, value := range dbtest.HostileSettings {
-				if hostile && !strings.HasSuffix(name, "_timeout") && name != "default_transaction_isolation" {
+				if hostile && !strings.HasSuffix(name, "_timeout") && name != "default_transaction_isolation" && name != "exit_on_error" {
 					c.ConnConfig.RuntimeParams[name] = value
 				}
 			}

@@ -39,10 +39,7 @@ declare
     part   integer;
     picks  leat.pick[] := '{}';
 begin
-    if current_setting('transaction_isolation') <> 'read committed' then
-        raise exception 'Messages of a queue with keyConcurrency can only be polled in a transaction that is read committed.'
-            using errcode = 'serialization_failure';
-    end if;
+    perform leat_core.need_read_committed('Polling a queue with keyConcurrency');
     busy := array(
         select f.routing_key from leat_core.in_flight(channel.id, now_) f where f.messages >= channel.key_concurrency);
     select e.routing_key into first
