@@ -107,6 +107,9 @@ func (l *isolationLab) play(t *testing.T, level pgx.TxIsoLevel, first, second st
 		run(second)
 	}
 	run(`select leat.sweep(null)`)
+	if first == isolationChanges["limit"] { // at any isolation level, the task "sizes" counts what was under way then
+		run(`select leat_core.mend_sizes()`)
+	}
 	require.NoError(t, l.pool.QueryRow(ctx, sql(isolationOutcome), pgx.QueryExecModeExec).Scan(&outcome))
 	return outcome
 }

@@ -7,51 +7,42 @@
 --   leat_operator   lists messages, recovers dead letters, and changes circuits and links
 --   leat_auditor    reads the log with all payloads
 --   leat_broker     runs leat serve: it changes all data, but no table, function or right
+--
+-- These are the default names. The migrator passes this database's prefix, see roles.go.
 do $$
 declare
-    role    text;
-    roles   text[] := '{}'; -- those that exist
+    prefix  text := current_setting('leat.role_prefix');
+    role    regrole;
     granted text;
 begin
-    foreach role in array '{leat_publisher,leat_consumer,leat_operator,leat_auditor,leat_broker}'::text[] loop
-        if to_regrole(role) is null then
-            begin
-                execute format('create role %I nologin', role);
-            exception
-                when insufficient_privilege then continue; -- migrations.Result names the role
-                -- Roles belong to the server. Another database has made the role at the same moment.
-                when duplicate_object or unique_violation then null;
-            end;
-        end if;
-        roles := roles || role;
+    for role in select to_regrole(r) from unnest(current_setting('leat.revoked_roles')::text[]) r loop
+        continue when role is null;
+        execute format('revoke all on all routines in schema leat, leat_core from %s', role);
+        execute format('revoke all on all tables in schema leat from %s', role);
+        execute format('revoke all on all sequences in schema leat from %s', role);
+        execute format('revoke all on schema leat, leat_core from %s', role);
     end loop;
-    if roles = '{}' then
-        return;
-    end if;
-    execute format('revoke all on all routines in schema leat, leat_core from %s', array_to_string(roles, ', '));
-    execute format('revoke all on all tables in schema leat from %s', array_to_string(roles, ', '));
-    execute format('revoke all on all sequences in schema leat from %s', array_to_string(roles, ', '));
-    execute format('grant usage on schema leat to %s', array_to_string(roles, ', '));
 
-    for granted in
-        select format('execute on routine %s to %I', p.oid::regprocedure, g.role)
+    for role, granted in
+        select to_regrole(prefix || r), 'usage on schema leat'
+        from unnest('{_publisher,_consumer,_operator,_auditor,_broker}'::text[]) r
+        union all
+        select to_regrole(prefix || g.role), format('execute on routine %s', p.oid::regprocedure)
         from (values
-            ('leat_publisher', '{publish,publish_batch}'::text[]),
-            ('leat_consumer', '{poll,ack,nack,extend,release}'),
-            ('leat_operator', '{recover,recover_all,redrive,redrive_all,open_circuit,close_circuit,declare_link,alter_link,delete_link,sweep,make_partitions}')
+            ('_publisher', '{publish,publish_batch}'::text[]),
+            ('_consumer', '{poll,ack,nack,extend,release}'),
+            ('_operator', '{recover,recover_all,redrive,redrive_all,open_circuit,close_circuit,declare_link,alter_link,delete_link,sweep,make_partitions}')
         ) g (role, names)
         join pg_catalog.pg_proc p on p.proname = any (g.names) and p.pronamespace = 'leat'::regnamespace
-        where g.role = any (roles)
         union all
-        select format('select on leat.%I to %I', c.relname, g.role)
+        select to_regrole(prefix || g.role), format('select on leat.%I', c.relname)
         from (values
-            ('leat_operator', '{queue_messages,dead_letters,circuits,channels,links}'::text[]),
-            ('leat_auditor', '{queue_messages,dead_letters,circuits,channels,links,events,partitions,log_gaps,streams,points,republishes}')
+            ('_operator', '{queue_messages,dead_letters,circuits,channels,links}'::text[]),
+            ('_auditor', '{queue_messages,dead_letters,circuits,channels,links,events,partitions,log_gaps,streams,points,republishes}')
         ) g (role, names)
         join pg_catalog.pg_class c on c.relname = any (g.names) and c.relnamespace = 'leat'::regnamespace
-        where g.role = any (roles)
         union all
-        select format('%s on leat.%I to leat_broker', case
+        select to_regrole(prefix || '_broker'), format('%s on leat.%I', case
                 when c.relkind = 'S' and c.relname = 'rebuild_seq' then 'usage, select, update'
                 when c.relkind = 'S' then 'usage, select'
                 when c.relkind = 'v' or c.relname in ('schema_versions', 'sql_functions') then 'select'
@@ -60,12 +51,11 @@ begin
             end, c.relname)
         from pg_catalog.pg_class c
         where c.relnamespace = 'leat'::regnamespace and c.relkind in ('r', 'p', 'v', 'S') and not c.relispartition
-          and 'leat_broker' = any (roles)
         union all
-        select unnest(array['usage on schema leat_core to leat_broker', 'execute on all routines in schema leat, leat_core to leat_broker'])
-        where 'leat_broker' = any (roles)
+        select to_regrole(prefix || '_broker'), unnest(array['usage on schema leat_core', 'execute on all routines in schema leat, leat_core'])
     loop
-        execute 'grant ' || granted;
+        continue when role is null; -- migrations.Result names it
+        execute format('grant %s to %s', granted, role);
     end loop;
 end
 $$;

@@ -142,10 +142,7 @@ create function leat_core.make_lanes(
 ) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
-    if current_setting('transaction_isolation') <> 'read committed' then
-        raise exception 'A routing key of a FIFO queue can only be changed in a transaction that is read committed.'
-            using errcode = 'serialization_failure';
-    end if;
+    perform leat_core.need_read_committed('Changing a routing key of a FIFO queue');
     insert into leat.lanes (channel_id, routing_key, head_id, state, due_at)
     select queue, k.key, head, make_lanes.state, due
     from unnest(keys) k (key)

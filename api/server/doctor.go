@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,6 +34,7 @@ type doctor struct {
 	views   *projections.Views
 	queries *queries.Queries
 	disk    *disk
+	replica *eventstore.Replica // nil: there is none
 	tasks   *eventstore.Tasks
 	held    time.Duration // how old a transaction may get that holds others up
 
@@ -56,6 +58,7 @@ func (d doctor) examine(ctx context.Context) api.Examination {
 		d.database(ctx)
 		d.queueViews(ctx)
 		d.space(ctx)
+		d.standby(ctx)
 		d.maintenance()
 	}
 	return api.Examination{OK: !slices.ContainsFunc(d.checks, func(c api.Check) bool { return !c.OK }), Checks: d.checks}
@@ -117,12 +120,14 @@ func (d *doctor) connection(ctx context.Context) bool {
 // schema compares the server and the schema with this binary.
 func (d *doctor) schema(ctx context.Context) bool {
 	state, err := migrations.Inspect(ctx, d.pool, Functions()...)
+	prefix, shared, failed := migrations.RolePrefix(ctx, d.pool)
+	err = cmp.Or(err, failed)
 	newer, tooNew := errors.AsType[*migrations.NewerError](err)
 	owner, notOwner := errors.AsType[*migrations.OwnerError](err)
 	refused, _ := errors.AsType[*pgconn.PgError](err)
 	switch {
 	case refused != nil && refused.Code == "42501":
-		d.wrong("rights", "grant leat_broker to "+pgx.Identifier{d.role}.Sanitize(), "the role %s may not use Leat: %s", d.role, refused.Message)
+		d.wrong("rights", "grant "+prefix+"_broker to "+pgx.Identifier{d.role}.Sanitize(), "the role %s may not use Leat: %s", d.role, refused.Message)
 	case tooNew:
 		d.wrong("schema", "", "%v", newer)
 	case notOwner:
@@ -137,8 +142,10 @@ func (d *doctor) schema(ctx context.Context) bool {
 		d.wrong("schema", "leat migrate", "some roles of Leat lack rights, as after a restore with --no-acl: their members are refused")
 	case len(state.Missing) > 0:
 		d.wrong("schema", state.CreateRoles(), "some roles of Leat are missing, and this role may not create them: no other role can get their rights")
+	case len(shared) > 0:
+		d.ok("schema", "version %d; members of the roles %s_* can also use the database %s, until leat migrate --role-prefix separates them", state.To, prefix, shared[0])
 	default:
-		d.ok("schema", "version %d", state.To)
+		d.ok("schema", "version %d, roles %s_*", state.To, prefix)
 	}
 	return err == nil && state.From == state.To
 }
@@ -178,6 +185,24 @@ func (d *doctor) space(ctx context.Context) {
 		d.wrong("disk", mend, "publishes will be refused soon: %s", state.String())
 	default:
 		d.ok("disk", "%s", state.String())
+	}
+}
+
+const cancelsQueriesSQL = `-- server.cancelsQueries
+select pg_is_in_recovery() and not current_setting('hot_standby_feedback')::boolean`
+
+// standby checks that the replica lets long queries finish. The task "replica" reports one that is unreachable.
+func (d *doctor) standby(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, probeWithin)
+	defer cancel()
+	var cancels bool
+	switch {
+	case d.replica == nil || d.replica.Pool().QueryRow(ctx, cancelsQueriesSQL).Scan(&cancels) != nil:
+	case cancels:
+		d.wrong("replica", "alter system set hot_standby_feedback = on; select pg_reload_conf() -- on the standby",
+			"hot_standby_feedback is off: the standby cancels long audit queries, which then run again on the primary")
+	default:
+		d.ok("replica", "")
 	}
 }
 
