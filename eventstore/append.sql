@@ -6,6 +6,7 @@
 create function leat_core.fence() returns text
 language sql as $$
     select case when coalesce(current_setting('leat.fenced', true), '') = '' then
+        case when current_setting('application_name') = 'leat' then leat_core.refuse_outdated_broker() else '' end ||
         set_config('leat.fenced', 'on' || pg_advisory_xact_lock_shared(
             leat_core.lock_class('fence'),
             mod(coalesce(pg_sequence_last_value('leat.position_seq'), 0), 2147483648)::integer)::text, true)
@@ -28,6 +29,11 @@ language plpgsql set search_path = '' as $$
 declare
     appended bigint;
 begin
+    if not data ? 'version' and kind in ('user.created', 'user.altered', 'user.deleted', 'token.created', 'token.revoked', 'config.applied',
+        'schedule.declared', 'schedule.deleted', 'relay.deleted', 'mirror.declared', 'mirror.skipped', 'mirror.deleted')
+    then
+        perform leat_core.refuse_outdated_broker();
+    end if;
     perform leat_core.fence();
     insert into leat.events (kind, channel_id, actor, message_ids, data, delivery, due_at)
     values (kind, channel_id, actor, message_ids, data, delivery, due_at)

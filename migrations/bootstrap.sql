@@ -36,3 +36,6 @@ create table if not exists leat.sql_functions (
     digest    text not null,
     at        timestamptz not null default clock_timestamp()
 );
+
+-- Which functions of schema leat are ours. A role named leat creates its own objects there by default.
+alter table leat.sql_functions add column if not exists signatures text[];

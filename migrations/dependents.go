@@ -27,17 +27,17 @@ select p.oid,
        format('%s.%s', p.pronamespace::regnamespace, p.proname),
        format('alter function %s rename to %I', p.oid::regprocedure, p.proname || '_' || p.oid)
 from pg_proc p
-where format('%s.%s', p.pronamespace::regnamespace, p.proname) = any ($1)`
+where format('%s.%s', p.pronamespace::regnamespace, p.proname) = any ($1) and p.oid::regprocedure::text <> all ($2)`
 
 // setAside renames the functions that could not be dropped and that the files create.
-func setAside(ctx context.Context, tx pgx.Tx, files []sqlFile) ([]pinned, error) {
+func setAside(ctx context.Context, tx pgx.Tx, files []sqlFile, except []string) ([]pinned, error) {
 	var names []string
 	for _, f := range files {
 		for _, match := range createFunctionPattern.FindAllStringSubmatch(f.text, -1) {
 			names = append(names, match[1])
 		}
 	}
-	rows, err := tx.Query(ctx, pinnedSQL, names)
+	rows, err := tx.Query(ctx, pinnedSQL, names, except)
 	if err != nil {
 		return nil, err
 	}

@@ -6,7 +6,7 @@
 //   - Many brokers may call Run at the same time on an empty database, and all of them succeed
 //     (TestRunConcurrently).
 //   - An upgrade is one transaction. If it fails or is killed, the earlier release still runs on
-//     the database (TestRunKilled, and TestUpgrade in cmd/leat).
+//     the database (TestRunKilled, and TestUpgradeDatabase in cmd/leat).
 //   - A database of a newer release, or of none, is refused and stays unchanged
 //     (TestRunRefusesNewerDatabase, TestUnknownSchemaIsRefused).
 //   - Released migrations never change (TestReleasedMigrationsAreFrozen).
@@ -18,20 +18,20 @@
 //	               add enum values   committed first, so that migrations can use them
 //	                    │
 //	               one transaction   lock tables, convert format 1, apply migrations,
-//	                                 replace functions, call leat_core.after_migration_N()
+//	                                 replace functions, call after_migration_N()
 //
 // Both transactions hold an advisory lock. A schema is identified by the checksums of its
 // migrations. Formats 1 and 2 recorded none, and are identified by the fingerprints in releases/.
 // A database converted from format 1 has some columns in another order, so statements name them.
 //
 // If migration N needs the new functions to convert data, a function file defines
-// leat_core.after_migration_N(). It is not called on a new database.
+// after_migration_N() in leat_core. It is not called on a new database.
 //
 // # Functions
 //
 // Tables change only by numbered files. To change a function, edit its text. The database has a
 // SHA-256 digest of all function files and the schema version. If the digest differs, all
-// functions of both schemas are dropped, and all files run again in one transaction. So a
+// functions of Leat are dropped, and all files run again in one transaction. So a
 // changed signature needs no migration.
 //
 // A function keeps its identity if another object depends on it, such as a view or a function
@@ -53,7 +53,7 @@
 //
 // # Mixed versions
 //
-// A release that changes a function also adds a migration, if only an empty one; TestUpgrade
+// A release that changes a function also adds a migration, if only an empty one; TestUpgradeDatabase
 // enforces this. Older brokers then refuse to start, and so never restore their own functions.
 // Running ones stop (Watch). There are no down migrations.
 //

@@ -59,6 +59,9 @@ func (u *upgrade) convertFormat1(ctx context.Context) error {
 			return err
 		}
 	}
+	if _, err := recognize(ctx, u.tx, format2.version); err != nil {
+		return fmt.Errorf("an object of the application in schema leat has a name that Leat now needs: %w", err)
+	}
 	return u.exec(ctx, "convert the data of format 1", format1AfterSQL)
 }
 

@@ -10,12 +10,14 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// ownFunctionsSQL finds the functions of Leat. A function is kept if any object
+// ownFunctionsSQL finds the functions in Leat's schemas. A function is kept if any object
 // except such a function depends on it. A kept function also keeps the functions on which
 // it depends.
 const ownFunctionsSQL = `-- migrations.ownFunctions
-with recursive own as (
-    select p.oid
+with recursive present as (
+    select p.oid,
+           p.pronamespace = 'leat'::pg_catalog.regnamespace
+               and exists (select from leat.sql_functions s where p.oid::pg_catalog.regprocedure::text <> all (s.signatures)) as applications
     from pg_catalog.pg_proc p
     where p.pronamespace in ('leat'::pg_catalog.regnamespace, 'leat_core'::pg_catalog.regnamespace)
       and not exists (
@@ -23,6 +25,8 @@ with recursive own as (
           where e.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass
             and e.objid = p.oid
             and e.deptype = 'e')
+), own as (
+    select oid from present where not applications
 ), uses as (
     select d.refobjid as used,
            case when d.classid = d.refclassid then d.objid end as by_function
@@ -43,10 +47,11 @@ select p.oid::pg_catalog.regprocedure::text as signature,
        array(
            select case when a.grantee = 0 then 'public' else a.grantee::pg_catalog.regrole::text end
                || case when a.is_grantable then ' with grant option' else '' end
-           from pg_catalog.aclexplode(p.proacl) a
+           from pg_catalog.aclexplode(coalesce(p.proacl, case when applications then pg_catalog.acldefault('f', p.proowner) end)) a
            where a.grantee <> p.proowner) as grantees,
-       own.oid in (select oid from kept) as kept
-from own
+       applications or p.oid in (select oid from kept) as kept,
+       applications
+from present
 join pg_catalog.pg_proc p using (oid)
 order by 1`
 
@@ -88,14 +93,20 @@ type function struct {
 	Signature string
 	Name      string   // with its schema
 	Grantees  []string // as they follow "grant execute ... to"
-	Kept      bool     // another object depends on it
+	Kept      bool     // it must not be dropped
+
+	Applications bool // it is the application's
 }
 
 const recordSQL = `-- migrations.record
-insert into leat.sql_functions (digest)
-values ($1)
+insert into leat.sql_functions (digest, signatures)
+values ($1, array(
+    select p.oid::regprocedure::text from pg_catalog.pg_proc p where p.pronamespace = 'leat'::regnamespace
+    except
+    select unnest($2::text[])))
 on conflict (singleton) do update
 set digest = excluded.digest,
+    signatures = excluded.signatures,
     at = clock_timestamp()`
 
 // replaceFunctions replaces the functions, and records their digest.
@@ -112,7 +123,13 @@ func replaceFunctions(ctx context.Context, tx pgx.Tx, want target) error {
 	if err := dropFunctions(ctx, tx, before); err != nil {
 		return err
 	}
-	aside, err := setAside(ctx, tx, want.functions)
+	applications := []string{}
+	for _, f := range before {
+		if f.Applications {
+			applications = append(applications, f.Signature)
+		}
+	}
+	aside, err := setAside(ctx, tx, want.functions, applications)
 	if err != nil {
 		return err
 	}
@@ -130,7 +147,7 @@ func replaceFunctions(ctx context.Context, tx pgx.Tx, want target) error {
 	if err := grantRights(ctx, tx); err != nil {
 		return err
 	}
-	_, err = tx.Exec(ctx, recordSQL, want.digest)
+	_, err = tx.Exec(ctx, recordSQL, want.digest, applications)
 	return err
 }
 
@@ -167,7 +184,9 @@ func restoreGrants(ctx context.Context, tx pgx.Tx, before []function) error {
 	bySignature, byName := map[string][]string{}, map[string][]string{}
 	for _, f := range before {
 		bySignature[f.Signature] = f.Grantees
-		byName[f.Name] = append(byName[f.Name], f.Grantees...)
+		if !f.Applications {
+			byName[f.Name] = append(byName[f.Name], f.Grantees...)
+		}
 	}
 	var script strings.Builder
 	for _, f := range now {

@@ -73,7 +73,7 @@ func TestFunctionsInUseAreKept(t *testing.T) {
 		create function public.elsewhere() returns int begin atomic select leat.foreign_use(); end;
 		create function leat.unused() returns int language sql as 'select 1'`)
 	replace(t, pool, "-- changed")
-	require.Equal(t, "foreign_use,inner,outer,refuse", text(t, pool,
+	require.Equal(t, "foreign_use,inner,outer,refuse,unused", text(t, pool,
 		"select string_agg(proname, ',' order by proname) from pg_proc where pronamespace = 'leat'::regnamespace"))
 }
 

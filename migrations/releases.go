@@ -26,6 +26,8 @@ type format struct {
 	version int64
 	// fingerprint has a line "name: member, member" for each relation and enum.
 	fingerprint string
+	// functions has a line with the signature of each function in schema leat.
+	functions string
 }
 
 var (
@@ -33,9 +35,13 @@ var (
 	fingerprint1 string
 	//go:embed releases/format2.txt
 	fingerprint2 string
+	//go:embed releases/format1_functions.txt
+	functions1 string
+	//go:embed releases/format2_functions.txt
+	functions2 string
 
-	format1 = &format{version: 26, fingerprint: fingerprint1}
-	format2 = &format{version: 7, fingerprint: fingerprint2}
+	format1 = &format{version: 26, fingerprint: fingerprint1, functions: functions1}
+	format2 = &format{version: 7, fingerprint: fingerprint2, functions: functions2}
 )
 
 // members returns "relation column type" for each column, and "enum label" for each label.

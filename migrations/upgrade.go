@@ -45,6 +45,7 @@ func (u *upgrade) run(ctx context.Context) error {
 const upgradeSettingsSQL = `-- migrations.upgradeSettings
 set local lock_timeout = '1s';
 set local statement_timeout = 0;
+set local search_path = '';
 do $$
 begin
     set local client_connection_check_interval = '1s';
@@ -142,6 +143,9 @@ insert into leat.schema_versions (version_id, is_applied, checksum)
 select $1, true, $2
 where not exists (select from known)`
 
+const recordSignaturesSQL = `-- migrations.recordSignatures
+update leat.sql_functions set signatures = regexp_split_to_array($1, '\r?\n')`
+
 // apply applies migrations, and records their checksums and those of all earlier ones.
 func (u *upgrade) apply(ctx context.Context, pending []migration) error {
 	if len(pending) == 0 && u.have.version > 0 {
@@ -149,6 +153,11 @@ func (u *upgrade) apply(ctx context.Context, pending []migration) error {
 	}
 	if err := u.exec(ctx, "create schema leat", bootstrapSQL); err != nil {
 		return err
+	}
+	if u.have.format != nil {
+		if _, err := u.tx.Exec(ctx, recordSignaturesSQL, u.have.format.functions); err != nil {
+			return err
+		}
 	}
 	if u.have.format == format1 {
 		if err := u.convertFormat1(ctx); err != nil {
@@ -173,7 +182,7 @@ func (u *upgrade) apply(ctx context.Context, pending []migration) error {
 // finish runs the parts of migrations that need the new functions.
 func (u *upgrade) finish(ctx context.Context, applied []migration) error {
 	for _, m := range applied {
-		hook := fmt.Sprintf("leat_core.after_migration_%d()", m.version)
+		hook := "leat_core." + fmt.Sprintf("after_migration_%d()", m.version)
 		var exists bool
 		if err := u.tx.QueryRow(ctx, `select to_regprocedure($1) is not null`, hook).Scan(&exists); err != nil {
 			return err

@@ -3,6 +3,7 @@
 
 update leat.channels set plain = plain; -- the trigger computes it
 
+alter table leat.checkpoint_runs replica identity full; -- a publication for all tables demands one
 update leat.checkpoint_runs r set cause = e.data from leat.events e where r.state = 3 and e.position = r.delivery;
 
 -- Format 1 looked up the response to a duplicate in the log. The copies of a publish have its time.

@@ -27,7 +27,7 @@ begin
                                   open_circuit,close_circuit,declare_link,alter_link,delete_link,sweep,make_partitions}')
                    and 'leat.channels'::regtype <> all (p.proargtypes) as documented
         from pg_proc p
-        where p.pronamespace = 'leat'::regnamespace
+        where p.pronamespace = 'leat'::regnamespace and p.oid::regprocedure::text in (select unnest(s.signatures) from leat.sql_functions s)
     loop
         if not f.documented then
             begin
