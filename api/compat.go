@@ -58,11 +58,6 @@ func (p DeadLetterPage) AppendJSON(b []byte) []byte { return mustAppend(b, p) }
 // AppendJSON implements Appender.
 //
 // Deprecated: Use Append.
-func (e Event) AppendJSON(b []byte) []byte { return mustAppend(b, e) }
-
-// AppendJSON implements Appender.
-//
-// Deprecated: Use Append.
 func (p EventPage) AppendJSON(b []byte) []byte { return mustAppend(b, p) }
 
 // AppendJSON implements Appender.

@@ -2,58 +2,34 @@ package api
 
 import (
 	"encoding/json"
-	"mime"
-	"strings"
 
-	"leat/api/internal/strict"
+	"leat/eventstore/wire"
+)
+
+type (
+	// Event is an event of the log.
+	Event = wire.Event
+	// Content is the part of a stored message that its publisher wrote.
+	Content = wire.Content
 )
 
 // ContentJSON is the content type of a message whose publisher gave none.
-const ContentJSON = "application/json"
-
-// Content is the part of a stored message that its publisher wrote.
-type Content struct {
-	Payload       json.RawMessage `json:"payload,omitempty" doc:"the published bytes, if they are a JSON value with a JSON content type"`
-	PayloadBase64 *[]byte         `json:"payloadBase64,omitempty" doc:"the published bytes, if payload is absent"`
-	ContentType   string          `json:"contentType,omitempty"`
-	Headers       json.RawMessage `json:"headers,omitempty"`
-}
+const ContentJSON = wire.ContentJSON
 
 // NewContent makes the content of a message. It puts the payload into the field that keeps its
 // bytes: Payload for JSON, and PayloadBase64 for all other payloads.
 func NewContent(payload []byte, contentType string, headers json.RawMessage) Content {
-	c := Content{ContentType: contentType, Headers: headers}
-	if IsJSON(contentType) && embeddable(payload) {
-		c.Payload = payload
-	} else {
-		c.PayloadBase64 = &payload
-	}
-	return c
-}
-
-// Bytes returns the payload as it was published.
-func (c Content) Bytes() []byte {
-	if c.PayloadBase64 != nil {
-		return *c.PayloadBase64
-	}
-	return c.Payload
+	return wire.NewContent(payload, contentType, headers)
 }
 
 // IsJSON reports whether a content type stands for JSON: application/json or a +json suffix,
 // with or without parameters.
-func IsJSON(contentType string) bool {
-	if contentType == ContentJSON || contentType == "" {
-		return true
-	}
-	media, _, err := mime.ParseMediaType(contentType)
-	return err == nil && (media == ContentJSON || strings.HasSuffix(media, "+json"))
-}
+func IsJSON(contentType string) bool { return wire.IsJSON(contentType) }
 
-// embeddable reports whether the bytes stay the same inside another JSON document. A decoder
-// drops white space around a value, and replaces bytes that are not UTF-8.
-func embeddable(payload []byte) bool {
-	return len(payload) > 0 && !isSpace(payload[0]) && !isSpace(payload[len(payload)-1]) &&
-		strict.Valid(payload)
-}
+// Marshal returns the JSON of a type of this package. Payloads keep their bytes.
+func Marshal(v any) ([]byte, error) { return Append(nil, v) }
 
-func isSpace(c byte) bool { return c == ' ' || c == '\t' || c == '\r' || c == '\n' }
+// Append is Marshal that appends to b.
+func Append(b []byte, v any) ([]byte, error) { return wire.Append(b, v) }
+
+func mustAppend(b []byte, v any) []byte { return wire.MustAppend(b, v) }

@@ -117,6 +117,11 @@ type ArchiveResult struct {
 	Position eventstore.Position `json:"position" doc:"position of the log.archived event"`
 }
 
+// LogTransactions says where a range of the log cannot be cut.
+type LogTransactions struct {
+	Spans [][2]eventstore.Position `json:"spans" nullable:"false" doc:"first and last positions of transactions whose events have different times; neighbours are merged, so that there are at most 1,000"`
+}
+
 // LogOf makes the JSON type of the log's state.
 func LogOf(state eventstore.LogState, seal *Seal) Log {
 	log := Log{Begin: state.Begin, Seal: seal, Partitions: make([]LogPartition, len(state.Partitions))}

@@ -6,6 +6,7 @@ import (
 	"net/url"
 
 	"leat/api"
+	"leat/eventstore"
 )
 
 // Log returns the partitions and other properties of the log in the database.
@@ -21,6 +22,12 @@ func (c *Client) SealLog(ctx context.Context) (api.SealResult, error) {
 // NoteArchive records that an archive contains a range of the log.
 func (c *Client) NoteArchive(ctx context.Context, r api.ArchivedRange) (api.ArchiveResult, error) {
 	return call[api.ArchiveResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "archived"}, body: r})
+}
+
+// LogTransactions returns the spans of the transactions in a range of the log.
+func (c *Client) LogTransactions(ctx context.Context, from, to eventstore.Position) (api.LogTransactions, error) {
+	query := url.Values{"from": {from.String()}, "to": {to.String()}}
+	return call[api.LogTransactions](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log", "transactions"}, query: query})
 }
 
 // VerifyLog compares a page of the log with its seals. It begins at the start of the log,

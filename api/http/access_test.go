@@ -117,6 +117,7 @@ GET /v1/republishes/{id}: operator auditor
 POST /v1/republishes/{id}/resume: operator
 GET /v1/log: operator auditor
 POST /v1/log/seal: operator
+GET /v1/log/transactions: operator
 POST /v1/log/archived: operator
 POST /v1/log/verify: operator auditor
 GET /v1/stats: operator auditor

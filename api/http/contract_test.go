@@ -180,6 +180,8 @@ func TestContract(t *testing.T) {
 	call(200, "POST", "/v1/log/verify", "")
 	sealed := read[api.SealResult](call(200, "POST", "/v1/log/seal", "")).Seal
 	call(200, "POST", "/v1/log/verify?expect="+sealed.Digest, "")
+	call(200, "GET", "/v1/log/transactions?from=1&to="+sealed.To.String(), "")
+	call(422, "GET", "/v1/log/transactions?from=2&to=1", "")
 	archived := `{"from":1,"to":` + sealed.To.String() + `,"events":1,"file":"f","sha256":"` + sealed.Digest + `","digest":"`
 	first := call(200, "POST", "/v1/log/archived", archived+sealed.Digest+`"}`)
 	require.Equal(t, first.body, call(200, "POST", "/v1/log/archived", archived+sealed.Digest+`"}`).body)

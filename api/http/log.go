@@ -97,6 +97,30 @@ func (s *server) chainPoint(c *call) (eventstore.ChainPoint, error) {
 	return point, nil
 }
 
+var logTransactionsDoc = operation{
+	id: "listLogTransactions", summary: "List the spans of transactions in a range of the log; leat archive stores them",
+	query: []parameter{
+		query[eventstore.Position]("from", "first position; required"),
+		query[eventstore.Position]("to", "last position; required"),
+	},
+	answers: ok[api.LogTransactions]("The spans."),
+}
+
+func (s *server) logTransactions(c *call) error {
+	from, to := c.query.position("from"), c.query.position("to")
+	if from == 0 {
+		return invalid("from", "must be a position of the log")
+	}
+	if to < from {
+		return invalid("to", "must be a position of the log, and not before from")
+	}
+	spans, err := s.Log.Store.Transactions(c.ctx(), from, to)
+	if err != nil {
+		return err
+	}
+	return c.answer(http.StatusOK, api.LogTransactions{Spans: spans})
+}
+
 var noteArchiveDoc = operation{
 	id: "noteArchive", summary: "Record that an archive has a range of the log; leat archive does this",
 	about:   "This appends a log.archived event. Repeating it appends nothing.",

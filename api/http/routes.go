@@ -97,6 +97,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 
 		{get, "/v1/log", access.Read, s.getLog, getLogDoc},
 		{post, "/v1/log/seal", access.Operate, s.seal, sealDoc},
+		{get, "/v1/log/transactions", access.Operate, s.logTransactions, logTransactionsDoc},
 		{post, "/v1/log/archived", access.Operate, s.noteArchive, noteArchiveDoc},
 		{post, "/v1/log/verify", access.Read, s.verifyLog, verifyLogDoc},
 

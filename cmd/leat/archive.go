@@ -9,8 +9,8 @@ import (
 
 	"leat/api"
 	"leat/api/client"
-	"leat/cmd/leat/internal/archive"
 	"leat/eventstore"
+	"leat/eventstore/archive"
 )
 
 func archiveCommand(c *cli) *cobra.Command {
@@ -38,7 +38,7 @@ func archiveCommand(c *cli) *cobra.Command {
 		}
 		var at, end atomic.Int64
 		done := follow(c.ctx(), "archiving", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
-		manifest, added, err := archive.Write(c.ctx(), c.broker, *to, format, func(to, settled eventstore.Position) {
+		manifest, added, err := archive.Write(c.ctx(), archiveSource{c.broker}, *to, format, func(to, settled eventstore.Position) {
 			at.Store(int64(to))
 			end.Store(int64(settled))
 		})

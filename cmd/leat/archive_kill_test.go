@@ -21,7 +21,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/cmd/leat/internal/archive"
+	"leat/eventstore/archive"
 	"leat/migrations/dbtest"
 )
 

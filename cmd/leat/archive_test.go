@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/cmd/leat/internal/archive"
 	"leat/eventstore"
+	"leat/eventstore/archive"
 	"leat/migrations/dbtest"
 )
 

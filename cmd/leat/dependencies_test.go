@@ -50,7 +50,7 @@ var homes = map[string][]string{
 	"github.com/lmittmann/tint":              {"cmd"},
 	"github.com/schollz/progressbar/":        {"cmd"},
 	"go.yaml.in/yaml/":                       {"api/internal/strict", "cmd"},
-	"github.com/parquet-go/":                 {"cmd/leat/internal/archive"},
+	"github.com/parquet-go/":                 {"eventstore/archive"},
 	"golang.org/x/term":                      {"cmd"},
 	"github.com/stretchr/":                   {"migrations/dbtest"},
 	"go.uber.org/goleak":                     {"migrations/dbtest"},

@@ -7,9 +7,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/cmd/leat/internal/archive"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/archive"
 )
 
 // eraseResult is the answer of leat erase.
@@ -115,7 +115,9 @@ func (c *call) eraseInLog(request api.EraseRequest) (api.Erasure, error) {
 // eraseInArchive erases messages in an archive. The log names those that it has lost, too. It
 // returns their number.
 func (c *call) eraseInArchive(request api.EraseRequest, dir string) (only int, err error) {
-	found, err := archive.Find(dir, request)
+	found, err := archive.Find(dir, archive.Selection{
+		MessageIDs: request.MessageIDs, Channel: request.Channel, RoutingKey: request.RoutingKey, Headers: request.Headers,
+	})
 	if err != nil {
 		return 0, err
 	}
@@ -132,6 +134,6 @@ func (c *call) eraseInArchive(request api.EraseRequest, dir string) (only int, e
 			return 0, err
 		}
 	}
-	_, _, err = archive.Write(c.ctx(), c.broker, dir, "", func(_, _ eventstore.Position) {})
+	_, _, err = archive.Write(c.ctx(), archiveSource{c.broker}, dir, "", func(_, _ eventstore.Position) {})
 	return len(found), err
 }

@@ -13,10 +13,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/api"
-	"leat/api/client"
-	"leat/cmd/leat/internal/archive"
 	"leat/eventstore"
+	"leat/eventstore/archive"
+	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 )
 
@@ -26,41 +25,42 @@ func TestMain(m *testing.M) { os.Exit(dbtest.Main(m)) }
 // of the line before, all in one page of the chain.
 type log [][]byte
 
-func (l log) SealLog(context.Context) (api.SealResult, error) { return api.SealResult{}, nil }
+func (l log) Seal(context.Context) (eventstore.Position, error) { return 0, nil }
 
-func (l log) VerifyLog(_ context.Context, cursor, _ string) (api.ChainPage, error) {
-	if cursor != "" {
-		return api.ChainPage{}, nil
+func (l log) Verify(_ context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+	if after.To > 0 {
+		return eventstore.ChainPage{}, nil
 	}
 	end := eventstore.Position(len(l))
-	return api.ChainPage{
-		Seals: 1, Events: int64(len(l)), From: 1, To: end, Seal: end + 1, SettledPosition: end + 1,
-		Digest:   eventstore.Digest(sha256.Sum256([]byte("digest"))).String(),
-		Previous: eventstore.Digest{}.String(),
+	return eventstore.ChainPage{
+		Seals: 1, Events: int64(len(l)), Settled: end + 1,
+		End: eventstore.ChainPoint{To: end, Seal: end + 1, Digest: sha256.Sum256([]byte("digest"))},
 	}, nil
 }
 
-func (l log) StreamEvents(context.Context, client.EventsFilter) iter.Seq2[api.Event, error] {
-	return func(func(api.Event, error) bool) {} // nothing was erased
+func (l log) Erasures(context.Context, eventstore.Position) iter.Seq2[wire.Event, error] {
+	return func(func(wire.Event, error) bool) {} // nothing was erased
 }
 
-func (l log) CopyEvents(_ context.Context, w io.Writer, _ client.EventsFilter, _ client.CopyConfig) (eventstore.Position, error) {
+func (l log) Transactions(_ context.Context, _, _ eventstore.Position) ([][2]eventstore.Position, error) {
+	return nil, nil
+}
+
+func (l log) Copy(_ context.Context, w io.Writer, _, _ eventstore.Position) error {
 	for len(l) > 0 {
 		n := min(len(l), 7) // some lines at once, as from a broker
 		if _, err := w.Write(bytes.Join(l[:n], nil)); err != nil {
-			return 0, err
+			return err
 		}
 		l = l[n:]
 	}
-	return 0, nil
+	return nil
 }
 
-func (l log) NoteArchive(context.Context, api.ArchivedRange) (api.ArchiveResult, error) {
-	return api.ArchiveResult{}, nil
-}
+func (l log) Note(context.Context, eventstore.ArchivedRange) error { return nil }
 
 // logOf numbers events and makes their lines.
-func logOf(events ...api.Event) (l log) {
+func logOf(events ...wire.Event) (l log) {
 	for i, e := range events {
 		e.Position = eventstore.Position(i + 1)
 		if e.At.IsZero() {
@@ -84,7 +84,7 @@ func read(t require.TestingT, dir string) (lines log, err error) {
 	if h, ok := t.(*testing.T); ok {
 		h.Helper()
 	}
-	err = archive.Read(dir, 0, 0, func(e *api.Event, line []byte) (bool, error) {
+	err = archive.Read(dir, 0, 0, func(e *wire.Event, line []byte) (bool, error) {
 		lines = append(lines, append(bytes.Clone(line), '\n'))
 		if same := e.AppendLine(nil); !bytes.Equal(same, lines[len(lines)-1]) {
 			return false, fmt.Errorf("%.1000q beside the line %.1000q", same, line)

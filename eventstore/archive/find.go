@@ -8,14 +8,22 @@ import (
 	"math/big"
 	"slices"
 
-	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/wire"
 )
+
+// Selection selects messages as an erasure does: by their ids, or by all other fields that are set.
+type Selection struct {
+	MessageIDs []eventstore.MessageID
+	Channel    string
+	RoutingKey *string
+	Headers    json.RawMessage
+}
 
 // Find returns the messages of the archive that a request would erase in the log. The log may
 // have lost them. For a copy, it returns the origin. Messages that are erased already do not
 // count.
-func Find(dir string, r api.EraseRequest) ([]eventstore.MessageID, error) {
+func Find(dir string, r Selection) ([]eventstore.MessageID, error) {
 	wanted, err := headersOf(r.Headers)
 	if err != nil {
 		return nil, fmt.Errorf("read headers: %w", err)
@@ -24,7 +32,7 @@ func Find(dir string, r api.EraseRequest) ([]eventstore.MessageID, error) {
 		found   []eventstore.MessageID
 		origins = map[eventstore.MessageID]bool{} // of copies that match
 	)
-	err = Read(dir, 0, 0, func(e *api.Event, _ []byte) (bool, error) {
+	err = Read(dir, 0, 0, func(e *wire.Event, _ []byte) (bool, error) {
 		switch eventstore.Kind(e.Kind) {
 		case eventstore.MessagePublished:
 			if chosen(&r, e, 0) && kept(e, wanted) {
@@ -46,7 +54,7 @@ func Find(dir string, r api.EraseRequest) ([]eventstore.MessageID, error) {
 		return found, err
 	}
 	low := slices.Min(slices.Collect(maps.Keys(origins)))
-	err = Read(dir, max(eventstore.Position(low), 1), 0, func(e *api.Event, _ []byte) (bool, error) {
+	err = Read(dir, max(eventstore.Position(low), 1), 0, func(e *wire.Event, _ []byte) (bool, error) {
 		id := eventstore.MessageID(e.Position)
 		if origins[id] && e.Kind == string(eventstore.MessagePublished) {
 			delete(origins, id)
@@ -61,7 +69,7 @@ func Find(dir string, r api.EraseRequest) ([]eventstore.MessageID, error) {
 
 // chosen reports whether a request selects the message with an index in an event, apart from
 // its headers.
-func chosen(r *api.EraseRequest, e *api.Event, i int) bool {
+func chosen(r *Selection, e *wire.Event, i int) bool {
 	if r.MessageIDs != nil {
 		return slices.Contains(r.MessageIDs, e.Messages[i])
 	}
@@ -70,7 +78,7 @@ func chosen(r *api.EraseRequest, e *api.Event, i int) bool {
 
 // keyOf returns the routing key of a message in an event. Copies with different keys have them
 // in the data.
-func keyOf(e *api.Event, i int) string {
+func keyOf(e *wire.Event, i int) string {
 	if e.RoutingKey != nil {
 		return *e.RoutingKey
 	}
@@ -84,7 +92,7 @@ func keyOf(e *api.Event, i int) string {
 }
 
 // kept reports whether a published message is not erased, and has the wanted headers.
-func kept(e *api.Event, wanted map[string]any) bool {
+func kept(e *wire.Event, wanted map[string]any) bool {
 	headers, err := headersOf(e.Headers)
 	if _, gone := headers["leat-erased"]; err != nil || (gone && len(e.Bytes()) == 0) {
 		return false

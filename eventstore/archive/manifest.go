@@ -40,11 +40,15 @@ type File struct {
 	// The file was written anew without the messages that this event, or an earlier one, has
 	// erased. 0: never.
 	Erased eventstore.Position `json:"erased,omitempty"`
+
+	// The positions after which a transaction continues, as a PostgreSQL multirange. A restore
+	// does not end there. Empty if the broker could not tell.
+	Transactions string `json:"transactions,omitempty"`
 }
 
 // cursor returns the point of the chain after the file.
-func (f *File) cursor() string {
-	return eventstore.ChainPoint{To: f.To, Digest: f.Digest, Seal: f.Seal}.String()
+func (f *File) cursor() eventstore.ChainPoint {
+	return eventstore.ChainPoint{To: f.To, Digest: f.Digest, Seal: f.Seal}
 }
 
 // Open reads the manifest of an archive, and checks that its files exist. Without a manifest, it

@@ -9,16 +9,15 @@ import (
 	"path/filepath"
 	"slices"
 
-	"leat/api"
-	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/wire"
 )
 
 // erased maps each erased message to the position of its message.erased event.
 type erased map[eventstore.MessageID]eventstore.Position
 
 // note adds the messages of a message.erased event.
-func (gone erased) note(e *api.Event) {
+func (gone erased) note(e *wire.Event) {
 	if e.Kind == string(eventstore.MessageErased) {
 		for _, id := range e.Messages {
 			gone[id] = e.Position
@@ -27,12 +26,12 @@ func (gone erased) note(e *api.Event) {
 }
 
 // headers returns the headers of an erased message, with the same bytes as in the log.
-func (gone erased) headers(e *api.Event) string {
+func (gone erased) headers(e *wire.Event) string {
 	return fmt.Sprintf(`{"leat-erased": %d}`, gone[eventstore.MessageID(e.Position)])
 }
 
 // holds reports whether an event still has the contents of an erased message.
-func (gone erased) holds(e *api.Event) bool {
+func (gone erased) holds(e *wire.Event) bool {
 	return e.Kind == string(eventstore.MessagePublished) && gone[eventstore.MessageID(e.Position)] > 0 &&
 		(len(e.Bytes()) > 0 || string(e.Headers) != gone.headers(e))
 }
@@ -45,7 +44,7 @@ func (m *Manifest) erase(ctx context.Context, from Source, dir string, since eve
 		if f.To <= m.Erased || f.To > since {
 			continue
 		}
-		err := f.each(dir, func(e *api.Event, _ []byte) error {
+		err := f.each(dir, func(e *wire.Event, _ []byte) error {
 			gone.note(e)
 			return nil
 		})
@@ -53,8 +52,7 @@ func (m *Manifest) erase(ctx context.Context, from Source, dir string, since eve
 			return err
 		}
 	}
-	filter := client.EventsFilter{From: max(since, m.Erased) + 1, Kinds: []eventstore.Kind{eventstore.MessageErased}}
-	for e, err := range from.StreamEvents(ctx, filter) {
+	for e, err := range from.Erasures(ctx, max(since, m.Erased)+1) {
 		if err != nil {
 			return fmt.Errorf("ask which messages were erased: %w", err)
 		}
@@ -81,7 +79,7 @@ func (m *Manifest) rewrite(ctx context.Context, from Source, dir string, i int, 
 		return nil
 	}
 	found := false
-	err := old.each(dir, func(e *api.Event, _ []byte) error {
+	err := old.each(dir, func(e *wire.Event, _ []byte) error {
 		if found = gone.holds(e); found {
 			return errStop
 		}
@@ -97,9 +95,9 @@ func (m *Manifest) rewrite(ctx context.Context, from Source, dir string, i int, 
 	f.Erased = last
 	f.Name = f.name()
 	err = f.pack(dir, old.Events, func(w io.Writer) error {
-		return old.each(dir, func(e *api.Event, line []byte) error {
+		return old.each(dir, func(e *wire.Event, line []byte) error {
 			if gone.holds(e) {
-				e.Content = api.NewContent(nil, e.ContentType, []byte(gone.headers(e)))
+				e.Content = wire.NewContent(nil, e.ContentType, []byte(gone.headers(e)))
 				_, err := w.Write(e.AppendLine(nil))
 				return err
 			}

@@ -15,40 +15,40 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
-	"leat/api"
-	"leat/cmd/leat/internal/archive"
 	"leat/eventstore"
+	"leat/eventstore/archive"
+	"leat/eventstore/wire"
 	"leat/migrations/dbtest"
 )
 
 // message is a message.published with a payload.
-func message(payload []byte, contentType, headers string) api.Event {
-	e := api.Event{Kind: string(eventstore.MessagePublished), Channel: "orders", Priority: new(0)}
-	e.Content = api.NewContent(payload, contentType, json.RawMessage(headers))
+func message(payload []byte, contentType, headers string) wire.Event {
+	e := wire.Event{Kind: string(eventstore.MessagePublished), Channel: "orders", Priority: new(0)}
+	e.Content = wire.NewContent(payload, contentType, json.RawMessage(headers))
 	return e
 }
 
 // edges are events with every member, with none, and with values at the edges of both.
-func edges() (events []api.Event) {
+func edges() (events []wire.Event) {
 	for _, kind := range eventstore.Kinds() {
-		events = append(events, api.Event{Kind: string(kind)})
+		events = append(events, wire.Event{Kind: string(kind)})
 	}
 	late, early := time.Date(9999, 12, 31, 23, 59, 59, 999_999_000, time.UTC), time.Date(1, 1, 1, 0, 0, 0, 1000, time.UTC)
 	events = append(events,
-		api.Event{Kind: "of.a_later_version", At: early, DueAt: &early, ExpiresAt: &late},
-		api.Event{Kind: "k", Channel: "Wähler/日本", Actor: "<ä> & \u2028 \" \\ \x7f", RoutingKey: new(""), Priority: new(9)},
-		api.Event{Kind: "k", RoutingKey: new("é.👍"), Priority: new(-1), Offset: new(eventstore.Offset(0)), Delivery: math.MaxInt64},
-		api.Event{Kind: "k", Offset: new(eventstore.Offset(math.MaxInt64)), Messages: []eventstore.MessageID{1}, Origins: []eventstore.MessageID{math.MaxInt64, 1}},
-		api.Event{Kind: "k", Ranges: [][2]eventstore.MessageID{{1, 1}, {5, math.MaxInt64}}},
-		api.Event{Kind: "k", Data: json.RawMessage(`null`), Content: api.Content{Headers: json.RawMessage(`{"of a copy": 1e400}`)}},
-		api.Event{Kind: "k", Data: json.RawMessage(`{"b": [1.10, "\u00e4"], "a": {"b": 9007199254740993}}`)},
+		wire.Event{Kind: "of.a_later_version", At: early, DueAt: &early, ExpiresAt: &late},
+		wire.Event{Kind: "k", Channel: "Wähler/日本", Actor: "<ä> & \u2028 \" \\ \x7f", RoutingKey: new(""), Priority: new(9)},
+		wire.Event{Kind: "k", RoutingKey: new("é.👍"), Priority: new(-1), Offset: new(eventstore.Offset(0)), Delivery: math.MaxInt64},
+		wire.Event{Kind: "k", Offset: new(eventstore.Offset(math.MaxInt64)), Messages: []eventstore.MessageID{1}, Origins: []eventstore.MessageID{math.MaxInt64, 1}},
+		wire.Event{Kind: "k", Ranges: [][2]eventstore.MessageID{{1, 1}, {5, math.MaxInt64}}},
+		wire.Event{Kind: "k", Data: json.RawMessage(`null`), Content: wire.Content{Headers: json.RawMessage(`{"of a copy": 1e400}`)}},
+		wire.Event{Kind: "k", Data: json.RawMessage(`{"b": [1.10, "\u00e4"], "a": {"b": 9007199254740993}}`)},
 		message(nil, "", "{}"),
 		message([]byte{}, "text/plain", `{"a":"b"}`),
-		message([]byte(`null`), api.ContentJSON, "{}"),
-		message([]byte(`{"a": 1.0,`+"\n"+` "b":"\u00e4"}`), api.ContentJSON, "{}"), // in base64, since it has a line feed
-		message([]byte(` {"a":1} `), api.ContentJSON, "{}"),
-		message([]byte(`{"a":`), api.ContentJSON, "{}"),
-		message([]byte("\"\xff\""), api.ContentJSON, "{}"),
+		message([]byte(`null`), wire.ContentJSON, "{}"),
+		message([]byte(`{"a": 1.0,`+"\n"+` "b":"\u00e4"}`), wire.ContentJSON, "{}"), // in base64, since it has a line feed
+		message([]byte(` {"a":1} `), wire.ContentJSON, "{}"),
+		message([]byte(`{"a":`), wire.ContentJSON, "{}"),
+		message([]byte("\"\xff\""), wire.ContentJSON, "{}"),
 		message([]byte(`"ä< >&"`), "application/cloudevents+json; charset=utf-8", `{"ä": ["<>&"]}`),
 		message([]byte{0, 0xff, '\n'}, "application/octet-stream", "{}"),
 	)
@@ -56,7 +56,7 @@ func edges() (events []api.Event) {
 	for i := range 10_000 {
 		many = append(many, eventstore.MessageID(i*i+1))
 	}
-	return append(events, api.Event{Kind: "k", Messages: many, Origins: many}, api.Event{Kind: "k", Actor: "after many"})
+	return append(events, wire.Event{Kind: "k", Messages: many, Origins: many}, wire.Event{Kind: "k", Actor: "after many"})
 }
 
 // G8: what goes in comes out, byte for byte, of both formats.
@@ -81,13 +81,13 @@ func TestG8ArchiveOfManyAndOfLarge(t *testing.T) {
 	random := rand.NewChaCha8([32]byte{1})
 	noise := make([]byte, dbtest.Rounds(2, 16)<<20)
 	_, _ = random.Read(noise) // never fails
-	events := []api.Event{
+	events := []wire.Event{
 		message(noise, "application/octet-stream", "{}"),
-		message([]byte(`"`+strings.Repeat("ä", dbtest.Rounds(1, 6)<<20)+`"`), api.ContentJSON, "{}"),
+		message([]byte(`"`+strings.Repeat("ä", dbtest.Rounds(1, 6)<<20)+`"`), wire.ContentJSON, "{}"),
 	}
 	long := strings.Repeat("with a name that is not short ", 70) // a dictionary ends at 1 MiB
 	for i := range 1_100 {
-		e := message([]byte("1"), api.ContentJSON, "{}")
+		e := message([]byte("1"), wire.ContentJSON, "{}")
 		e.Channel, e.Actor = fmt.Sprintf("channel %d of very many, %s", i, long), fmt.Sprint("actor ", i%1000)
 		events = append(events, e)
 	}
@@ -117,7 +117,7 @@ func TestG8ArchiveOfAnything(t *testing.T) {
 	})
 }
 
-func anyEvent() *rapid.Generator[api.Event] {
+func anyEvent() *rapid.Generator[wire.Event] {
 	text := rapid.OneOf(rapid.Just(""), rapid.SampledFrom([]string{"a", "b", "orders"}), rapid.String())
 	ids := rapid.SliceOfN(rapid.Map(rapid.Int64Range(1, math.MaxInt64), func(id int64) eventstore.MessageID { return eventstore.MessageID(id) }), 0, 5)
 	at := rapid.Map(rapid.Int64Range(-62_135_596_800_000_000, 253_402_300_799_999_999), func(micros int64) time.Time { return time.UnixMicro(micros).UTC() })
@@ -129,8 +129,8 @@ func anyEvent() *rapid.Generator[api.Event] {
 		return text
 	})
 	payload := rapid.OneOf(rapid.SliceOf(rapid.Byte()), rapid.Map(document, func(d json.RawMessage) []byte { return d }))
-	return rapid.Custom(func(t *rapid.T) api.Event {
-		e := api.Event{
+	return rapid.Custom(func(t *rapid.T) wire.Event {
+		e := wire.Event{
 			At: at.Draw(t, "at"), Kind: string(rapid.SampledFrom(eventstore.Kinds()).Draw(t, "kind")),
 			Channel: text.Draw(t, "channel"), Actor: text.Draw(t, "actor"), Messages: ids.Draw(t, "messages"), Origins: ids.Draw(t, "origins"),
 			Delivery:   eventstore.Position(rapid.Int64Range(0, math.MaxInt64).Draw(t, "delivery")),
@@ -152,8 +152,8 @@ func anyEvent() *rapid.Generator[api.Event] {
 			e.Data = document.Draw(t, "data")
 		}
 		if rapid.Bool().Draw(t, "with a payload") {
-			contentType := rapid.SampledFrom([]string{"", api.ContentJSON, "text/plain", "a/b+json", "no type"}).Draw(t, "type")
-			e.Content = api.NewContent(payload.Draw(t, "payload"), contentType, e.Headers)
+			contentType := rapid.SampledFrom([]string{"", wire.ContentJSON, "text/plain", "a/b+json", "no type"}).Draw(t, "type")
+			e.Content = wire.NewContent(payload.Draw(t, "payload"), contentType, e.Headers)
 		}
 		return e
 	})

@@ -7,8 +7,8 @@ import (
 
 	"github.com/parquet-go/parquet-go"
 
-	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/wire"
 )
 
 // columns describes the table of a Parquet file: a column for each member of an event, with its name
@@ -71,7 +71,7 @@ const (
 type row struct{ values parquet.Row }
 
 // rowOf appends the values of an event to a row. The row shares the bytes of the event.
-func rowOf(r parquet.Row, e *api.Event) parquet.Row {
+func rowOf(r parquet.Row, e *wire.Event) parquet.Row {
 	b := row{r}
 	b.required(colPosition, parquet.Int64Value(int64(e.Position)))
 	b.required(colAt, parquet.Int64Value(e.At.UnixMicro()))
@@ -131,8 +131,8 @@ func (r *row) ids(column, n int, at func(i int) eventstore.MessageID) {
 
 // eventOf returns the event of a row. The event shares the bytes of the row. A row with other columns
 // is an error.
-func eventOf(r parquet.Row) (*api.Event, error) {
-	e := &api.Event{}
+func eventOf(r parquet.Row) (*wire.Event, error) {
+	e := &wire.Event{}
 	var payload *[]byte
 	found := 0
 	r.Range(func(column int, values []parquet.Value) bool {
@@ -167,12 +167,12 @@ func eventOf(r parquet.Row) (*api.Event, error) {
 		return nil, fmt.Errorf("a row of %d columns, not %d", found, colCount)
 	}
 	if payload != nil {
-		e.Content = api.NewContent(*payload, e.ContentType, e.Headers)
+		e.Content = wire.NewContent(*payload, e.ContentType, e.Headers)
 	}
 	return e, nil
 }
 
-func setValue(e *api.Event, column int, v parquet.Value) {
+func setValue(e *wire.Event, column int, v parquet.Value) {
 	switch column {
 	case colPosition:
 		e.Position = eventstore.Position(v.Int64())

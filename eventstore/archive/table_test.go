@@ -12,10 +12,9 @@ import (
 	"github.com/parquet-go/parquet-go"
 	"github.com/stretchr/testify/require"
 
-	"leat/api"
-	"leat/api/client"
-	"leat/cmd/leat/internal/archive"
 	"leat/eventstore"
+	"leat/eventstore/archive"
+	"leat/eventstore/wire"
 )
 
 // What docs/operations/archives.md says that readers find.
@@ -59,9 +58,9 @@ const tableColumns = `message columns {
 // which readers leave groups out; and none where those would be long or wrong.
 func TestParquetTable(t *testing.T) {
 	t.Parallel()
-	events := make([]api.Event, 1_100)
+	events := make([]wire.Event, 1_100)
 	for i := range events {
-		events[i] = message(fmt.Append(nil, i), api.ContentJSON, "{}")
+		events[i] = message(fmt.Append(nil, i), wire.ContentJSON, "{}")
 	}
 	table, done := openTable(t, logOf(events...))
 	defer done()
@@ -92,9 +91,9 @@ func TestParquetTable(t *testing.T) {
 // The library's own reader of Go types reads it too.
 func TestParquetByColumns(t *testing.T) {
 	t.Parallel()
-	e := message([]byte(`{"order":4711}`), api.ContentJSON, `{"a":1}`)
+	e := message([]byte(`{"order":4711}`), wire.ContentJSON, `{"a":1}`)
 	e.At, e.RoutingKey = time.UnixMicro(1_800_000_000_000_001).UTC(), new("k")
-	table, done := openTable(t, logOf(e, api.Event{
+	table, done := openTable(t, logOf(e, wire.Event{
 		Kind: "message.acked", At: e.At, Messages: []eventstore.MessageID{1, 7},
 		Ranges: [][2]eventstore.MessageID{{1, 2}},
 	}))
@@ -142,9 +141,9 @@ type meanwhile struct {
 	do func()
 }
 
-func (l meanwhile) CopyEvents(ctx context.Context, w io.Writer, f client.EventsFilter, config client.CopyConfig) (eventstore.Position, error) {
+func (l meanwhile) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position) error {
 	l.do()
-	return l.log.CopyEvents(ctx, w, f, config)
+	return l.log.Copy(ctx, w, from, to)
 }
 
 // Two runs do not write into one archive at once. What a run left that was killed is

@@ -10,7 +10,7 @@ import (
 
 	"github.com/parquet-go/parquet-go"
 
-	"leat/api"
+	"leat/eventstore/wire"
 )
 
 // Bounds of the memory for writing, and of the bytes that a reader needs for one row.
@@ -66,7 +66,7 @@ func (w *parquetWriter) Write(lines []byte) (int, error) {
 }
 
 func (w *parquetWriter) add(line []byte) error {
-	var e api.Event
+	var e wire.Event
 	if err := json.Unmarshal(line, &e); err != nil {
 		return fmt.Errorf("read an event: %w", err)
 	}
@@ -86,7 +86,7 @@ func (w *parquetWriter) add(line []byte) error {
 	return w.pass()
 }
 
-func (w *parquetWriter) lineOf(e *api.Event) []byte {
+func (w *parquetWriter) lineOf(e *wire.Event) []byte {
 	w.line = e.AppendLine(w.line[:0])
 	return w.line
 }
@@ -122,7 +122,7 @@ func (w *parquetWriter) Close() error {
 	})
 }
 
-func (parquetCodec) read(file *os.File, visit func(e *api.Event, line []byte) error) error {
+func (parquetCodec) read(file *os.File, visit func(e *wire.Event, line []byte) error) error {
 	info, err := file.Stat()
 	if err != nil {
 		return err
@@ -147,7 +147,7 @@ func (parquetCodec) read(file *os.File, visit func(e *api.Event, line []byte) er
 }
 
 // readGroup reads a row group in batches.
-func readGroup(group parquet.RowGroup, visit func(e *api.Event, line []byte) error) (err error) {
+func readGroup(group parquet.RowGroup, visit func(e *wire.Event, line []byte) error) (err error) {
 	from := group.Rows()
 	defer func() { err = errors.Join(err, from.Close()) }()
 	rows := make([]parquet.Row, batchRows)

@@ -9,19 +9,26 @@ import (
 	"io"
 	"iter"
 	"os"
+	"strings"
 
-	"leat/api"
-	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/wire"
 )
 
-// Source is a broker with the log to archive. *client.Client implements it.
+// Source is a broker with the log to archive.
 type Source interface {
-	SealLog(ctx context.Context) (api.SealResult, error)
-	VerifyLog(ctx context.Context, cursor, expect string) (api.ChainPage, error)
-	CopyEvents(ctx context.Context, w io.Writer, f client.EventsFilter, config client.CopyConfig) (eventstore.Position, error)
-	StreamEvents(ctx context.Context, f client.EventsFilter) iter.Seq2[api.Event, error]
-	NoteArchive(ctx context.Context, r api.ArchivedRange) (api.ArchiveResult, error)
+	// Seal seals the log, and returns the last sealed position.
+	Seal(ctx context.Context) (eventstore.Position, error)
+	// Verify verifies the next page of the chain. The zero point stands for its beginning.
+	Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error)
+	// Copy writes the events of a range, one on each line.
+	Copy(ctx context.Context, w io.Writer, from, to eventstore.Position) error
+	// Transactions is eventstore.Store.Transactions, or nil if the broker is too old for it.
+	Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error)
+	// Erasures yields the message.erased events from a position on.
+	Erasures(ctx context.Context, from eventstore.Position) iter.Seq2[wire.Event, error]
+	// Note is eventstore.Store.NoteArchive.
+	Note(ctx context.Context, r eventstore.ArchivedRange) error
 }
 
 // Write seals the log, and archives everything up to the last seal. It also erases the messages that
@@ -42,13 +49,13 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 	if format == "" {
 		format = m.lastFormat()
 	}
-	sealed, err := from.SealLog(ctx)
+	sealed, err := from.Seal(ctx)
 	if err != nil {
 		return m, 0, err
 	}
 	since := m.last()
-	if len(m.Files) == 0 && sealed.Seal != nil { // what was erased before is erased in the new files
-		since, m.Erased = sealed.Seal.To, sealed.Seal.To
+	if len(m.Files) == 0 { // what was erased before is erased in the new files
+		since, m.Erased = sealed, sealed
 	}
 	for _, f := range m.Files { // a run may have ended before it noted its last file
 		if err := note(ctx, from, &f); err != nil && !left(err) {
@@ -56,7 +63,7 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 		}
 	}
 	for cursor, more := m.end(), true; more; added++ {
-		page, err := from.VerifyLog(ctx, cursor, "")
+		page, err := from.Verify(ctx, cursor)
 		if err != nil {
 			return m, added, err
 		}
@@ -69,7 +76,7 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 		}
 		f, err := writeFile(ctx, from, dir, format, &page)
 		if err != nil {
-			return m, added, fmt.Errorf("archive positions %d to %d: %w", page.From, page.To, err)
+			return m, added, fmt.Errorf("archive positions %d to %d: %w", f.From, f.To, err)
 		}
 		m.Files = append(m.Files, f)
 		if err := m.save(dir); err != nil {
@@ -78,24 +85,24 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 		if err := note(ctx, from, &f); err != nil {
 			return m, added, err
 		}
-		progress(page.To, page.SettledPosition)
-		cursor, more = f.cursor(), page.NextCursor != ""
+		progress(f.To, page.Settled)
+		cursor, more = f.cursor(), page.More
 	}
 	return m, added, m.erase(ctx, from, dir, since)
 }
 
-// end returns the point of the chain after the archive, or "" for the beginning of the chain.
-func (m *Manifest) end() string {
+// end returns the point of the chain after the archive, or the zero point for the beginning of the chain.
+func (m *Manifest) end() eventstore.ChainPoint {
 	if len(m.Files) == 0 {
-		return ""
+		return eventstore.ChainPoint{}
 	}
 	return m.Files[len(m.Files)-1].cursor()
 }
 
 // note appends a log.archived event about a file.
 func note(ctx context.Context, from Source, f *File) error {
-	_, err := from.NoteArchive(ctx, api.ArchivedRange{
-		From: f.From, To: f.To, Events: f.Events, File: f.Name, SHA256: f.SHA256.String(), Digest: f.Digest.String(), Erased: f.Erased,
+	err := from.Note(ctx, eventstore.ArchivedRange{
+		From: f.From, To: f.To, Events: f.Events, File: f.Name, SHA256: f.SHA256, Digest: f.Digest, Erased: f.Erased,
 	})
 	if err != nil {
 		return fmt.Errorf("note the file %s in the log: %w", f.Name, err)
@@ -106,25 +113,28 @@ func note(ctx context.Context, from Source, f *File) error {
 // left reports whether the broker does not know a seal. The seal may have left the log with its
 // partition. If the archive belongs to another log, the next verification finds that.
 func left(err error) bool {
-	p, ok := errors.AsType[*api.Problem](err)
-	return ok && p.Code == eventstore.InvalidField
+	return errors.Is(err, &eventstore.Error{Code: eventstore.InvalidField})
 }
 
 // writeFile copies the events of a page of the chain to a file.
-func writeFile(ctx context.Context, from Source, dir string, format Format, page *api.ChainPage) (File, error) {
-	f := File{Format: format, From: page.From, To: page.To, Seal: page.Seal}
+func writeFile(ctx context.Context, from Source, dir string, format Format, page *eventstore.ChainPage) (File, error) {
+	f := File{
+		Format: format, From: page.Begin.To + 1, To: page.End.To,
+		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest,
+	}
 	f.Name = f.name()
-	var err error
-	if f.Digest, err = eventstore.ParseDigest(page.Digest); err != nil {
+	spans, err := from.Transactions(ctx, f.From, f.To)
+	if err != nil {
 		return f, err
 	}
-	if f.Previous, err = eventstore.ParseDigest(page.Previous); err != nil {
-		return f, err
+	if spans != nil {
+		ranges := make([]string, len(spans))
+		for i, span := range spans {
+			ranges[i] = fmt.Sprintf("[%d,%d)", span[0], span[1])
+		}
+		f.Transactions = "{" + strings.Join(ranges, ",") + "}"
 	}
-	err = f.pack(dir, page.Events, func(w io.Writer) error {
-		_, err := from.CopyEvents(ctx, w, client.EventsFilter{From: page.From, To: page.To}, client.CopyConfig{})
-		return err
-	})
+	err = f.pack(dir, page.Events, func(w io.Writer) error { return from.Copy(ctx, w, f.From, f.To) })
 	return f, err
 }
 
@@ -158,7 +168,7 @@ func (f *File) pack(dir string, events int64, lines func(io.Writer) error) error
 // this, so an error of the Parquet library must not go unnoticed.
 func proof(file *os.File, lines eventstore.Digest) error {
 	sum := sha256.New()
-	err := Parquet.codec().read(file, func(_ *api.Event, line []byte) error {
+	err := Parquet.codec().read(file, func(_ *wire.Event, line []byte) error {
 		sum.Write(line)
 		sum.Write([]byte{'\n'})
 		return nil

@@ -1,26 +1,25 @@
 package archive
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 
-	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/wire"
 )
 
 // Read visits the events from position first to position last, each with its line. 0 means no
 // bound. Read checks the digest of a file before it visits the events of the file.
-func Read(dir string, first, last eventstore.Position, visit func(e *api.Event, line []byte) (more bool, err error)) error {
-	m, err := Open(dir)
+func Read(dir string, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
+	m, err := openFilled(dir)
 	if err != nil {
 		return err
-	}
-	if len(m.Files) == 0 {
-		return fmt.Errorf("there is no archive in %s: it has no %s that names a file", dir, manifestName)
 	}
 	if begin := m.Files[0].From; first > 0 && first < begin {
 		return fmt.Errorf("the archive begins at position %d", begin)
@@ -32,10 +31,11 @@ func Read(dir string, first, last eventstore.Position, visit func(e *api.Event, 
 		if err := f.verify(dir); err != nil {
 			return err
 		}
-		err := f.each(dir, func(e *api.Event, line []byte) error {
+		err := f.each(dir, func(e *wire.Event, line []byte) error {
 			if e.Position < first || (last > 0 && e.Position > last) {
 				return nil
 			}
+			e.Kind = currentKind(e)
 			more, err := visit(e, line)
 			if err == nil && !more {
 				return errStop
@@ -50,6 +50,26 @@ func Read(dir string, first, last eventstore.Position, visit func(e *api.Event, 
 		}
 	}
 	return nil
+}
+
+// openFilled is Open for an archive that must have files.
+func openFilled(dir string) (Manifest, error) {
+	m, err := Open(dir)
+	if err == nil && len(m.Files) == 0 {
+		err = fmt.Errorf("there is no archive in %s: it has no %s that names a file", dir, manifestName)
+	}
+	return m, err
+}
+
+// currentKind returns today's name of an event's kind. Format 1 had other names for some.
+func currentKind(e *wire.Event) string {
+	if rest, renamed := strings.CutPrefix(e.Kind, "replay."); renamed {
+		return "republish." + rest
+	}
+	if e.Kind == string(eventstore.MessageRecovered) && bytes.HasPrefix(e.Data, []byte(`{"to":`)) {
+		return string(eventstore.MessageRedriven)
+	}
+	return e.Kind
 }
 
 // verify compares the digest of a file with the manifest. For a damaged NDJSON file, the error has
@@ -72,7 +92,7 @@ func (f *File) verify(dir string) error {
 		return fmt.Errorf("%s is not what was archived: its SHA-256 differs from the manifest's", path)
 	}
 	last := f.From - 1
-	err = f.each(dir, func(e *api.Event, _ []byte) error {
+	err = f.each(dir, func(e *wire.Event, _ []byte) error {
 		last = e.Position
 		return nil
 	})
@@ -86,7 +106,7 @@ func (f *File) verify(dir string) error {
 var errStop = errors.New("enough")
 
 // each visits the events of a file until an error.
-func (f *File) each(dir string, visit func(e *api.Event, line []byte) error) (err error) {
+func (f *File) each(dir string, visit func(e *wire.Event, line []byte) error) (err error) {
 	file, err := os.Open(filepath.Join(dir, f.Name))
 	if err != nil {
 		return err
@@ -96,7 +116,7 @@ func (f *File) each(dir string, visit func(e *api.Event, line []byte) error) (er
 		events int64
 		failed error // of visit
 	)
-	err = f.Format.codec().read(file, func(e *api.Event, line []byte) error {
+	err = f.Format.codec().read(file, func(e *wire.Event, line []byte) error {
 		events++
 		failed = visit(e, line)
 		return failed

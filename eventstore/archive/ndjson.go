@@ -2,20 +2,26 @@ package archive
 
 import (
 	"bufio"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
 
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 	"github.com/klauspost/compress/zstd"
 
-	"leat/api"
+	"leat/eventstore/wire"
 )
 
 // maxLine is larger than any event: a payload has at most 64 MiB, in base64.
 const maxLine = 256 << 20
 
-type ndjsonCodec struct{}
+// anyPayload accepts every payload that the broker embeds as JSON.
+var anyPayload = json.JoinOptions(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+
+type ndjsonCodec struct {
+	skip func(line []byte) bool // lines that read need not decode or visit; nil: none
+}
 
 func (ndjsonCodec) extension() string { return ".ndjson.zst" }
 
@@ -23,7 +29,7 @@ func (ndjsonCodec) write(to io.Writer) (io.WriteCloser, error) {
 	return zstd.NewWriter(to, zstd.WithEncoderConcurrency(1))
 }
 
-func (ndjsonCodec) read(file *os.File, visit func(e *api.Event, line []byte) error) error {
+func (c ndjsonCodec) read(file *os.File, visit func(e *wire.Event, line []byte) error) error {
 	packed, err := zstd.NewReader(file, zstd.WithDecoderConcurrency(1))
 	if err != nil {
 		return err
@@ -32,8 +38,11 @@ func (ndjsonCodec) read(file *os.File, visit func(e *api.Event, line []byte) err
 	lines := bufio.NewScanner(packed)
 	lines.Buffer(make([]byte, 1<<16), maxLine)
 	for lines.Scan() {
-		var e api.Event
-		if err := json.Unmarshal(lines.Bytes(), &e); err != nil {
+		if c.skip != nil && c.skip(lines.Bytes()) {
+			continue
+		}
+		var e wire.Event
+		if err := json.Unmarshal(lines.Bytes(), &e, anyPayload); err != nil {
 			return fmt.Errorf("read an event: %w", err)
 		}
 		if err := visit(&e, lines.Bytes()); err != nil {

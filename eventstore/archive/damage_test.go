@@ -11,9 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/api"
-	"leat/cmd/leat/internal/archive"
 	"leat/eventstore"
+	"leat/eventstore/archive"
+	"leat/eventstore/wire"
 )
 
 // damaged is an archive of one file to do harm to.
@@ -28,11 +28,11 @@ type damaged struct {
 
 func toDamage(t *testing.T, format archive.Format) *damaged {
 	t.Helper()
-	var events []api.Event
+	var events []wire.Event
 	for i := range 300 {
-		e := message(fmt.Appendf(nil, `{"order":%d}`, i), api.ContentJSON, fmt.Sprintf(`{"n":"%x"}`, sha256.Sum256([]byte{byte(i)})))
+		e := message(fmt.Appendf(nil, `{"order":%d}`, i), wire.ContentJSON, fmt.Sprintf(`{"n":"%x"}`, sha256.Sum256([]byte{byte(i)})))
 		e.RoutingKey = new(fmt.Sprint("k.", i%7))
-		events = append(events, e, api.Event{Kind: string(eventstore.MessageAcked), Messages: []eventstore.MessageID{eventstore.MessageID(i + 1)}})
+		events = append(events, e, wire.Event{Kind: string(eventstore.MessageAcked), Messages: []eventstore.MessageID{eventstore.MessageID(i + 1)}})
 	}
 	d := &damaged{t: t, dir: t.TempDir(), lines: logOf(events...)}
 	m, err := write(t, d.lines, d.dir, format)

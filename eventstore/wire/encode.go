@@ -1,4 +1,4 @@
-package api
+package wire
 
 import (
 	"bytes"
@@ -10,10 +10,7 @@ import (
 	jsonv1 "github.com/go-json-experiment/json/v1"
 )
 
-// Marshal returns the JSON of a type of this package. Payloads keep their bytes.
-func Marshal(v any) ([]byte, error) { return Append(nil, v) }
-
-// Append appends the result of Marshal to b.
+// Append appends the JSON of v to b. Raw values keep their bytes.
 func Append(b []byte, v any) ([]byte, error) {
 	e := encoders.Get().(*encoder) // the pool has only encoders
 	defer func() {
@@ -35,8 +32,8 @@ func Append(b []byte, v any) ([]byte, error) {
 	return append(b, text[begin:]...), nil
 }
 
-// mustAppend is Append for types that can always be written as JSON.
-func mustAppend(b []byte, v any) []byte {
+// MustAppend is Append for types that can always be written as JSON.
+func MustAppend(b []byte, v any) []byte {
 	b, err := Append(b, v)
 	if err != nil {
 		panic(err)

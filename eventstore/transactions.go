@@ -1,0 +1,58 @@
+package eventstore
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// Events do not name their transaction, but PostgreSQL's rows do. That is lost for rows which were
+// rewritten: by a restore, an erasure, or the conversion from format 1. Configurations and relays
+// work in subtransactions, whose ids are younger than that of their closing event.
+const transactionsSQL = `-- eventstore.transactions
+with transactions as (
+    select age(e.xmin) as age, min(e.position) as first, max(e.position) as last, min(e.at) <> max(e.at) as spread,
+           bool_or(e.kind in ('config.applied', 'relay.advanced')) as nested
+    from (
+        select e.xmin, e.position, e.at, e.kind, e.payload is null as bare from leat.events e where e.position between $1 and $2
+        union all
+        (select e.xmin, e.position, e.at, e.kind, e.payload is null from leat.events e where e.position > $2 order by e.position limit 100000)
+    ) e
+    where e.position > coalesce((select h.restored from leat.home h), 0)
+      and not (e.kind = 'message.published' and e.bare)
+      and not (e.kind = 'message.redriven' and e.position <= coalesce((select f.last_position from leat.format1_log f), 0))
+    group by 1
+), spans as (
+    select range_agg(int8range(t.first, t.last)) as spans
+    from (
+        select case when t.nested then min(t.first) over (order by t.age) else t.first end as first, t.last, t.spread or t.nested as counts
+        from transactions t
+    ) t
+    where t.counts and t.first <= $2
+)
+select min(lower(s.span)), max(upper(s.span))
+from (select span, ntile(1000) over (order by span) as tile from spans, unnest(spans) span) s
+group by s.tile
+order by s.tile`
+
+// Transactions returns the first and last positions of the transactions that begin in a range of
+// the log. It leaves out those whose events all have the same time, which identifies them.
+// Neighbouring spans are merged so that there are at most 1,000.
+func (s *Store) Transactions(ctx context.Context, from, to Position) (spans [][2]Position, err error) {
+	err = s.inLog(ctx, func(tx pgx.Tx) error {
+		rows, err := tx.Query(ctx, transactionsSQL, from, to)
+		if err != nil {
+			return err
+		}
+		spans, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (span [2]Position, err error) {
+			err = row.Scan(&span[0], &span[1])
+			return span, err
+		})
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list the transactions of the log: %w", FromPg(err))
+	}
+	return spans, nil
+}
