@@ -14,6 +14,7 @@ type Mirror struct {
 	Failure    string     `json:"failure,omitempty" doc:"why the mirror has stopped; it tries again by itself"`
 	FailedAt   *time.Time `json:"failedAt,omitempty"`
 	DeclaredAt time.Time  `json:"declaredAt"`
+	Lost       int64      `json:"lost,omitempty" doc:"number of messages, or positions of the log, that retention removed before the target had them"`
 }
 
 // MirrorList lists all mirrors by name.

@@ -73,6 +73,7 @@ type Point struct {
 	CreatedAt  time.Time           `json:"createdAt"`
 	Partitions []PointPartition    `json:"partitions,omitempty" nullable:"false" doc:"partitions of a group"`
 	Members    []PointMember       `json:"members" nullable:"false" doc:"consumers that read with the point now"`
+	Lost       int64               `json:"lost,omitempty" doc:"number of messages from next on that retention has removed; readers get offset_gone until the point is reset"`
 
 	Age Duration `json:"age" deprecated:"true" doc:"deprecated: use lagSeconds"`
 }

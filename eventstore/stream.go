@@ -201,6 +201,7 @@ type Point struct {
 	Lag        int64         // messages from Next on that are still in the stream
 	Age        time.Duration // age of the oldest of these messages; 0 if there are none
 	Members    []PointMember
+	Lost       int64 // messages from Next on that retention has removed
 }
 
 // PointPartition is the position of a point in one partition. A point without a group has

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
 )
@@ -20,7 +21,11 @@ type Mirror struct {
 	Failure    string // why the mirror has stopped; "" while it works
 	FailedAt   *time.Time
 	DeclaredAt time.Time
+	Lost       int64 // offsets or positions that retention removed before the target had them
 }
+
+// Pool returns the connections to the primary, on which mirrors keep their checkpoints.
+func (q *Queries) Pool() *pgxpool.Pool { return q.pool }
 
 const mirrorColumns = `
 select m.name,
@@ -31,8 +36,11 @@ select m.name,
        m.mirrored_at,
        coalesce(m.failure, ''),
        m.failed_at,
-       m.declared_at
+       m.declared_at,
+       coalesce(k.lost, 0) + greatest(0, coalesce(s.first_offset, (select b.first_position from leat.log_begin b)) - m.next)
 from leat.mirrors m
+left join leat.mirror_checkpoints k on k.target = m.target and k.declared_at = m.declared_at
+left join leat.streams s on s.channel_id = m.channel_id
 left join leat.channels c on c.id = m.channel_id
 left join leat.stream_ends e on e.channel_id = m.channel_id`
 

@@ -129,6 +129,7 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 		}
 	}
 	p.Lag = int64(p.End - max(p.Next.Offset, first))
+	p.Lost = int64(max(first-p.Next.Offset, 0))
 	p.Age = max(p.Age, 0)
 	return p, nil
 }

@@ -57,6 +57,7 @@ var streamGauges = []gauge[queries.ChannelStatus]{
 
 var pointGauges = []gauge[eventstore.Point]{
 	{"stream_point_lag_messages", "Messages that are not committed.", func(p *eventstore.Point) float64 { return float64(p.Lag) }},
+	{"stream_point_lost_messages", "Uncommitted messages that retention has removed.", func(p *eventstore.Point) float64 { return float64(p.Lost) }},
 	{"stream_point_paused", "1: the replication point is paused.", func(p *eventstore.Point) float64 { return flag(p.Paused != "") }},
 	{"stream_point_lag_seconds", "Age of the oldest message that is not committed.", func(p *eventstore.Point) float64 { return p.Age.Seconds() }},
 }
@@ -68,6 +69,7 @@ var relayGauges = []gauge[queries.Relay]{
 
 var mirrorGauges = []gauge[queries.Mirror]{
 	{"mirror_lag_messages", "Messages, or positions of the log, that are not at the target yet.", func(m *queries.Mirror) float64 { return float64(m.Lag) }},
+	{"mirror_lost_messages", "Messages, or positions of the log, that retention removed before the target had them.", func(m *queries.Mirror) float64 { return float64(m.Lost) }},
 	{"mirror_failed", "1: the mirror cannot write to its target.", func(m *queries.Mirror) float64 { return flag(m.Failure != "") }},
 }
 

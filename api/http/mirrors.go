@@ -102,7 +102,7 @@ func (s *server) skipMirror(c *call) error {
 
 func mirrorOf(m *queries.Mirror) api.Mirror {
 	return api.Mirror{
-		Mirror: m.Name, Stream: m.Stream, Log: m.Stream == "", Target: m.Target, Next: m.Next, Lag: m.Lag,
+		Mirror: m.Name, Stream: m.Stream, Log: m.Stream == "", Target: m.Target, Next: m.Next, Lag: m.Lag, Lost: m.Lost,
 		MirroredAt: utc(m.MirroredAt), Failure: m.Failure, FailedAt: utc(m.FailedAt), DeclaredAt: m.DeclaredAt.UTC(),
 	}
 }

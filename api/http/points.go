@@ -151,7 +151,7 @@ func (s *server) answerPoint(c *call, status int) error {
 
 func pointOf(p *eventstore.Point) api.Point {
 	wire := api.Point{
-		Stream: p.Stream, Point: p.Name, Epoch: p.Next.Epoch, Next: p.Next.Offset, End: p.End, Lag: p.Lag,
+		Stream: p.Stream, Point: p.Name, Epoch: p.Next.Epoch, Next: p.Next.Offset, End: p.End, Lag: p.Lag, Lost: p.Lost,
 		LagSeconds: api.SecondsOf(p.Age), Age: api.Duration(p.Age),
 		Paused: p.Paused, CreatedAt: p.CreatedAt.UTC(), Members: make([]api.PointMember, len(p.Members)),
 	}

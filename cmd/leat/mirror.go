@@ -32,7 +32,7 @@ func mirrorDeclareCommand(c *cli) *cobra.Command {
 	flags.BoolVar(&spec.Log, "log", false, "copy all events of the log, instead of a stream")
 	flags.StringVar(&spec.Target, "to", "", "where the copies go: nats://host:4222/STREAM or kafka://host:9092/topic, with TLS nats+tls:// or kafka+tls://; "+
 		"instead of a password, it has the name of a variable in the environment of the broker: nats://user:LEAT_MIRROR_PASSWORD@host:4222/STREAM")
-	flags.StringVar(&spec.From, "from", "earliest", "earliest, or latest, which leaves out what exists already")
+	flags.StringVar(&spec.From, "from", "", "earliest, which also refills an emptied target, or latest, which leaves out what exists already (default: after the last copy, or earliest)")
 	cmd.RunE = c.remote(func(c *call) error {
 		if spec.Log == (spec.Stream != "") || spec.Target == "" {
 			return wrongUsage(cmd, "give --stream or --log, and --to")
@@ -56,7 +56,7 @@ func mirrorListCommand(c *cli) *cobra.Command {
 				t.row("MIRROR", "SOURCE", "TARGET", "NEXT", "LAG", "FAILURE")
 				for i := range mirrors {
 					m := &mirrors[i]
-					t.row(m.Mirror, mirrored(m), plain(m.Target), m.Next, m.Lag, orNone(m.Failure))
+					t.row(m.Mirror, mirrored(m), plain(m.Target), m.Next, lagOf(m.Lag, m.Lost), orNone(m.Failure))
 				}
 			})
 		}),
@@ -120,7 +120,7 @@ func (c *call) mirror(m *api.Mirror, err error) error {
 		t.row("source", mirrored(m))
 		t.row("target", plain(m.Target))
 		t.row("next", m.Next)
-		t.row("lag", m.Lag)
+		t.row("lag", lagOf(m.Lag, m.Lost))
 		t.row("failure", orNone(m.Failure))
 		t.row("declared at", m.DeclaredAt)
 	})

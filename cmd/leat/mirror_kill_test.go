@@ -68,7 +68,10 @@ func (n *natsNodes) start(i int) {
 		routes = append(routes, "nats://127.0.0.1:"+port)
 	}
 	cmd := exec.CommandContext(n.t.Context(), n.program, "-a", "127.0.0.1", "-p", n.ports[i], "-n", fmt.Sprint("n", i), "-js",
-		"-sd", filepath.Join(n.dir, strconv.Itoa(i)), "--cluster_name", "c", "--cluster", routes[i], "--routes", strings.Join(routes, ","))
+		"-sd", filepath.Join(n.dir, strconv.Itoa(i)))
+	if len(routes) > 1 {
+		cmd.Args = append(cmd.Args, "--cluster_name", "c", "--cluster", routes[i], "--routes", strings.Join(routes, ","))
+	}
 	require.NoError(n.t, cmd.Start())
 	n.running[i] = cmd
 	n.t.Cleanup(func() { n.kill(i) })

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"fmt"
+
 	"github.com/spf13/cobra"
 
 	"leat/api"
@@ -34,7 +36,7 @@ func pointListCommand(c *cli) *cobra.Command {
 				t.row("POINT", "NEXT", "LAG", "AGE", "PARTITIONS", "READERS", "PAUSED")
 				for i := range page.Points {
 					p := &page.Points[i]
-					t.row(p.Point, p.Next, p.Lag, age(p.LagSeconds), max(1, len(p.Partitions)), len(p.Members), orNone(p.Paused))
+					t.row(p.Point, p.Next, lagOf(p.Lag, p.Lost), age(p.LagSeconds), max(1, len(p.Partitions)), len(p.Members), orNone(p.Paused))
 				}
 			})
 		}),
@@ -124,6 +126,14 @@ func startFlags(cmd *cobra.Command, otherwise string) *api.PointStart {
 	return &start
 }
 
+// lagOf shows the lag of a point or mirror, with the messages that it has lost to retention.
+func lagOf(lag, lost int64) any {
+	if lost == 0 {
+		return lag
+	}
+	return fmt.Sprintf("%d (%d lost)", lag, lost)
+}
+
 // point shows a point, unless there was an error.
 func (c *call) point(p *api.Point, err error) error {
 	if err != nil {
@@ -135,7 +145,7 @@ func (c *call) point(p *api.Point, err error) error {
 		t.row("epoch", p.Epoch)
 		t.row("next", p.Next)
 		t.row("end", p.End)
-		t.row("lag", p.Lag)
+		t.row("lag", lagOf(p.Lag, p.Lost))
 		t.row("age", age(p.LagSeconds))
 		if p.Paused != "" {
 			t.row("paused", plain(p.Paused))

@@ -58,6 +58,12 @@ groups:
         annotations:
           summary: The point {{ $labels.point }} of the stream {{ $labels.stream }} is {{ $value | humanizeDuration }} behind.
 
+      - alert: LeatReaderLostMessages
+        expr: max by (stream, point) (leat_stream_point_lost_messages) > 0 or max by (mirror) (leat_mirror_lost_messages) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The point or mirror {{ $labels.point }}{{ $labels.mirror }} has lost {{ $value }} messages to retention.
+
       - alert: LeatLogHeldBack
         expr: max(leat_log_settled_held_seconds) > 60
         labels: {severity: warning}

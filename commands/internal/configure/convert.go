@@ -85,7 +85,7 @@ func MirrorSpec(name string, s spec.MirrorSpec) (catalog.MirrorSpec, error) {
 	if s.From != "" && s.From != "earliest" && s.From != "latest" {
 		return catalog.MirrorSpec{}, invalid("from", "must be earliest or latest")
 	}
-	return catalog.MirrorSpec{Name: name, Stream: s.Stream, Target: s.Target, Latest: s.From == "latest"}, nil
+	return catalog.MirrorSpec{Name: name, Stream: s.Stream, Target: s.Target, Latest: s.From == "latest", Earliest: s.From == "earliest"}, nil
 }
 
 // Permissions converts the JSON form of permissions.

@@ -41,7 +41,10 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
                       </Link>
                     </td>
                     <td class="number">{count(p.next)}</td>
-                    <td class="number">{count(p.lag)}</td>
+                    <td class="number">
+                      {count(p.lag)}
+                      {p.lost ? ` (${count(p.lost)} lost to retention)` : ''}
+                    </td>
                     <td class="number">{p.lag > 0 && span(p.lagSeconds)}</td>
                     <td class="number">{p.members.length}</td>
                     <td>{p.paused}</td>

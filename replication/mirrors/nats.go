@@ -9,8 +9,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
-
-	"leat/commands"
 )
 
 const (
@@ -20,24 +18,27 @@ const (
 	notClustered jetstream.ErrorCode = 10074
 )
 
+var errDuplicate = errors.New("the NATS stream has a message with this id already")
+
 // natsTarget is a stream of NATS JetStream.
 type natsTarget struct {
 	conn   *nats.Conn
 	js     jetstream.JetStream
 	stream jetstream.Stream
 	name   string
-	end    uint64 // sequence of the last message
-	gone   bool   // that message was deleted, so its id is not known
+	// NATS remembers the ids of purged messages for its duplicate window. Until then, ids have a suffix. The expected
+	// sequence still rejects real duplicates.
+	refillUntil time.Time
 }
 
-func openNATS(ctx context.Context, t commands.MirrorTarget, password string) (target, error) {
+func openNATS(ctx context.Context, t Address) (target, error) {
 	scheme := "nats://"
 	if t.TLS {
 		scheme = "tls://"
 	}
 	options := []nats.Option{nats.Name("leat"), nats.ReconnectBufSize(-1)} // a message that cannot be sent now is an error
 	if t.User != "" {
-		options = append(options, nats.UserInfo(t.User, password))
+		options = append(options, nats.UserInfo(t.User, t.Password))
 	}
 	conn, err := nats.Connect(scheme+strings.Join(t.Hosts, ","+scheme), options...)
 	if err != nil {
@@ -71,30 +72,34 @@ func (n *natsTarget) find(ctx context.Context) (err error) {
 
 func (n *natsTarget) close() { n.conn.Close() }
 
-func (n *natsTarget) last(ctx context.Context) (string, error) {
+func (n *natsTarget) ends(ctx context.Context) ([]int64, error) {
 	info, err := n.stream.Info(ctx)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	if n.end = info.State.LastSeq; n.end == 0 {
-		return "", nil
+	return []int64{int64(info.State.LastSeq)}, nil
+}
+
+func (n *natsTarget) tail(ctx context.Context) (found tail, err error) {
+	ctx, cancel := context.WithTimeout(ctx, natsAnswer)
+	defer cancel()
+	found = tail{dense: true, empty: true}
+	if found.ends, err = n.ends(ctx); err != nil || found.blank() {
+		return found, err
 	}
-	m, err := n.stream.GetMsg(ctx, n.end)
+	m, err := n.stream.GetMsg(ctx, uint64(found.ends[0]))
 	if errors.Is(err, jetstream.ErrMsgNotFound) {
-		n.gone = true
-		return "", nil
+		return found, nil
 	}
-	if err != nil {
-		return "", err
+	if err == nil {
+		found.empty = false
+		found.last, err = parsePosition(m.Header.Get(positionHeader))
 	}
-	if id := m.Header.Get(jetstream.MsgIDHeader); id != "" {
-		return id, nil
-	}
-	return "", errForeign
+	return found, err
 }
 
 // write sends all messages before it waits for the first answer.
-func (n *natsTarget) write(ctx context.Context, messages []message) (int, error) {
+func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64) (int, error) {
 	var (
 		answers []jetstream.PubAckFuture
 		failed  error
@@ -102,10 +107,14 @@ func (n *natsTarget) write(ctx context.Context, messages []message) (int, error)
 	for i, m := range messages {
 		out := nats.NewMsg(subject(n.name, m.key))
 		out.Data = m.payload
-		for _, h := range m.headers {
+		for _, h := range m.headers(m.fitsNATS) {
 			out.Header[h.name] = []string{h.value}
 		}
-		answer, err := n.js.PublishMsgAsync(out, jetstream.WithMsgID(m.id), jetstream.WithExpectLastSequence(n.end+uint64(i)))
+		id, after := m.position.String(), uint64(ends[0])+uint64(i)
+		if time.Now().Before(n.refillUntil) {
+			id = fmt.Sprint(id, "@", after+1)
+		}
+		answer, err := n.js.PublishMsgAsync(out, jetstream.WithMsgID(id), jetstream.WithExpectLastSequence(after))
 		if err != nil {
 			failed = err
 			break
@@ -119,7 +128,12 @@ func (n *natsTarget) write(ctx context.Context, messages []message) (int, error)
 		}
 	}
 	if len(answers) > 0 {
+		ends[0] += int64(len(answers))
 		return len(answers), nil
+	}
+	if errors.Is(failed, errDuplicate) && time.Now().After(n.refillUntil) {
+		n.refillUntil = time.Now().Add(n.stream.CachedInfo().Config.Duplicates + writeWithin)
+		return n.write(ctx, messages, ends)
 	}
 	return 0, failed
 }
@@ -134,10 +148,9 @@ func (n *natsTarget) stored(ctx context.Context, answer jetstream.PubAckFuture) 
 		}
 		return err
 	case ack := <-answer.Ok():
-		if ack.Duplicate && !n.gone {
-			return fmt.Errorf("the NATS stream %s has a message with this id already, with sequence %d", n.name, ack.Sequence)
+		if ack.Duplicate {
+			return errDuplicate
 		}
-		n.end = max(n.end, ack.Sequence)
 		return nil
 	}
 }

@@ -1,0 +1,126 @@
+package mirrors
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"leat/eventstore"
+)
+
+const saveWithin = 5 * time.Second
+
+// checkpoint is a row of leat.mirror_checkpoints. Its places are offsets of a stream, or positions of the log.
+type checkpoint struct {
+	epoch eventstore.Position
+	first int64   // the mirror never goes back before it
+	next  int64   // the target had everything before it ...
+	ends  []int64 // ... when it ended here; nil without a checkpoint
+	lost  int64
+}
+
+// state is what the database knows of a mirror and its source.
+type state struct {
+	start    string // earliest, latest or ""
+	next     int64
+	unused   bool // the mirror has copied nothing yet
+	epoch    eventstore.Position
+	retained int64               // the source's first offset or position
+	restored eventstore.Position // the last log.restored event
+	last     checkpoint
+	own      bool // this declaration wrote the checkpoint
+}
+
+// The epoch of the log is the time of its last restore.
+const epochOfMirror = `coalesce(
+        (select leat_core.epoch_of(c.id, c.epoch) from leat.channels c where c.id = m.channel_id),
+        (select (extract(epoch from h.restored_at) * 1000000)::bigint from leat.home h),
+        0)`
+
+const loadSQL = `-- mirrors.load
+select m.start,
+       m.next,
+       m.mirrored_at is null,
+       coalesce(m.failure, ''),
+       ` + epochOfMirror + `,
+       coalesce(s.first_offset, (select b.first_position from leat.log_begin b), 1),
+       coalesce((select h.restored from leat.home h), 0),
+       coalesce(k.epoch, 0),
+       coalesce(k.first, 0),
+       coalesce(k.next, 0),
+       k.ends,
+       coalesce(k.lost, 0),
+       coalesce(k.declared_at = m.declared_at, false)
+from leat.mirrors m
+left join leat.streams s on s.channel_id = m.channel_id
+left join leat.mirror_checkpoints k on k.target = m.target and k.channel_id is not distinct from m.channel_id
+where m.name = $1
+  and m.declared_at = $2`
+
+func (w *worker) load(ctx context.Context) (s state, err error) {
+	err = w.Pool.QueryRow(ctx, loadSQL, w.Name, w.DeclaredAt).Scan(&s.start, &s.next, &s.unused, &w.failure, &s.epoch, &s.retained,
+		&s.restored, &s.last.epoch, &s.last.first, &s.last.next, &s.last.ends, &s.last.lost, &s.own)
+	if err != nil {
+		return s, fmt.Errorf("read the checkpoint: %w", err)
+	}
+	w.saved = s.next
+	return s, nil
+}
+
+// next goes back only if nobody has moved it since it was $3, as a skip does. A place of an earlier epoch is not
+// saved, because it may lie beyond messages that were published after a restore.
+const saveSQL = `-- mirrors.save
+with moved as (
+    update leat.mirrors m
+    set next = case when m.next = $3 then $4 else greatest(m.next, $4) end,
+        mirrored_at = case when m.next < $4 then clock_timestamp() else m.mirrored_at end
+    where m.name = $1
+      and m.declared_at = $2
+      and ` + epochOfMirror + ` = $5
+    returning m.target, m.channel_id
+)
+insert into leat.mirror_checkpoints (target, channel_id, declared_at, next, epoch, first, ends, lost)
+select m.target, m.channel_id, $2, $4, $5, $6, $7, $8
+from moved m
+on conflict (target) do update
+set channel_id = excluded.channel_id,
+    declared_at = excluded.declared_at,
+    next = excluded.next,
+    epoch = excluded.epoch,
+    first = excluded.first,
+    ends = excluded.ends,
+    lost = excluded.lost`
+
+func (w *worker) save(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, saveWithin)
+	defer cancel()
+	tag, err := w.Pool.Exec(ctx, saveSQL, w.Name, w.DeclaredAt, w.saved, w.at.next, w.at.epoch, w.at.first, w.at.ends, w.at.lost)
+	if err != nil {
+		return fmt.Errorf("save the checkpoint: %w", err)
+	}
+	if tag.RowsAffected() == 0 {
+		return errReconnect
+	}
+	w.saved = w.at.next
+	return nil
+}
+
+const reportSQL = `-- mirrors.report
+update leat.mirrors m
+set failure = nullif($3, ''),
+    failed_at = case when $3 <> '' then clock_timestamp() end
+where m.name = $1
+  and m.declared_at = $2`
+
+// report stores why the mirror has stopped, or "" if it works. If that fails, the next report does it.
+func (w *worker) report(ctx context.Context, failure string) {
+	if failure = strings.ToValidUTF8(strings.ReplaceAll(failure, "\x00", ""), "?"); failure == w.failure {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, saveWithin)
+	defer cancel()
+	if _, err := w.Pool.Exec(ctx, reportSQL, w.Name, w.DeclaredAt, failure); err == nil {
+		w.failure = failure
+	}
+}

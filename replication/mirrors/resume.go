@@ -1,0 +1,97 @@
+package mirrors
+
+import (
+	"context"
+	"errors"
+
+	"leat/eventstore"
+)
+
+var (
+	errUnknownPlace = errors.New("the target has had messages, but none is left to resume after: " +
+		"stop the mirror, and declare it with --from earliest or --from latest")
+	errTruncated = errors.New("the target has lost confirmed messages, and they cannot be sent again without repeating others: " +
+		"delete the target to have it refilled, or stop and declare the mirror to accept the gap")
+)
+
+// unknown stands for a place that says nothing about the current source.
+const unknown = -1
+
+// resume decides where copying continues.
+func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint, err error) {
+	at = checkpoint{epoch: s.epoch, first: s.next, ends: found.ends}
+	if s.own {
+		at.first, at.lost = s.last.first, s.last.lost
+	}
+	fresh, floor := s.unused && !s.own, s.next
+	switch truncated := shorter(found.ends, s.last.ends); {
+	case truncated && s.own:
+		if !found.blank() && (found.empty || len(found.ends) > 1) {
+			return at, errTruncated
+		}
+		w.Logger.Warn("the target of a mirror has lost confirmed messages, which are sent again", "mirror", w.Name)
+		floor, s.last = at.first, checkpoint{}
+	case fresh && s.start != "" && found.empty: // the operator asks for a refill
+		found.last, s.last = nil, checkpoint{}
+	case truncated || (found.blank() && !s.own):
+		s.last = checkpoint{}
+	case s.last.ends != nil && found.empty && !shorter(s.last.ends, found.ends):
+		found.last = nil // Kafka's group offset may be from before a refill
+	}
+	if fresh && s.start == "" && found.last == nil && s.last.ends == nil && found.empty && !found.blank() {
+		return at, errUnknownPlace
+	}
+	copied, err := w.copied(ctx, s, found)
+	if err != nil {
+		return at, err
+	}
+	if at.next = max(floor, copied); fresh && s.start != "latest" && copied != unknown {
+		at.next = copied // retention may have passed it while no mirror was declared
+	}
+	if at.next < s.retained {
+		w.Logger.Error("retention has removed messages that the target of a mirror lacks", "mirror", w.Name, "from", at.next, "next", s.retained)
+		at.lost += s.retained - at.next
+		at.first, at.next = s.retained, s.retained
+	}
+	return at, nil
+}
+
+// copied returns the place before which the target has everything, by its last message and by the checkpoint.
+func (w *worker) copied(ctx context.Context, s state, found tail) (next int64, err error) {
+	next = unknown
+	if found.last != nil {
+		if next, err = w.locate(ctx, found.last.Epoch, int64(found.last.Offset)+1, 0); err != nil {
+			return 0, err
+		}
+	}
+	if s.last.ends == nil {
+		return next, nil
+	}
+	var since int64 // messages that arrived after the checkpoint, and are gone
+	if found.last == nil && found.dense {
+		since = found.ends[0] - s.last.ends[0]
+	}
+	counted, err := w.locate(ctx, s.last.epoch, s.last.next, since)
+	return max(next, counted), err
+}
+
+const locateSQL = `-- mirrors.locate
+select case
+           when ` + epochOfMirror + ` = $2 then a.next
+           when m.channel_id is null then least(a.next, (select coalesce(h.restored_after + 1, h.restored) from leat.home h))
+           else coalesce((select least(a.next, p.same_below) from leat.past_epochs p where p.channel_id = m.channel_id and p.epoch = $2), -1)
+       end
+from leat.mirrors m
+cross join lateral (
+    select case when m.channel_id is not null then $3::bigint + $4::bigint else (
+        select coalesce(max(e.position) + 1, $3)
+        from (select e.position from leat.events e where e.position >= $3 order by e.position limit $4) e)
+    end as next
+) a
+where m.name = $1`
+
+// locate returns the place that lies n messages after a place of an epoch. It stops where a restore has ended that epoch.
+func (w *worker) locate(ctx context.Context, epoch eventstore.Position, place, n int64) (next int64, err error) {
+	err = w.Pool.QueryRow(ctx, locateSQL, w.Name, epoch, place, n).Scan(&next)
+	return next, err
+}

@@ -1,0 +1,111 @@
+package mirrors
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/supervise"
+)
+
+// Subscription reads a stream, as replication.Subscription does.
+type Subscription interface {
+	Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error)
+	Close()
+}
+
+// Log reads the durable part of the log.
+type Log interface {
+	// Next waits up to idle for events. It returns them with the position before which it has read everything.
+	Next(ctx context.Context, idle time.Duration) (events []Event, next eventstore.Position, err error)
+}
+
+// Event is an event of the log, encoded for a target.
+type Event struct {
+	Position eventstore.Position
+	At       time.Time
+	Kind     eventstore.Kind
+	Channel  string
+	JSON     []byte
+}
+
+// source reads what a mirror copies.
+type source interface {
+	// next waits up to saveEvery for messages, and returns the place after them.
+	next(ctx context.Context) (messages []message, after int64, err error)
+	close()
+}
+
+func (w *worker) openSource(ctx context.Context, s state) (source, error) {
+	if w.Stream == "" {
+		log, err := w.Follow(ctx, eventstore.Position(w.at.next))
+		return logSource{log, s.epoch, s.restored}, err
+	}
+	request := eventstore.SubscribeRequest{
+		Stream: w.Stream, Actor: "mirror:" + w.Name,
+		Start: eventstore.Start{Kind: eventstore.StartOffset, Epoch: s.epoch, Offset: eventstore.Offset(w.at.next)},
+	}
+	subscription, err := w.Subscribe(ctx, request)
+	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Code == eventstore.OffsetAhead && e.Resume != nil {
+		w.Logger.Error("the target of a mirror has messages that the stream has lost", "mirror", w.Name, "error", err)
+		request.Start.Offset, w.at.next = e.Resume.Offset, int64(e.Resume.Offset)
+		subscription, err = w.Subscribe(ctx, request)
+	}
+	return streamSource{subscription, w.Stream}, err
+}
+
+type streamSource struct {
+	Subscription
+	stream string
+}
+
+func (s streamSource) close() { s.Close() }
+
+func (s streamSource) next(ctx context.Context) ([]message, int64, error) {
+	batch, err := s.Next(ctx, saveEvery)
+	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Code == eventstore.StreamIsClosed && supervise.Sleep(ctx, saveEvery) {
+		return nil, int64(e.Resume.Offset), nil // the target has all of it
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	messages := make([]message, len(batch.Messages))
+	for i, m := range batch.Messages {
+		messages[i] = message{
+			position: eventstore.StreamPosition{Epoch: batch.Next.Epoch, Offset: m.Offset},
+			key:      m.RoutingKey, payload: m.Payload, time: m.PublishedAt, published: m.Headers,
+			own: []header{
+				{"Content-Type", m.ContentType},
+				{"Leat-Stream", s.stream},
+				{"Leat-Message-Id", m.MessageID.String()},
+				{"Leat-Origin-Message-Id", m.OriginMessageID.String()},
+			},
+		}
+	}
+	return messages, int64(batch.Next.Offset), nil
+}
+
+type logSource struct {
+	Log
+	epoch    eventstore.Position
+	restored eventstore.Position // the event that began the epoch
+}
+
+func (logSource) close() {}
+
+func (s logSource) next(ctx context.Context) ([]message, int64, error) {
+	events, after, err := s.Next(ctx, saveEvery)
+	messages := make([]message, len(events))
+	for i, e := range events {
+		if e.Kind == eventstore.LogRestored && e.Position > s.restored {
+			return nil, 0, errors.New("the database was restored: the mirror continues with the new epoch")
+		}
+		messages[i] = message{
+			position: eventstore.StreamPosition{Epoch: s.epoch, Offset: eventstore.Offset(e.Position)},
+			key:      e.Channel, payload: e.JSON, time: e.At,
+			own: []header{{"Content-Type", "application/json"}, {"Leat-Kind", string(e.Kind)}},
+		}
+	}
+	return messages, int64(after), err
+}

@@ -1,0 +1,97 @@
+package mirrors
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"leat/eventstore"
+)
+
+// Address names a stream of NATS JetStream, or a topic of Kafka.
+type Address struct {
+	Kafka    bool // false: NATS
+	TLS      bool
+	User     string
+	Password string
+	Hosts    []string // with their ports
+	Name     string
+}
+
+// message is a copy for a target.
+type message struct {
+	position  eventstore.StreamPosition // for an event, the offset is its position in the log
+	key       string
+	own       []header        // the headers that the mirror adds
+	published json.RawMessage // the publisher's headers
+	payload   []byte
+	time      time.Time
+}
+
+// size estimates the message's bytes on the wire.
+func (m *message) size() int { return 200 + len(m.key) + len(m.published) + len(m.payload) }
+
+// target is a connection to another broker.
+type target interface {
+	// tail inspects the end of the target.
+	tail(ctx context.Context) (tail, error)
+	// ends returns a cheap upper bound of the tail's ends.
+	ends(ctx context.Context) ([]int64, error)
+	// write stores messages in order after ends, and advances ends. Without an error, it has stored at least one.
+	write(ctx context.Context, messages []message, ends []int64) (n int, err error)
+	close()
+}
+
+// tail describes the end of a target.
+type tail struct {
+	last  *eventstore.StreamPosition // of the last copy; nil if the target does not know it
+	ends  []int64                    // by partition; expiry and purges do not lower them
+	dense bool                       // there is one end, which counts the copies
+	empty bool                       // the last message is gone, or there never was one
+}
+
+// blank reports whether the target has never stored a message.
+func (t *tail) blank() bool { return !shorter(nil, t.ends) }
+
+// shorter reports whether some partition ends earlier in a than in b.
+func shorter(a, b []int64) bool {
+	for i, end := range b {
+		if end > 0 && (i >= len(a) || a[i] < end) {
+			return true
+		}
+	}
+	return false
+}
+
+var errForeign = errors.New("the last message of the target is not of a mirror like this one: each mirror needs a target of its own")
+
+func parsePosition(text string) (*eventstore.StreamPosition, error) {
+	position, err := eventstore.ParseStreamPosition(text)
+	if err != nil {
+		return nil, errForeign
+	}
+	return &position, nil
+}
+
+func (w *worker) openTarget(ctx context.Context) (target, tail, error) {
+	address, err := w.Resolve(w.Target)
+	if err != nil {
+		return nil, tail{}, err
+	}
+	open := openNATS
+	if address.Kafka {
+		open = openKafka
+	}
+	opening, cancel := context.WithTimeout(ctx, openWithin)
+	defer cancel()
+	to, err := open(opening, address)
+	if err != nil {
+		return nil, tail{}, err
+	}
+	found, err := to.tail(ctx)
+	if err != nil {
+		to.close()
+	}
+	return to, found, err
+}

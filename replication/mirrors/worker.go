@@ -1,0 +1,135 @@
+package mirrors
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/supervise"
+)
+
+const (
+	retryEvery  = time.Second
+	saveEvery   = time.Second
+	probeEvery  = 5 * time.Second // how often the target is checked for a lost tail
+	openWithin  = 5 * time.Second
+	writeWithin = 30 * time.Second
+
+	batchMessages = 2000 // below the NATS client's limit of pending acks
+	batchBytes    = 4 << 20
+)
+
+// errReconnect ends an attempt that has not failed, but must find its place again.
+var errReconnect = errors.New("reconnect")
+
+// worker runs one mirror.
+type worker struct {
+	*Runner
+	Mirror
+	task  supervise.Task
+	limit int // bytes per batch; it shrinks to what the target accepts
+
+	at      checkpoint
+	saved   int64 // leat.mirrors.next, as last read or written
+	failure string
+}
+
+// attempt copies until there is an error, and records that error in the mirror's state.
+func (w *worker) attempt(ctx context.Context) (pause time.Duration, err error) {
+	switch err = w.connect(ctx); {
+	case errors.Is(err, errReconnect), ctx.Err() != nil:
+		return 0, nil //nolint:nilerr // neither is a failure
+	case errors.Is(err, pgx.ErrNoRows): // the mirror was stopped or declared again
+		return retryEvery, nil
+	default:
+		w.report(ctx, err.Error())
+		return retryEvery, err
+	}
+}
+
+func (w *worker) connect(ctx context.Context) error {
+	state, err := w.load(ctx) // before the target is read, which is then at least as new as the checkpoint
+	if err != nil {
+		return err
+	}
+	to, found, err := w.openTarget(ctx)
+	if err != nil {
+		return fmt.Errorf("connect to the target: %w", err)
+	}
+	defer to.close()
+	if w.at, err = w.resume(ctx, state, found); err != nil {
+		return err
+	}
+	from, err := w.openSource(ctx, state)
+	if err != nil {
+		return err
+	}
+	defer from.close()
+	if err := w.save(ctx); err != nil {
+		return err
+	}
+	err = w.copy(ctx, from, to)
+	_ = w.save(context.WithoutCancel(ctx)) // otherwise the next attempt finds the place at the target
+	return err
+}
+
+func (w *worker) copy(ctx context.Context, from source, to target) error {
+	var savedAt time.Time
+	for probedAt := time.Now(); ; {
+		messages, after, err := from.next(ctx)
+		for err == nil && len(messages) > 0 {
+			messages, err = w.write(ctx, to, messages)
+		}
+		if err == nil && time.Since(probedAt) >= probeEvery {
+			probedAt, err = time.Now(), w.probe(ctx, to)
+		}
+		if err != nil {
+			return err
+		}
+		if w.at.next = max(w.at.next, after); w.at.next > w.saved && time.Since(savedAt) >= saveEvery {
+			if savedAt, err = time.Now(), w.save(ctx); err != nil {
+				return err
+			}
+		}
+		w.task.Report(nil)
+		w.report(ctx, "")
+	}
+}
+
+// write sends one batch, and returns the remaining messages.
+func (w *worker) write(ctx context.Context, to target, messages []message) ([]message, error) {
+	ctx, cancel := context.WithTimeout(ctx, writeWithin)
+	defer cancel()
+	w.at.next = int64(messages[0].position.Offset)
+	count, size := 1, messages[0].size()
+	for ; count < min(len(messages), batchMessages) && size+messages[count].size() <= w.limit; count++ {
+		size += messages[count].size()
+	}
+	n, err := to.write(ctx, messages[:count], w.at.ends)
+	if rejectsBatch(err) && count > 1 {
+		w.limit = size / 2
+		return nil, errReconnect
+	}
+	if err != nil {
+		return nil, fmt.Errorf("copy the message with offset %d: %w", w.at.next, err)
+	}
+	w.at.next, w.limit = int64(messages[n-1].position.Offset)+1, min(w.limit+w.limit/64+1, batchBytes)
+	return messages[n:], nil
+}
+
+// probe finds a lost tail even if there is nothing to write.
+func (w *worker) probe(ctx context.Context, to target) error {
+	ctx, cancel := context.WithTimeout(ctx, openWithin)
+	defer cancel()
+	ends, err := to.ends(ctx)
+	if err != nil {
+		return fmt.Errorf("check the target: %w", err)
+	}
+	if shorter(ends, w.at.ends) {
+		return errReconnect
+	}
+	return nil
+}
