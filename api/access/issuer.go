@@ -2,6 +2,7 @@ package access
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -11,7 +12,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/coreos/go-oidc/v3/oidc"
@@ -27,7 +27,10 @@ type Issuer struct {
 	URL        string // as in its tokens; "": there is none
 	Client     string // id of the broker at the issuer, which is the audience of its tokens
 	SecretFile string // file with the secret of this client; default: it has none
-	Name       string // claim that names people in the log; default, and for tokens without it: sub
+	Name       string // claims that name people in the log, separated by commas; default, and for tokens without them: sub
+	Scopes     string // that browsers request besides openid, separated by commas or spaces; default: profile, email and groups, if offered
+	CAFile     string // PEM file with further authorities for the issuer's certificate; default: only the system's
+	TokenFile  string // file with a bearer token for the discovery document and the keys, sent only over TLS; default: none
 }
 
 const (
@@ -49,7 +52,7 @@ type issuer struct {
 	now    func() time.Time
 	http   *http.Client
 	asking singleflight.Group
-	told   atomic.Pointer[discovery]
+	told   sync.Map // *discovery by URL
 
 	mu    sync.Mutex
 	known map[[sha256.Size]byte]person // by the digest of a valid token, because checking one takes 0.5 ms
@@ -57,6 +60,7 @@ type issuer struct {
 
 // discovery is what the issuer tells of itself.
 type discovery struct {
+	name     string // as in its tokens
 	endpoint oauth2.Endpoint
 	scopes   []string
 	keys     oidc.KeySet
@@ -73,53 +77,45 @@ func newIssuer(config Issuer, now func() time.Time) *issuer {
 	if config.URL == "" {
 		return nil
 	}
-	client := &http.Client{Timeout: issuerWithin, Transport: paced{newLimiter(5, time.Second)}}
+	client := &http.Client{Timeout: issuerWithin, Transport: keyTransport{config, newLimiter(5, time.Second)}}
 	return &issuer{Issuer: config, now: now, http: client, known: map[[sha256.Size]byte]person{}}
 }
 
-// paced is a transport that makes few requests, because each wrong token causes one. Tokens that come at the same time
-// share a request.
-type paced struct{ *limiter }
-
-// RoundTrip sends a request when it is its turn.
-func (p paced) RoundTrip(r *http.Request) (*http.Response, error) {
-	for wait := p.take(""); wait > 0; wait = p.take("") {
-		<-time.After(wait)
-	}
-	return http.DefaultTransport.RoundTrip(r)
-}
-
 // discover asks the issuer for its addresses, until it has answered once.
-func (i *issuer) discover() (*discovery, error) {
-	if told := i.told.Load(); told != nil {
-		return told, nil
+func (i *issuer) discover(url string) (*discovery, error) {
+	if told, ok := i.told.Load(url); ok {
+		return told.(*discovery), nil
 	}
-	_, err, _ := i.asking.Do("", func() (any, error) {
+	told, err, _ := i.asking.Do(url, func() (any, error) {
 		ctx := oidc.ClientContext(context.Background(), i.http)
-		provider, err := oidc.NewProvider(ctx, i.URL)
+		if url != i.URL { // Entra's v1.0 document names an issuer on another host
+			ctx = oidc.InsecureIssuerURLContext(ctx, url)
+		}
+		provider, err := oidc.NewProvider(ctx, url)
 		if err != nil {
 			return nil, err
 		}
 		var more struct {
+			Issuer string   `json:"issuer"`
 			Keys   string   `json:"jwks_uri"`
 			Scopes []string `json:"scopes_supported"`
 		}
 		if err := provider.Claims(&more); err != nil {
 			return nil, err
 		}
-		told := &discovery{endpoint: provider.Endpoint(), scopes: []string{oidc.ScopeOpenID}, keys: oidc.NewRemoteKeySet(ctx, more.Keys)}
+		told := &discovery{name: more.Issuer, endpoint: provider.Endpoint(), scopes: []string{oidc.ScopeOpenID}, keys: oidc.NewRemoteKeySet(ctx, more.Keys)}
 		for _, scope := range []string{oidc.ScopeProfile, oidc.ScopeEmail, "groups"} {
 			if slices.Contains(more.Scopes, scope) {
 				told.scopes = append(told.scopes, scope)
 			}
 		}
-		i.told.Store(told)
-		return nil, nil
+		i.told.Store(url, told)
+		return told, nil
 	})
 	if err != nil {
 		return nil, issuerAway(err)
 	}
-	return i.told.Load(), nil
+	return told.(*discovery), nil
 }
 
 // greetIssuer contacts the issuer when the broker starts, so that the log tells of wrong settings.
@@ -158,13 +154,26 @@ func (k *keySet) VerifySignature(ctx context.Context, token string) ([]byte, err
 
 // verify checks a token.
 func (i *issuer) verify(ctx context.Context, text string) (*oidc.IDToken, error) {
-	told, err := i.discover()
+	token, err := i.verifyIssued(ctx, text)
+	if err != nil {
+		return nil, err
+	}
+	byURI := hintsOf(text).Version == "1.0" && slices.Contains(token.Audience, "api://"+i.Client) // Entra's application ID URI
+	if i.Client == "" || (!byURI && !slices.Contains(token.Audience, i.Client)) {
+		return nil, unauthenticated("The token is not valid: expected audience %q got %.300s.", i.Client, fmt.Sprintf("%q", token.Audience))
+	}
+	return token, nil
+}
+
+// verifyIssued checks everything but the audience.
+func (i *issuer) verifyIssued(ctx context.Context, text string) (*oidc.IDToken, error) {
+	told, err := i.discover(cmp.Or(i.entraV1(hintsOf(text)), i.URL))
 	if err != nil {
 		return nil, err
 	}
 	keys := &keySet{KeySet: told.keys}
-	token, err := oidc.NewVerifier(i.URL, keys, &oidc.Config{
-		ClientID: i.Client, SupportedSigningAlgs: algorithms, Now: func() time.Time { return i.now().Add(-leeway) },
+	token, err := oidc.NewVerifier(told.name, keys, &oidc.Config{
+		SkipClientIDCheck: true, SupportedSigningAlgs: algorithms, Now: func() time.Time { return i.now().Add(-leeway) },
 	}).Verify(ctx, text)
 	switch {
 	case keys.away != nil:
@@ -213,13 +222,10 @@ func (i *issuer) personOf(token *oidc.IDToken) (person, error) {
 	if err = errors.Join(err, decoder.Decode(&claims)); err != nil {
 		return person{}, err
 	}
-	if verified, given := claims["email_verified"]; given && fmt.Sprint(verified) != "true" {
-		delete(claims, "email") // the issuer has not checked this address
+	if unverifiedEmail(claims) {
+		delete(claims, "email")
 	}
-	name, _ := claims[i.Name].(string)
-	if name == "" {
-		name = token.Subject
-	}
+	name := cmp.Or(i.nameOf(claims), token.Subject)
 	// No user's name has a colon, and the log has the client after a slash.
 	name = "oidc:" + strings.NewReplacer("%", "%25", "/", "%2F").Replace(name)
 	if token.Subject == "" || len(name) > maxPerson || !eventstore.IsLabel(name) {

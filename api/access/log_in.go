@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/coreos/go-oidc/v3/oidc"
@@ -22,9 +23,20 @@ type LogIn struct{ State, Nonce, Verifier string }
 
 // IssuerPage begins a log-in. It returns the page of the issuer, which then sends the browser back.
 func (g *Guard) IssuerPage(back string) (page string, l LogIn, err error) {
+	return g.IssuerPageWithout(back, "")
+}
+
+// IssuerPageWithout is IssuerPage without one of the default scopes. An issuer may announce a scope that only other
+// clients may request.
+func (g *Guard) IssuerPageWithout(back, scope string) (page string, l LogIn, err error) {
 	client, err := g.client(back)
 	if err != nil {
 		return "", l, err
+	}
+	client.Scopes = slices.DeleteFunc(slices.Clone(client.Scopes), func(s string) bool { return s == scope })
+	if g.issuer.Scopes != "" {
+		chosen := strings.Fields(oidc.ScopeOpenID + " " + strings.ReplaceAll(g.issuer.Scopes, ",", " "))
+		client.Scopes = slices.Compact(slices.Sorted(slices.Values(chosen)))
 	}
 	l = LogIn{State: rand.Text(), Nonce: rand.Text(), Verifier: oauth2.GenerateVerifier()}
 	return client.AuthCodeURL(l.State, oidc.Nonce(l.Nonce), oauth2.S256ChallengeOption(l.Verifier)), l, nil
@@ -36,7 +48,11 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 	if err != nil {
 		return Identity{}, err
 	}
-	ctx = oidc.ClientContext(ctx, &http.Client{Timeout: issuerWithin})
+	transport, err := g.issuer.transport()
+	if err != nil {
+		return Identity{}, issuerAway(err)
+	}
+	ctx = oidc.ClientContext(ctx, &http.Client{Timeout: issuerWithin, Transport: transport})
 	answer, err := client.Exchange(ctx, code, oauth2.VerifierOption(l.Verifier))
 	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok && refusal.Response.StatusCode < http.StatusInternalServerError {
 		e := eventstore.NewError(api.Unauthenticated, "The issuer refused the log-in: %.300q.", refusal.ErrorCode)
@@ -58,6 +74,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 	if err != nil {
 		return Identity{}, err
 	}
+	who.claims = slices.Compact(slices.Sorted(slices.Values(append(who.claims, g.issuer.keycloakRoles(ctx, answer.AccessToken, token)...))))
 	who.ends = g.now().Add(sessionOfPerson)
 	return g.state.Load().admit(who)
 }
@@ -67,7 +84,7 @@ func (g *Guard) client(back string) (*oauth2.Config, error) {
 	if g.issuer == nil {
 		return nil, eventstore.NewError(eventstore.NotFound, "The broker has no single sign-on. To have it, start the broker with --oidc-issuer.")
 	}
-	told, err := g.issuer.discover()
+	told, err := g.issuer.discover(g.issuer.URL)
 	if err != nil {
 		return nil, err
 	}

@@ -39,30 +39,31 @@ func (s *server) singleSignOn(c *call) error {
 	}
 	back := scheme + "://" + c.r.Host + singleSignOnPath
 	switch {
+	case c.query.text("error") == "invalid_scope":
+		return s.retryLogIn(c, back)
 	case c.query.has("error"):
 		return eventstore.NewError(api.Unauthenticated, "The issuer refused the log-in: %.300q.", c.query.text("error"))
 	case c.query.has("state"):
 		return s.endLogIn(c, back)
 	default:
-		return s.beginLogIn(c, back)
+		return s.beginLogIn(c, back, c.query.text("next"), "")
 	}
 }
 
 // beginLogIn leads the browser to the issuer. A cookie keeps the secrets, because another broker may get the answer of
 // the issuer. It has the state in its name, so that several tabs can log in at the same time.
-func (s *server) beginLogIn(c *call, back string) error {
-	next := c.query.text("next")
+func (s *server) beginLogIn(c *call, back, next, without string) error {
 	if next == "" {
 		next = "/"
 	}
 	if !isPath(next) {
 		return invalid("next", "must be a path on this broker, such as /console")
 	}
-	page, try, err := s.Access.IssuerPage(back)
+	page, try, err := s.Access.IssuerPageWithout(back, without)
 	if err != nil {
 		return err
 	}
-	kept := url.Values{"nonce": {try.Nonce}, "verifier": {try.Verifier}, "next": {next}}
+	kept := url.Values{"nonce": {try.Nonce}, "verifier": {try.Verifier}, "next": {next}, "without": {without}}
 	http.SetCookie(c.w, logInCookie(c.r, try.State, kept.Encode(), int(loginWithin/time.Second)))
 	c.w.Header().Set("Location", page)
 	c.w.WriteHeader(http.StatusFound)
@@ -83,20 +84,38 @@ func isPath(link string) bool {
 	return err == nil && strings.HasPrefix(link, "/") && !strings.HasPrefix(link, "//") && !strings.Contains(link, `\`)
 }
 
-// endLogIn begins the session of a person when the issuer has sent the browser back.
-func (s *server) endLogIn(c *call, back string) error {
+// pendingLogIn returns what beginLogIn has kept, and removes its cookie.
+func pendingLogIn(c *call) (url.Values, error) {
 	state := c.query.text("state")
 	cookie, err := c.r.Cookie("leat_login_" + state)
 	if err != nil {
-		return eventstore.NewError(eventstore.InvalidRequest,
+		return nil, eventstore.NewError(eventstore.InvalidRequest,
 			"This browser has not begun the log-in, or too long ago. Begin again at %s.", singleSignOnPath)
 	}
 	http.SetCookie(c.w, logInCookie(c.r, state, "", -1))
 	kept, err := url.ParseQuery(cookie.Value)
 	if err != nil || !isPath(kept.Get("next")) {
-		return eventstore.NewError(eventstore.InvalidRequest, "The cookie of the log-in is damaged. Begin again at %s.", singleSignOnPath)
+		return nil, eventstore.NewError(eventstore.InvalidRequest, "The cookie of the log-in is damaged. Begin again at %s.", singleSignOnPath)
 	}
-	try := access.LogIn{State: state, Nonce: kept.Get("nonce"), Verifier: kept.Get("verifier")}
+	return kept, nil
+}
+
+// retryLogIn tries once more without the scope groups. Keycloak announces all scopes of a realm, but rejects those
+// that are not assigned to the client.
+func (s *server) retryLogIn(c *call, back string) error {
+	if kept, err := pendingLogIn(c); err == nil && kept.Get("without") == "" {
+		return s.beginLogIn(c, back, kept.Get("next"), "groups")
+	}
+	return eventstore.NewError(api.Unauthenticated, `The issuer refused the log-in: "invalid_scope". Choose other scopes with leat serve --oidc-scopes.`)
+}
+
+// endLogIn begins the session of a person when the issuer has sent the browser back.
+func (s *server) endLogIn(c *call, back string) error {
+	kept, err := pendingLogIn(c)
+	if err != nil {
+		return err
+	}
+	try := access.LogIn{State: c.query.text("state"), Nonce: kept.Get("nonce"), Verifier: kept.Get("verifier")}
 	c.identity, err = s.Access.ByCode(c.ctx(), back, c.query.text("code"), try)
 	if err != nil {
 		return err

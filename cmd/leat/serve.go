@@ -34,7 +34,10 @@ func serveCommand() *cobra.Command {
 	flags.Var(parsed(&config.Issuer.URL, "", parseIssuer), "oidc-issuer", "URL of the OIDC issuer for single sign-on; its tokens have the rights of the users with one of their claims")
 	flags.StringVar(&config.Issuer.Client, "oidc-client", "leat", "id of the broker at the issuer; tokens must have it as an audience")
 	flags.StringVar(&config.Issuer.SecretFile, "oidc-secret-file", "", "file with the secret of this client, if it has one; browsers need it to log in")
-	flags.StringVar(&config.Issuer.Name, "oidc-name", "sub", "claim that names people in the log, such as email")
+	flags.StringVar(&config.Issuer.Name, "oidc-name", "sub", "claim that names people in the log, such as email; with several, separated by commas, the first that a token has")
+	flags.StringVar(&config.Issuer.Scopes, "oidc-scopes", "", "scopes that browsers request besides openid, separated by commas (default: profile, email and groups, if the issuer offers them)")
+	flags.StringVar(&config.Issuer.CAFile, "oidc-ca", "", "PEM file with the CA of the issuer's certificate, trusted besides the system's")
+	flags.StringVar(&config.Issuer.TokenFile, "oidc-token-file", "", "file with a bearer token for fetching the issuer's keys, as the API server of Kubernetes requires")
 	flags.StringVar(&config.Configuration, "config", "", "file that declares channels and more, as for leat config; the first broker that starts with a new file applies it, once")
 	flags.StringVar(&config.TokenFile, "token-file", "", "file for the token of the first administrator; the broker makes this user if other machines can reach it and there are no users (default: admin.token in --data)")
 	flags.StringVar(&config.Data, "data", "data", "folder of the private PostgreSQL")
@@ -64,7 +67,7 @@ func serveCommand() *cobra.Command {
 	flags.BoolVar(&config.Archived, "log-retention-archived", false, "with --log-retention: keep events that leat archive has not archived yet")
 	var level slog.Level
 	flags.Var(parsed(&level, "info", parseLevel), "log-level", "lowest level that is logged: debug, info, warn or error; debug includes every request")
-	fromEnvironment(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-secret-file", "oidc-name",
+	fromEnvironment(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
 		"data", "database-url", "direct-url", "replica-url", "tail", "decoder", "projections", "allow-origin", "allow-host",
 		"seal", "log-retention", "log-partition-age", "disk-budget", "disk-reserve", "log-retention-archived", "log-level")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {

@@ -1,0 +1,79 @@
+package access
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+)
+
+// Check reports whether the files for the connection to the issuer are usable.
+func (i Issuer) Check() error {
+	_, err := i.transport()
+	if err == nil {
+		_, err = i.bearer()
+	}
+	return err
+}
+
+// transport trusts CAFile besides the system's authorities.
+func (i Issuer) transport() (http.RoundTripper, error) {
+	if i.CAFile == "" {
+		return http.DefaultTransport, nil
+	}
+	pem, err := os.ReadFile(i.CAFile)
+	if err != nil {
+		return nil, fmt.Errorf("read the issuer's CA: %w", err)
+	}
+	roots, err := x509.SystemCertPool()
+	if err != nil {
+		roots = x509.NewCertPool()
+	}
+	if !roots.AppendCertsFromPEM(pem) {
+		return nil, fmt.Errorf("read the issuer's CA: %s has no PEM certificate", i.CAFile)
+	}
+	return &http.Transport{
+		Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12},
+	}, nil
+}
+
+func (i Issuer) bearer() (string, error) {
+	if i.TokenFile == "" {
+		return "", nil
+	}
+	token, err := os.ReadFile(i.TokenFile)
+	if err != nil {
+		return "", fmt.Errorf("read the token for the issuer: %w", err)
+	}
+	return strings.TrimSpace(string(token)), nil
+}
+
+// keyTransport fetches the discovery document and the keys. It is rate-limited, because each wrong token causes a
+// request. It reads its files each time, because Kubernetes rotates them.
+type keyTransport struct {
+	issuer  Issuer
+	limiter *limiter
+}
+
+// RoundTrip sends a request when it is its turn.
+func (t keyTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	for wait := t.limiter.take(""); wait > 0; wait = t.limiter.take("") {
+		<-time.After(wait)
+	}
+	next, err := t.issuer.transport()
+	if err != nil {
+		return nil, err
+	}
+	token, err := t.issuer.bearer()
+	if err != nil {
+		return nil, err
+	}
+	if redirected := r.Response != nil; token != "" && r.URL.Scheme == "https" && !redirected {
+		r = r.Clone(r.Context())
+		r.Header.Set("Authorization", "Bearer "+token)
+	}
+	return next.RoundTrip(r)
+}

@@ -1,0 +1,79 @@
+package access
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+)
+
+// hints are claims that select how a token is verified. They prove nothing before that.
+type hints struct {
+	Issuer      string `json:"iss"`
+	Version     any    `json:"ver"`
+	Party       string `json:"azp"`
+	RealmRoles  any    `json:"realm_access"`
+	ClientRoles any    `json:"resource_access"`
+}
+
+func hintsOf(token string) (h hints) {
+	_, rest, _ := strings.Cut(token, ".")
+	encoded, _, _ := strings.Cut(rest, ".")
+	if payload, err := base64.RawURLEncoding.DecodeString(encoded); err == nil {
+		_ = json.Unmarshal(payload, &h) // verification reports a malformed token
+	}
+	return h
+}
+
+// entraV1 returns where to discover the issuer of a v1.0 token of the configured Entra tenant, or "" for other tokens.
+// Entra issues such access tokens by default, even at its v2.0 endpoint, as https://sts.windows.net/TENANT/.
+func (i *issuer) entraV1(h hints) string {
+	tenant, v2 := strings.CutSuffix(i.URL, "/v2.0")
+	if !v2 || h.Version != "1.0" {
+		return ""
+	}
+	ours, err := url.Parse(tenant)
+	if theirs, failed := url.Parse(h.Issuer); err != nil || failed != nil || theirs.Path != ours.Path+"/" {
+		return ""
+	}
+	return tenant
+}
+
+// keycloakRoles returns the role claims of the access token that came with an ID token. By default, Keycloak leaves
+// them out of the ID token, and names the client only in the access token's azp.
+func (i *issuer) keycloakRoles(ctx context.Context, access string, id *oidc.IDToken) []string {
+	h := hintsOf(access)
+	if h.Party != i.Client || (h.RealmRoles == nil && h.ClientRoles == nil) {
+		return nil
+	}
+	if token, err := i.verifyIssued(ctx, access); err != nil || token.Subject != id.Subject {
+		return nil
+	}
+	return flatten("resource_access", h.ClientRoles, flatten("realm_access", h.RealmRoles, nil))
+}
+
+// nameOf returns the first of the configured claims that a token has, or "".
+func (i *issuer) nameOf(claims map[string]any) string {
+	names := strings.Split(i.Name, ",")
+	// Entra omits email for accounts without a mailbox, and has preferred_username only in v2.0 tokens.
+	if claims["tid"] != nil && (i.Name == "email" || i.Name == "preferred_username") {
+		names = append(names, "preferred_username", "upn")
+	}
+	for _, claim := range names {
+		if name, _ := claims[strings.TrimSpace(claim)].(string); name != "" {
+			return name
+		}
+	}
+	return ""
+}
+
+// unverifiedEmail reports whether the issuer says that it has not checked the address. Entra says so in xms_edov.
+func unverifiedEmail(claims map[string]any) bool {
+	verified, given := claims["email_verified"]
+	return given && fmt.Sprint(verified) != "true" || slices.Contains([]string{"false", "0"}, fmt.Sprint(claims["xms_edov"]))
+}
