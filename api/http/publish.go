@@ -100,6 +100,9 @@ func (s *server) unpack(c *call, body *countedBody) (*publishBody, error) {
 	if given != "" && err != nil {
 		return nil, eventstore.NewError(api.UnsupportedMediaType, "The Content-Type %q is malformed.", given)
 	}
+	if isCloudEvent(c.r.Header) {
+		media = bytesType
+	}
 	if media == "application/x-www-form-urlencoded" {
 		return nil, eventstore.NewError(api.UnsupportedMediaType,
 			"The Content-Type says that the body is a form, as curl -d does by default. Add the header Content-Type: application/json, or the content type of the payload.")

@@ -127,6 +127,9 @@ func messageHeaders(given http.Header) (json.RawMessage, error) {
 			continue
 		}
 		value := strings.Join(list, ", ")
+		if strings.HasPrefix(lower, "ce-") && isCloudEvent(given) {
+			value = cloudEventAttribute(value)
+		}
 		if !utf8.ValidString(value) {
 			return nil, invalid(name, "must be UTF-8")
 		}

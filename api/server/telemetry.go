@@ -14,8 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	bridge "go.opentelemetry.io/contrib/bridges/prometheus"
 	"go.opentelemetry.io/otel/attribute"
-	"go.opentelemetry.io/otel/exporters/otlp/otlpmetric/otlpmetrichttp"
-	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
+	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/sdk/metric"
 	"go.opentelemetry.io/otel/sdk/metric/metricdata"
 	"go.opentelemetry.io/otel/sdk/resource"
@@ -27,39 +26,40 @@ import (
 // telemetryWithin bounds the time to export the last spans and metrics at a stop.
 const telemetryWithin = time.Second
 
-// telemetry has the metrics and traces of the broker. The standard variables OTEL_… say whether it also exports them,
-// by OTLP over HTTP.
+// telemetry has the metrics and traces of the broker. The standard variables OTEL_… say whether it also exports them.
 type telemetry struct {
 	metrics *prometheus.Registry
 	traces  *commands.Traces // nil if they are not exported
 	stops   []func(context.Context) error
+
+	propagator propagation.TextMapPropagator
 }
 
 func newTelemetry(ctx context.Context, config Config) (*telemetry, error) {
 	t := &telemetry{metrics: prometheus.NewRegistry()}
-	traces, metrics := exported("TRACES"), exported("METRICS")
-	if !traces && !metrics {
+	env := otelEnv{config.Logger}
+	if env.value("OTEL_SDK_DISABLED", "true", "false") == "true" {
+		return t, nil
+	}
+	env.diagnose()
+	traces, metrics := env.exporters("TRACES"), env.exporters("METRICS", "prometheus")
+	if len(traces)+len(metrics) == 0 {
 		return t, nil
 	}
 	about, err := resource.New(ctx, resource.WithAttributes(
 		attribute.String("service.name", "leat"), attribute.String("service.version", config.Version),
 		attribute.String("service.instance.id", instance(config.Listener.Addr())),
 	), resource.WithTelemetrySDK(), resource.WithFromEnv())
-	if err != nil {
+	if errors.Is(err, resource.ErrPartialResource) {
+		config.Logger.Warn("a part of OTEL_RESOURCE_ATTRIBUTES is ignored", "error", err)
+	} else if err != nil {
 		return nil, fmt.Errorf("describe this broker for OpenTelemetry: %w", err)
 	}
-	if traces {
-		exporter, err := otlptracehttp.New(ctx)
-		if err != nil {
-			return nil, fmt.Errorf("export traces: %w", err)
-		}
-		provider := trace.NewTracerProvider(trace.WithResource(about),
-			trace.WithBatcher(&loggedSpans{exporter, exportLog{logger: config.Logger, signal: "traces"}}))
-		t.traces = commands.NewTraces(provider.Tracer("leat"))
-		t.stops = append(t.stops, provider.Shutdown)
+	if err := t.exportTraces(ctx, env, about, traces); err != nil {
+		return nil, fmt.Errorf("export traces: %w", err)
 	}
-	if metrics {
-		exporter, err := otlpmetrichttp.New(ctx)
+	for _, name := range metrics {
+		exporter, err := env.metricExporter(ctx, name)
 		if err != nil {
 			return nil, fmt.Errorf("export metrics: %w", err)
 		}
@@ -70,10 +70,23 @@ func newTelemetry(ctx context.Context, config Config) (*telemetry, error) {
 	return t, nil
 }
 
-// exported reports whether to export a signal, TRACES or METRICS.
-func exported(signal string) bool {
-	return os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT")+os.Getenv("OTEL_EXPORTER_OTLP_"+signal+"_ENDPOINT") != "" &&
-		os.Getenv("OTEL_"+signal+"_EXPORTER") != "none"
+func (t *telemetry) exportTraces(ctx context.Context, env otelEnv, about *resource.Resource, exporters []string) (err error) {
+	if len(exporters) == 0 {
+		return nil
+	}
+	options := []trace.TracerProviderOption{trace.WithResource(about)}
+	for _, name := range exporters {
+		exporter, err := env.spanExporter(ctx, name)
+		if err != nil {
+			return err
+		}
+		options = append(options, trace.WithBatcher(&loggedSpans{exporter, exportLog{logger: env.logger, signal: "traces"}}))
+	}
+	provider := trace.NewTracerProvider(options...)
+	t.stops = append(t.stops, provider.Shutdown)
+	t.traces = commands.NewTraces(provider.Tracer("leat"))
+	t.propagator, err = env.propagator()
+	return err
 }
 
 // instance names the broker as Prometheus does when it scrapes: by its host and port.

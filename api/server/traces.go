@@ -12,13 +12,13 @@ import (
 	"leat/eventstore"
 )
 
-// handler puts the span that a request names in traceparent into the request's context.
+// handler puts the span that a request names into the request's context.
 func (t *telemetry) handler(next http.Handler) http.Handler {
 	if t.traces == nil {
 		return next
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		next.ServeHTTP(w, r.WithContext(propagation.TraceContext{}.Extract(r.Context(), propagation.HeaderCarrier(r.Header))))
+		next.ServeHTTP(w, r.WithContext(t.propagator.Extract(r.Context(), propagation.HeaderCarrier(r.Header))))
 	})
 }
 
