@@ -2,6 +2,7 @@ package amqp
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"leat/api"
@@ -20,20 +21,16 @@ func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() erro
 	if err != nil {
 		return nil, err
 	}
-	var s api.Subscription
-	err = c.connection.patiently(func(ctx context.Context) error {
-		s, err = c.connection.server.Streams.Subscribe(ctx, eventstore.SubscribeRequest{
-			Stream: c.queue, Start: start, Window: window, Actor: c.connection.actor,
-		})
-		return err
-	})
-	if err != nil {
+	s := &streamHandle{connection: c.connection, request: eventstore.SubscribeRequest{
+		Stream: c.queue, Start: start, Window: window, Actor: c.connection.actor,
+	}}
+	if err := s.subscribe(); err != nil {
 		return nil, err
 	}
-	c.handle = streamHandle{s}
+	c.handle = s
 	return func() error {
 		for {
-			batch, err := s.Next(c.life, idle)
+			batch, err := s.next(c.life)
 			if err == nil {
 				err = c.connection.allow(access.Consume, c.queue)
 			}
@@ -80,10 +77,60 @@ func startOf(value any) (eventstore.Start, error) {
 }
 
 // streamHandle is a subscription to a stream.
-type streamHandle struct{ api.Subscription }
+type streamHandle struct {
+	connection *connection
+	request    eventstore.SubscribeRequest // its Start follows the deliveries
+
+	mu      sync.Mutex
+	current api.Subscription
+	closed  bool
+}
+
+func (h *streamHandle) subscribe() error {
+	return h.connection.patiently(func(ctx context.Context) error {
+		s, err := h.connection.server.Streams.Subscribe(ctx, h.request)
+		if err != nil {
+			return err
+		}
+		h.reached(s.Subscribed().Next)
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		if h.current = s; h.closed {
+			s.Close()
+		}
+		return nil
+	})
+}
+
+func (h *streamHandle) reached(at eventstore.StreamPosition) {
+	h.request.Start = eventstore.Start{Kind: eventstore.StartOffset, Epoch: at.Epoch, Offset: at.Offset}
+}
+
+// next subscribes again if a restore has ended the epoch and kept all delivered messages. AMQP has no epochs, so
+// the client could not do that safely.
+func (h *streamHandle) next(ctx context.Context) (eventstore.StreamBatch, error) {
+	batch, err := h.current.Next(ctx, idle)
+	if temporary(err) {
+		h.current.Close()
+		return eventstore.StreamBatch{}, h.subscribe()
+	}
+	h.reached(batch.Next)
+	return batch, err
+}
+
+func (h *streamHandle) free(d delivered) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	_ = h.current.Ack(eventstore.Lease{}, d.offset) // after its end, it needs no room
+}
+
+func (h *streamHandle) close() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.closed = true
+	h.current.Close()
+}
 
 // A stream keeps its messages, whatever the client says of them.
-func (h streamHandle) free(d delivered)                              { _ = h.Ack(eventstore.Lease{}, d.offset) } // after its end, it needs no room
-func (h streamHandle) settle(context.Context, how, []settling) error { return nil }
-func (h streamHandle) hold(context.Context) error                    { return nil }
-func (h streamHandle) close()                                        { h.Close() }
+func (h *streamHandle) settle(context.Context, how, []settling) error { return nil }
+func (h *streamHandle) hold(context.Context) error                    { return nil }

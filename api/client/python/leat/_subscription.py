@@ -40,7 +40,7 @@ class Subscription(Reader):
         self.told: dict[str, int] = {}
         """by lease: how much of it the broker knows on this connection"""
         self.received = 0
-        """the offset after the last received message, without a group"""
+        """the offset after the last received message"""
         self.seen = 0
         """the offset that this connection has reached"""
         self.committed = 0
@@ -51,8 +51,6 @@ class Subscription(Reader):
     def begin(self, frame: SubscribedFrame) -> None:
         leases = frame.get("leases")
         first = not self.epoch
-        if not first and self.point and frame["epoch"] != self.epoch:
-            raise Error("epoch_changed", "The stream was made anew, or its database was restored.")
         if not first and self.group and not frame["resumed"]:
             raise Error("point_not_found", f"The point {self.point} was deleted.")
         self.epoch = self.parameters["epoch"] = frame["epoch"]
@@ -69,7 +67,7 @@ class Subscription(Reader):
 
     def lose(self, error: Error) -> None:
         self.moved = self.moved or error.code == "point_moved"
-        if self.epoch and not self.group:
+        if self.epoch:  # a point keeps its place, but the broker checks that no restore has lost this offset
             self.parameters["from"] = self.received
 
     async def is_final(self, error: Error) -> bool:
@@ -95,10 +93,9 @@ class Subscription(Reader):
 
     def _accept(self, messages: list[StreamMessage], next: int) -> None:
         for fields in messages:
-            if not self.group:
-                if fields["offset"] < self.received:
-                    continue  # it is here already, or was handled
-                self.received = fields["offset"] + 1
+            if not self.group and fields["offset"] < self.received:
+                continue  # it is here already, or was handled
+            self.received = max(self.received, fields["offset"] + 1)
             item = Item(Message.of(fields, self.epoch), fields["routingKey"] if self.concurrency > 1 else None)
             self.progress[fields.get("lease", "")].append(item)
             self.push(item)

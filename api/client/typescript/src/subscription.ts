@@ -132,16 +132,14 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
 
   protected override query() {
     const { point, from, key, partitions, epoch } = this.options
-    const place = this.epoch ? { epoch: this.epoch, from: this.leases ? from : this.received } : { epoch, from }
+    // A point keeps its place, but the broker checks that no restore has lost the received offset.
+    const place = this.epoch ? { epoch: this.epoch, from: this.received } : { epoch, from }
     return { point, key, partitions, member: this.member, window, ...place }
   }
 
   protected override begin({ epoch, next, leases, member, resumed }: Schemas['SubscribedFrame']): void {
     const first = this.epoch === 0
     const { point } = this.options
-    if (!first && point && epoch !== this.epoch) {
-      throw new LeatError('epoch_changed', `The stream ${this.name} was made anew, or its database was restored.`)
-    }
     if (!first && this.leases && !resumed) {
       throw new LeatError('point_not_found', `The point ${point} was deleted.`)
     }
@@ -195,12 +193,10 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     const { era, epoch } = this
     for (const wire of messages) {
       const { offset, lease = '' } = wire
-      if (!this.leases) {
-        if (offset < this.received) {
-          continue // it is here already, or was handled
-        }
-        this.received = offset + 1
+      if (!this.leases && offset < this.received) {
+        continue // it is here already, or was handled
       }
+      this.received = Math.max(this.received, offset + 1)
       const message = { ...received<T, Schemas['StreamMessage']>(wire), epoch }
       this.items.push({ message, lease, next: offset + 1, era })
     }
