@@ -52,8 +52,9 @@ begin
         perform leat_core.lock_lanes(deliveries, message_ids);
     end if;
 
-    -- Most acks are for whole runs, which this statement deletes. If there are no other acks, it
-    -- also appends the events, because each further statement would cost time.
+    -- Consumers mostly ack in the order of the delivery: whole runs, which this statement deletes, and
+    -- the beginning of one more, which it cuts off. If there are no other acks, it also appends the
+    -- events, because each further statement would cost time.
     with known as materialized ( -- comes first, so that leat.views_alive is locked first
         select exists (select from leat.views_alive) as alive
     ), asked as materialized (
@@ -62,7 +63,7 @@ begin
             select unnest(channels) as channel, unnest(actors) as actor, unnest(deliveries) as delivery,
                 unnest(starts) as start, unnest(starts[2:] || (cardinality(message_ids) + 1)) - 1 as upto
         ) u
-    ), gone as (
+    ), deleted as (
         delete from leat.queue_runs r
         using asked a
         where r.delivery = any (ack_many.deliveries) and r.state = 2 and coalesce(r.due_at > clock_timestamp(), false)
@@ -71,6 +72,22 @@ begin
           and case when r.fifo then r.ids <@ a.ids
               else r.ids = a.ids[width_bucket(r.first_id, a.ids):width_bucket(r.first_id, a.ids) + cardinality(r.ids) - 1] end
         returning a.start, r.ids, cardinality(r.ids) as size, r.fifo, r.channel_id, r.routing_key
+    ), cut as (
+        update leat.queue_runs r
+        set first_id = r.ids[p.size + 1], ids = r.ids[p.size + 1:], origins = r.origins[p.size + 1:], keys = r.keys[p.size + 1:]
+        from asked a
+        cross join lateral (
+            select o.ctid as tid, cardinality(a.ids) + 1 - width_bucket(o.first_id, a.ids) as size, a.ids[width_bucket(o.first_id, a.ids):] as ids
+            from leat.queue_runs o
+            where o.delivery = a.delivery and o.state = 2 and o.channel_id = a.channel and coalesce(o.due_at > clock_timestamp(), false)
+              and o.first_id <= message_ids[a.upto] and o.ids[cardinality(o.ids)] > message_ids[a.upto]
+            offset 0
+        ) p
+        -- After a wait for its lock, the run may have changed.
+        where r.ctid = p.tid and r.ids[:p.size] = p.ids and cardinality(r.ids) > p.size and coalesce(r.state = 2 and r.delivery = a.delivery, false)
+        returning a.start, p.ids, p.size, r.fifo, r.channel_id, r.routing_key
+    ), gone as (
+        select * from deleted union all select * from cut
     ), total as materialized (
         select coalesce(sum(g.size), 0) = cardinality(message_ids) as all_gone,
             array_agg(g.channel_id) filter (where g.fifo) as channels,
