@@ -4,15 +4,25 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
 	"leat/commands/internal/access"
+	"leat/commands/internal/audit"
+	"leat/commands/internal/backlog"
 	"leat/commands/internal/core"
-	"leat/commands/internal/routing"
+	"leat/commands/internal/deadletter"
+	"leat/commands/internal/deliver"
+	"leat/commands/internal/erase"
+	"leat/commands/internal/publish"
+	"leat/commands/internal/relay"
+	"leat/commands/internal/republish"
+	"leat/commands/internal/scheduler"
+	"leat/commands/internal/telemetry"
+	"leat/commands/internal/usage"
 	"leat/eventstore"
 )
 
@@ -43,63 +53,31 @@ type Config struct {
 
 // Broker runs commands. It is safe for concurrent use. Commands work as soon as New has
 // returned. Leases, delays and expiry need Run as well.
+//
+// Its methods are those of its subjects, which the package's documentation lists.
 type Broker struct {
 	Declarations
 	sessions
-	cfg       Config
-	env       *core.Env
-	channels  channelCache
-	routes    routing.Cache
-	metrics   *metrics
-	producers producerRates
-	uses      uses
-	reads     reads
-	standard  *coalescer[*publishJob]   // publishes to standard queues
-	fifo      *coalescer[*publishJob]   // publishes to FIFO queues, and to exchanges
-	streams   []*coalescer[*publishJob] // publishes to streams and to queues with a limit; a channel always uses the same coalescer
-	held      *coalescer[*publishJob]   // publishes that met a lock
-	rounds    *coalescer[job]           // acks and short claims
-	heldAcks  *coalescer[*ackJob]       // acks that met a lock
-	workers   workers                   // run batches and dispatchers
-	claims    chan struct{}             // one slot for each long claim, so that claims leave connections for other commands
-	durable   chan struct{}             // the same for each AppendDurable
-
-	mu          sync.Mutex
-	running     int // commands that have not ended
-	closed      bool
-	idle        chan struct{} // closed when closed is true and running is 0
-	dispatchers map[eventstore.ChannelID]*dispatcher
-	checking    bool          // the fallback check runs
-	checkNow    chan struct{} // makes the fallback check ask at once
-
-	stopping chan struct{} // closed together with the broker; ends waiting polls
+	*publishing
+	*delivering
+	*deadLetters
+	*backlogs
+	*republishing
+	*erasing
+	*channelUsage
+	*auditing
+	env *core.Env
 }
 
-// How many batches of each kind may run at once. FIFO publishes have one batch at a time,
-// so a broker never competes with itself for the append lock of a key. The same holds for
-// the publishes of each stream.
-const (
-	standardBatches  = 2
-	fifoBatches      = 1
-	streamCoalescers = 2
-	roundBatches     = 2
-	heldBatches      = 2
-)
-
-// How long a batch waits while another transaction publishes to the same stream. All
-// publishes of the batch wait with it. fifoPatience is shorter, because all FIFO publishes
-// of the broker wait too.
-const (
-	streamPatience = 100 * time.Millisecond
-	fifoPatience   = 20 * time.Millisecond
-)
-
-// Bounds of a batch. A batch that runs longer than batchTimeout fails.
-const (
-	batchMinItems = 100 // so many messages or receipts are worth a commit of their own
-	batchItems    = 5000
-	batchBytes    = 8 << 20
-	batchTimeout  = 30 * time.Second
+type (
+	publishing   = publish.Broker
+	delivering   = deliver.Broker
+	deadLetters  = deadletter.Broker
+	backlogs     = backlog.Broker
+	republishing = republish.Broker
+	erasing      = erase.Broker
+	channelUsage = usage.Broker
+	auditing     = audit.Broker
 )
 
 // New makes a Broker. It does not connect to the database.
@@ -116,36 +94,24 @@ func New(cfg Config) *Broker {
 	if cfg.Work == nil {
 		cfg.Work = context.Background()
 	}
-	cfg.PublishWait = cmp.Or(cfg.PublishWait, 30*time.Second)
-	cfg.DeadLetterPage = cmp.Or(cfg.DeadLetterPage, 100_000)
+	env := core.Open(&core.Env{
+		Pool: cfg.Pool, Logger: cfg.Logger, Notifier: cfg.Notifier, Tasks: cfg.Tasks, Work: cfg.Work, Traces: cfg.Traces,
+		Metrics: telemetry.NewMetrics(deliver.RetryAction, deliver.DeadLetterAction, deliver.DiscardAction),
+	})
+	tracker := usage.NewTracker(env)
 	b := &Broker{
-		cfg:         cfg,
-		channels:    channelCache{byName: map[string]channel{}, names: map[eventstore.ChannelID]string{}},
-		metrics:     newMetrics(),
-		producers:   producerRates{rates: map[producer]*rate{}},
-		uses:        uses{queues: map[eventstore.ChannelID]*queueUse{}},
-		claims:      make(chan struct{}, max(1, cfg.Pool.Config().MaxConns/2)),
-		durable:     make(chan struct{}, max(1, cfg.Pool.Config().MaxConns/4)),
-		idle:        make(chan struct{}),
-		dispatchers: map[eventstore.ChannelID]*dispatcher{},
-		checkNow:    make(chan struct{}, 1),
-		stopping:    make(chan struct{}),
-	}
-	b.env = &core.Env{
-		Pool: cfg.Pool, Logger: cfg.Logger, Notifier: cfg.Notifier, Tasks: cfg.Tasks, Work: cfg.Work, Enter: b.enter, Stopping: b.stopping,
+		sessions:     access.NewSessions(env),
+		delivering:   deliver.New(env, tracker),
+		deadLetters:  deadletter.New(env, cmp.Or(cfg.DeadLetterPage, 100_000)),
+		backlogs:     backlog.New(env),
+		republishing: republish.New(env),
+		erasing:      erase.New(env),
+		auditing:     audit.New(env),
+		env:          env,
 	}
 	b.Declarations = b.newDeclarations()
-	b.sessions = access.NewSessions(b.env)
-	b.workers = workers{functions: make(chan func()), stopping: b.stopping}
-	b.standard = b.newPublisher(standardBatches, batchItems, 0)
-	b.fifo = b.newPublisher(fifoBatches, batchItems, fifoPatience)
-	for range streamCoalescers {
-		b.streams = append(b.streams, b.newPublisher(fifoBatches, batchItems, streamPatience))
-	}
-	b.held = b.newPublisher(heldBatches, 1, 0)
-	b.rounds = b.newRounds()
-	b.heldAcks = b.newHeldAcker()
-	cfg.Notifier.Subscribe(b.wake)
+	b.publishing = publish.New(env, b.Declarations, cmp.Or(cfg.PublishWait, 30*time.Second))
+	b.channelUsage = usage.New(tracker, b.Declarations)
 	return b
 }
 
@@ -153,61 +119,25 @@ func New(cfg Config) *Broker {
 // and waiting polls get the error shutting_down. Run returns nil when all running commands
 // have ended. Call it once.
 func (b *Broker) Run(ctx context.Context) error {
-	sweeper := Sweeper{Pool: b.cfg.Pool, Tasks: b.cfg.Tasks, Wake: b.cfg.Notifier.Committed}
-	relayer := Relayer{Pool: b.cfg.Pool, Logger: b.cfg.Logger}
+	sweeper := backlog.Sweeper{Pool: b.env.Pool, Tasks: b.env.Tasks, Wake: b.env.Notifier.Committed}
+	relayer := relay.Relayer{Pool: b.env.Pool, Logger: b.env.Logger}
 	var parts errgroup.Group
 	parts.Go(func() error { return sweeper.Run(ctx) })
 	parts.Go(func() error { return relayer.Run(ctx) })
-	parts.Go(func() error { return b.cfg.Tasks.Run(ctx, "schedules", b.runSchedules) })
-	parts.Go(func() error { return b.cfg.Tasks.Every(ctx, time.Second, "consumers", b.watchUses) })
-	parts.Go(func() error { return b.cfg.Tasks.Run(ctx, "unused queues", b.expire) })
+	parts.Go(func() error { return scheduler.Run(ctx, b.env, b.publishing) })
+	parts.Go(func() error { return deliver.Run(ctx, b.delivering) })
+	parts.Go(func() error { return usage.Run(ctx, b.channelUsage) })
 	if err := parts.Wait(); err != nil {
 		return err
 	}
-	b.mu.Lock()
-	b.closed = true
-	close(b.stopping)
-	for _, d := range b.dispatchers {
-		d.wake() // a dispatcher that rests has to answer its polls, or to end
-	}
-	if b.running == 0 {
-		close(b.idle)
-	}
-	b.mu.Unlock()
-	<-b.idle
-	b.workers.busy.Wait() // a batch may run on after its callers have gone
+	b.env.Close()
+	deliver.WakeAll(b.delivering) // a dispatcher that rests has to answer its polls, or to end
+	b.env.Wait()
 	return nil
 }
 
-// enter counts a command that begins. The command calls leave when it ends.
-func (b *Broker) enter() (leave func(), err error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.closed {
-		return nil, shuttingDown()
-	}
-	b.running++
-	return b.leave, nil
-}
+// Go runs a function on another goroutine, which is likely to have a large stack already.
+func (b *Broker) Go(f func()) { b.env.Workers.Run(f) }
 
-func (b *Broker) leave() {
-	b.cfg.Notifier.Committed()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.running--
-	if b.closed && b.running == 0 {
-		close(b.idle)
-	}
-}
-
-func shuttingDown() *eventstore.Error {
-	e := eventstore.NewError(eventstore.ShuttingDown, "The broker is shutting down.")
-	e.RetryAfter = time.Second
-	return e
-}
-
-// batchContext bounds the time of a batch. It does not use the context of a caller, because
-// other callers wait for the same batch.
-func (b *Broker) batchContext() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(b.cfg.Work, batchTimeout)
-}
+// Metrics returns what the broker counts, for Prometheus.
+func (b *Broker) Metrics() []prometheus.Collector { return b.env.Metrics.All }

@@ -2,10 +2,14 @@ package commands
 
 import (
 	"context"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"leat/commands/internal/catalog"
+	"leat/commands/internal/deliver"
+	"leat/commands/internal/schedule"
+	"leat/commands/internal/scheduler"
 )
 
 // Declarations changes channels, links, schedules, relays, mirrors, users and tokens. Its method Change is
@@ -103,11 +107,21 @@ func (b *Broker) Together(ctx context.Context, f func(tx pgx.Tx, d Declarations)
 }
 
 func (b *Broker) newDeclarations() Declarations {
-	return catalog.New(&catalog.Host{Env: b.env, Deleted: b.gone, CheckMessage: checkScheduled, Outdate: func(channel string) {
+	gone := func(queue string) { deliver.Gone(b.delivering, queue) }
+	return catalog.New(&catalog.Host{Env: b.env, Deleted: gone, CheckMessage: scheduler.CheckScheduled, Outdate: func(channel string) {
 		if channel == "" {
-			b.channels.forgetAll()
+			b.env.Channels.ForgetAll()
 		} else {
-			b.channels.forget(channel)
+			b.env.Channels.Forget(channel)
 		}
 	}})
+}
+
+// NextRuns returns the next n times at which a schedule is due, from the first one on.
+func NextRuns(cron, zone string, first time.Time, n int) ([]time.Time, error) {
+	at, err := schedule.Parse(cron, zone)
+	if err != nil {
+		return nil, err
+	}
+	return at.Runs(first, n), nil
 }

@@ -4,6 +4,27 @@
 // functions of package projections, which change the state of the queues. In front of them the
 // Broker validates requests, merges them into batches, and lets polls wait for messages.
 //
+// # Subjects
+//
+// This package has the SQL, the tests and the exported names. The Go code is in internal packages, whose
+// methods Broker embeds. Read their documentation with, for example, go doc -all leat/commands/internal/publish.
+//
+//	catalog     Change, and the other methods of Declarations
+//	configure   Configure
+//	publish     Publish, PublishTx, and Durable Streams
+//	deliver     Poll, Consume, Ack, Nack, Extend, Release
+//	deadletter  Recover, PurgeDeadLetters, OpenCircuit, CloseCircuit
+//	backlog     Purge, changes of waiting messages, Sweeper
+//	republish   Republish
+//	erase       Erase
+//	usage       Use, Touch, DeleteUnused, Declared
+//	access      sessions, tickets and secrets
+//	audit       NoteRead
+//	relay       Relayer
+//	scheduler   publishes the schedules that are due
+//
+// They share core (the environment and the channel cache), stmt, check, policy, batch and telemetry.
+//
 // # Guarantees
 //
 //   - G3: a receipt that is no longer valid changes nothing (projections/settle.sql).
@@ -133,7 +154,5 @@
 // # Reading order
 //
 // channel.sql, surface_publish.sql, settle.sql, republish.sql, erase.sql, surface.sql, relay.sql, then broker.go,
-// coalescer.go, workers.go, gatherer.go, rounds.go, dispatcher.go, waiter.go,
-// fallback_check.go, flow.go, consume.go, uses.go, unused.go, waiting.go, sweeper.go, schedule.go, timetable.go,
-// scheduler.go.
+// and in internal: core, batch, publish, deliver.
 package commands

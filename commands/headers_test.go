@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/commands"
+	"leat/commands/internal/check"
 	"leat/migrations/dbtest"
 )
 
@@ -52,10 +52,10 @@ var badHeaders = map[string]string{
 func TestHeaders(t *testing.T) {
 	t.Parallel()
 	for _, raw := range goodHeaders {
-		require.NoError(t, commands.CheckHeaders(json.RawMessage(raw)), raw)
+		require.NoError(t, check.Headers(json.RawMessage(raw)), raw)
 	}
 	for name, raw := range badHeaders {
-		require.Error(t, commands.CheckHeaders(json.RawMessage(raw)), name)
+		require.Error(t, check.Headers(json.RawMessage(raw)), name)
 	}
 }
 
@@ -69,7 +69,7 @@ func FuzzHeaders(f *testing.F) {
 	}
 	pool := dbtest.New(f)
 	f.Fuzz(func(t *testing.T, raw string) {
-		if raw == "" || commands.CheckHeaders(json.RawMessage(raw)) != nil {
+		if raw == "" || check.Headers(json.RawMessage(raw)) != nil {
 			return
 		}
 		var back string

@@ -1,6 +1,8 @@
 package commands
 
-import "embed"
+import (
+	"embed"
+)
 
 // SQL holds the functions of this package, for migrations.Run.
 //

@@ -19,7 +19,7 @@
 //
 // The content type and the fork of a stream are in leat.channels.durable_stream, the end of a closed one is in
 // leat.stream_heads, and the numbers of producers are in leat.stream_producers. An append without numbers is a publish
-// like any other. One with numbers has a transaction of its own (commands/durable.go).
+// like any other. One with numbers has a transaction of its own (commands/internal/publish/durable.go).
 //
 // The name of a place in a stream is its epoch and its offset, with 16 digits each: so later places have greater names.
 // A fork has the epochs of its source, so places of the source are also places of the fork.

@@ -20,8 +20,9 @@ const (
 	MinLease        = 100 * time.Millisecond
 	MaxLease        = 24 * time.Hour
 
-	MaxKey      = 255 // bytes of a routing key
-	MaxLabel    = 255 // bytes of an actor, consumer, dedup id, error class, content type
+	MaxKey      = 255  // bytes of a routing key
+	MaxLabel    = 255  // bytes of an actor, consumer, dedup id, error class, content type
+	MaxReason   = 1024 // bytes; also of what a consumer says of a dead letter
 	MaxPriority = 9
 	MaxPayload  = 64 << 20
 	MaxAhead    = 10 * 365 * 24 * time.Hour // how far ahead a message may be due

@@ -5,15 +5,22 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"leat/commands/internal/batch"
+	"leat/commands/internal/stmt"
+	"leat/commands/internal/telemetry"
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
 )
 
-// batchTimeout bounds the work that callers share.
-const batchTimeout = 30 * time.Second
+// BatchTimeout bounds the work that callers share.
+const BatchTimeout = 30 * time.Second
 
 // Env is the environment of a Broker's commands. See commands.Config for the first fields.
 type Env struct {
@@ -22,11 +29,65 @@ type Env struct {
 	Notifier *eventstore.Notifier
 	Tasks    *eventstore.Tasks
 	Work     context.Context //nolint:containedctx // it belongs to the batches, not to a call
+	Traces   *telemetry.Traces
+	Metrics  *telemetry.Metrics
 
-	// Enter registers a running command, which calls leave when it ends. It fails during shutdown.
-	Enter func() (leave func(), err error)
-	// Stopping is closed when the shutdown begins.
-	Stopping <-chan struct{}
+	Channels *ChannelCache
+	Workers  *batch.Workers // run batches and dispatchers
+	Stopping chan struct{}  // closed when the shutdown begins
+
+	mu      sync.Mutex     // orders Enter and Close
+	running sync.WaitGroup // commands that have not ended
+}
+
+// Open completes an Env whose first fields are set.
+func Open(e *Env) *Env {
+	e.Channels, e.Stopping = NewChannelCache(), make(chan struct{})
+	e.Workers = batch.NewWorkers(e.Stopping)
+	return e
+}
+
+// Enter registers a running command, which calls leave when it ends. It fails during shutdown.
+func (e *Env) Enter() (leave func(), err error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.Closed() {
+		return nil, ShuttingDown()
+	}
+	e.Hold()
+	return e.Leave, nil
+}
+
+// Hold registers work that may outlive the running command that starts it, until Leave.
+func (e *Env) Hold() { e.running.Add(1) }
+
+// Leave ends what Enter or Hold has registered.
+func (e *Env) Leave() {
+	e.Notifier.Committed()
+	e.running.Done()
+}
+
+// Close begins the shutdown. Call it once.
+func (e *Env) Close() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	close(e.Stopping)
+}
+
+// Closed reports whether the shutdown has begun.
+func (e *Env) Closed() bool {
+	select {
+	case <-e.Stopping:
+		return true
+	default:
+		return false
+	}
+}
+
+// Wait follows Close, and returns when all commands have ended.
+func (e *Env) Wait() {
+	e.running.Wait()
+	e.Workers.Wait() // a batch may run on after its callers have gone
 }
 
 // Pause waits for d, unless the context ends or the broker shuts down first.
@@ -44,7 +105,7 @@ func (e *Env) Pause(ctx context.Context, d time.Duration) error {
 // BatchContext bounds a batch. It is independent of any caller's context, because several
 // callers wait for the same batch.
 func (e *Env) BatchContext() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(e.Work, batchTimeout)
+	return context.WithTimeout(e.Work, BatchTimeout)
 }
 
 // ShuttingDown returns the error for commands that arrive or wait during shutdown.
@@ -62,4 +123,13 @@ func ChannelNotFound(name string) *eventstore.Error {
 // IsGone reports whether err says that a channel does not exist.
 func IsGone(err error) bool {
 	return errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound})
+}
+
+// Commit runs the statements of a batch in one transaction, and measures it.
+func (e *Env) Commit(took prometheus.Observer, statements ...stmt.Statement) error {
+	ctx, cancel := e.BatchContext()
+	defer cancel()
+	began := time.Now()
+	defer func() { took.Observe(time.Since(began).Seconds()) }()
+	return stmt.Run(ctx, e.Pool, statements...)
 }

@@ -1,0 +1,100 @@
+// Package audit records who reads the messages of audited channels.
+package audit
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/eventstore"
+)
+
+// Broker has the commands of this package. commands.Broker embeds it, so its exported methods are public.
+type Broker struct {
+	env   *core.Env
+	reads reads
+}
+
+// New returns a Broker.
+func New(env *core.Env) *Broker { return &Broker{env: env} }
+
+const auditedSQL = `-- commands.audited
+select c.id
+from leat.channels c
+where c.audited
+  and ('' = any ($1::text[]) or c.name = any ($1))`
+
+const noteReadSQL = `-- commands.noteRead
+select leat_core.append('access.read', c.id, nullif($2, ''), null, jsonb_strip_nulls(jsonb_build_object('request', $3::text, 'message', $4::bigint)))
+from unnest($1::integer[]) c (id)`
+
+// A client that repeats a request has an event every noteReadsEvery. So a page that shows a queue for hours
+// does not fill the log. maxReads bounds the memory for this.
+const (
+	noteReadsEvery = 10 * time.Minute
+	maxReads       = 10_000
+)
+
+// reads has the times when requests were noted.
+type reads struct {
+	mu    sync.Mutex
+	noted map[read]time.Time
+}
+
+type read struct {
+	channel        eventstore.ChannelID
+	actor, request string
+	message        eventstore.MessageID
+}
+
+// isNoted reports whether the log has an event for the request already.
+func (r *reads) isNoted(which read) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	at, ok := r.noted[which]
+	return ok && time.Since(at) < noteReadsEvery
+}
+
+func (r *reads) note(which read) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.noted == nil || len(r.noted) >= maxReads {
+		r.noted = map[read]time.Time{}
+	}
+	r.noted[which] = time.Now()
+}
+
+// NoteRead appends an access.read event for each of the channels that is audited, before a client gets messages
+// without taking them. The channel "" stands for all channels. request is the id of the request in the OpenAPI
+// document. message is the message that the client asks for, or 0.
+func (b *Broker) NoteRead(ctx context.Context, actor, request string, message eventstore.MessageID, channels ...string) error {
+	if slices.ContainsFunc(channels, func(name string) bool { return !check.Storable(name) }) {
+		return nil // no channel has such a name
+	}
+	rows, _ := b.env.Pool.Query(ctx, auditedSQL, channels)
+	ids, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.ChannelID])
+	if err != nil {
+		return eventstore.FromPg(err)
+	}
+	which := func(id eventstore.ChannelID) read { return read{id, actor, request, message} }
+	ids = slices.DeleteFunc(ids, func(id eventstore.ChannelID) bool { return b.reads.isNoted(which(id)) })
+	if len(ids) == 0 {
+		return nil
+	}
+	var id *eventstore.MessageID
+	if message != 0 {
+		id = &message
+	}
+	if _, err := b.env.Pool.Exec(ctx, noteReadSQL, ids, actor, request, id); err != nil {
+		return eventstore.FromPg(err)
+	}
+	for _, id := range ids {
+		b.reads.note(which(id))
+	}
+	return nil
+}

@@ -1,0 +1,51 @@
+// Package backlog changes, purges and expires the messages that wait in queues.
+package backlog
+
+import (
+	"context"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+)
+
+// Broker has the commands of this package. commands.Broker embeds it, so its exported methods are public.
+type Broker struct {
+	env *core.Env
+}
+
+// New returns a Broker.
+func New(env *core.Env) *Broker { return &Broker{env: env} }
+
+const purgeSQL = `-- commands.purge
+select leat_core.purge_queue($1, nullif($2, ''))`
+
+// Purge removes the ready and the delayed messages of a queue, and answers their number.
+// Messages in flight and dead letters stay.
+func (b *Broker) Purge(ctx context.Context, actor, queue string) (int64, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return 0, err
+	}
+	defer leave()
+	purged, err := b.purge(ctx, actor, queue)
+	if core.IsGone(err) {
+		b.env.Channels.Forget(queue)
+		purged, err = b.purge(ctx, actor, queue)
+	}
+	return purged, err
+}
+
+func (b *Broker) purge(ctx context.Context, actor, queue string) (purged int64, err error) {
+	var f check.Faults
+	f.Label("actor", actor)
+	if err := f.Err(); err != nil {
+		return 0, err
+	}
+	ch, err := b.env.Channels.FindQueue(ctx, b.env.Pool, queue)
+	if err != nil {
+		return 0, err
+	}
+	err = stmt.QueryRow(ctx, b.env.Pool, purgeSQL, []any{ch.ID, actor}, &purged)
+	return purged, err
+}

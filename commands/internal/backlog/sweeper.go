@@ -1,0 +1,96 @@
+package backlog
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"golang.org/x/sync/errgroup"
+
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// Times of the sweeper.
+const (
+	sweepEvery  = 250 * time.Millisecond // longest pause between two sweeps
+	sweepAtMost = 20 * time.Millisecond  // shortest pause after a sweep that found nothing more to do
+	sweepMargin = 10 * time.Second       // how far a bounded sweep looks back
+	trimEvery   = time.Second
+	trimPage    = 5000 // messages of one transaction
+)
+
+// Sweeper does the work that depends on time: due messages become ready, leases end,
+// messages expire, streams are trimmed. Many Sweepers may run on one database. Each Broker
+// has one.
+type Sweeper struct {
+	Pool  *pgxpool.Pool
+	Tasks *eventstore.Tasks
+	// Wake gets the channels that have new messages to deliver. It may be nil.
+	Wake func(channels ...eventstore.ChannelID)
+
+	full core.Pacer // a full sweep is slow while any session holds an old snapshot
+	last time.Time  // time of the last successful sweep, by the server's clock
+}
+
+// Run sweeps until the context ends. While the database is unavailable, it tries again.
+func (s *Sweeper) Run(ctx context.Context) error {
+	var parts errgroup.Group
+	parts.Go(func() error { return s.Tasks.Run(ctx, "sweep", s.sweep) })
+	parts.Go(func() error { return s.Tasks.Run(ctx, "streams", s.trim) })
+	return parts.Wait()
+}
+
+const trimSQL = `-- commands.trim
+select leat_core.trim_streams($1)`
+
+// trim removes messages that exceed the retention of their streams, a page at a time.
+func (s *Sweeper) trim(ctx context.Context) (pause time.Duration, err error) {
+	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
+	defer cancel()
+	var more bool
+	if err = stmt.QueryRow(ctx, s.Pool, trimSQL, []any{trimPage}, &more); more {
+		return 0, nil
+	}
+	return trimEvery, err
+}
+
+// The server computes the pause until the next due time, because only its clock counts.
+const sweepSQL = `-- commands.sweep
+select s.channels, coalesce(s.next_due - clock_timestamp(), interval '1 hour'), s.more, clock_timestamp()
+from leat.sweep($1) s`
+
+// sweep handles one page, and answers the pause before the next sweep.
+func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
+	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
+	defer cancel()
+	var (
+		start    = time.Now()
+		_, full  = s.full.Due(start)
+		since    = pgtype.Timestamptz{Time: s.last.Add(-sweepMargin), Valid: !full && !s.last.IsZero()}
+		channels []eventstore.ChannelID
+		due      pgtype.Interval
+		more     bool
+		now      time.Time
+	)
+	if err := stmt.QueryRow(ctx, s.Pool, sweepSQL, []any{since}, &channels, &due, &more, &now); err != nil {
+		return sweepEvery, err
+	}
+	if !since.Valid {
+		s.full.Ran(start)
+	}
+	s.last = now
+	if len(channels) > 0 && s.Wake != nil {
+		s.Wake(channels...)
+	}
+	switch {
+	case more:
+		return 0, nil
+	case due.Days > 0 || due.Months > 0:
+		return sweepEvery, nil
+	default:
+		return min(max(time.Duration(due.Microseconds)*time.Microsecond, sweepAtMost), sweepEvery), nil
+	}
+}

@@ -1,0 +1,239 @@
+package batch
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"leat/eventstore"
+)
+
+// Coalescer merges concurrent requests into batches, with one commit for each batch (group
+// commit). While a batch runs, new requests wait. The next batch takes all of them, up to
+// the bounds. So a lone request starts at once, and batches grow with the load.
+//
+// A second batch runs beside the first only if it has enough items, or if the first is
+// overdue. Two small batches cost more than one that is larger.
+type Coalescer[J Job] struct {
+	// parallel is how many batches may run at once. A second batch needs at least minItems.
+	Parallel, MinItems int
+	// maxItems and maxWeight bound a batch of several requests.
+	MaxItems, MaxWeight int
+	// run executes a batch in one transaction. Then its jobs hold their answers.
+	Run func([]J) error
+	// separable reports whether an error means that the batch changed nothing and that one
+	// request may be the cause. Then each request runs alone.
+	Separable func(error) bool
+	// start runs a function on another goroutine, and does not wait for it.
+	Start func(func())
+
+	mu       sync.Mutex
+	queue    []*call[J]
+	items    int // in queue
+	running  int
+	started  time.Time // when the last batch started
+	gatherer Gatherer
+}
+
+// overdue is the time after which a batch most likely waits for a lock.
+const overdue = 20 * time.Millisecond
+
+// Job is a request that can share a transaction.
+type Job interface {
+	// Size returns the number of items and of bytes.
+	Size() (items, weight int)
+}
+
+// call is a job that waits for its answer.
+type call[J Job] struct {
+	job   J
+	err   error
+	done  chan struct{}
+	taken bool // a batch has taken it; guarded by the coalescer's mu
+}
+
+// Submit answers after the commit of the request's batch. When the context ends, a request
+// that still waits is withdrawn. If its batch already runs, the request is executed, and
+// only the answer is lost.
+//
+// A lone caller runs its batch itself, unless it has a deadline: two goroutines that wake
+// each other cost more than the rest of the broker's work. Such a caller gets its answer
+// even if its context was cancelled meanwhile.
+func (c *Coalescer[J]) Submit(ctx context.Context, j J) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	mine := &call[J]{job: j, done: make(chan struct{})}
+	_, hasDeadline := ctx.Deadline()
+	c.mu.Lock()
+	c.queue = append(c.queue, mine)
+	c.items += items(j)
+	if c.running == 0 && c.gatherer.last <= 1 && !hasDeadline {
+		c.running++
+		batch := c.take()
+		c.mu.Unlock()
+		c.runBatch(batch)
+		c.handOver()
+		return mine.err
+	}
+	if c.running == 0 || (c.running < c.Parallel && (c.items >= c.MinItems || time.Since(c.started) > overdue)) {
+		c.running++
+		c.Start(c.runBatches)
+	}
+	c.gatherer.Came(len(c.queue), c.items >= c.MinItems)
+	c.mu.Unlock()
+
+	select {
+	case <-mine.done:
+		return mine.err
+	case <-ctx.Done():
+		c.withdraw(mine)
+		return ctx.Err()
+	}
+}
+
+func (c *Coalescer[J]) withdraw(mine *call[J]) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if mine.taken {
+		return
+	}
+	if i := slices.Index(c.queue, mine); i >= 0 {
+		c.queue = slices.Delete(c.queue, i, i+1)
+		c.items -= items(mine.job)
+	}
+}
+
+func items(j Job) int {
+	n, _ := j.Size()
+	return n
+}
+
+// runBatches runs batch after batch until no request waits.
+func (c *Coalescer[J]) runBatches() {
+	for {
+		c.gather()
+		c.mu.Lock()
+		batch := c.take()
+		c.mu.Unlock()
+		if batch == nil {
+			return
+		}
+		c.runBatch(batch)
+	}
+}
+
+// handOver ends the batch of a lone caller. If requests came meanwhile, a new goroutine
+// runs them.
+func (c *Coalescer[J]) handOver() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.queue) > 0 {
+		c.Start(c.runBatches)
+	} else {
+		c.running--
+	}
+}
+
+// runBatch runs a batch, and tells the gatherer how long it took.
+func (c *Coalescer[J]) runBatch(batch []*call[J]) {
+	start := time.Now()
+	c.do(batch)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.gatherer.Done(len(batch), time.Since(start))
+}
+
+// gather waits a moment for the callers of the last batch to ask again.
+func (c *Coalescer[J]) gather() {
+	runtime.Gosched()
+	c.mu.Lock()
+	wait := c.gatherer.Wait(len(c.queue), c.items >= c.MinItems)
+	c.mu.Unlock()
+	wait()
+}
+
+// take removes the next batch from the queue. If no request waits, it answers nil, and
+// counts the calling goroutine out. The caller holds mu.
+func (c *Coalescer[J]) take() []*call[J] {
+	c.gatherer.Begin()
+	n, items, weight := 0, 0, 0
+	for n < len(c.queue) {
+		i, w := c.queue[n].job.Size()
+		if n > 0 && (items+i > c.MaxItems || weight+w > c.MaxWeight) {
+			break
+		}
+		items, weight = items+i, weight+w
+		c.queue[n].taken = true
+		n++
+	}
+	if n == 0 {
+		c.running--
+		return nil
+	}
+	c.items -= items
+	c.started = time.Now()
+	batch := c.queue[:n:n]
+	if c.queue = c.queue[n:]; len(c.queue) == 0 {
+		c.queue = nil
+	}
+	return batch
+}
+
+// do runs a batch. If one request made the batch fail, it runs the requests one by one.
+func (c *Coalescer[J]) do(batch []*call[J]) {
+	err := c.runOnce(batch)
+	switch {
+	case err == nil:
+	case len(batch) > 1 && c.Separable(err):
+		for _, one := range batch {
+			if err := c.runOnce([]*call[J]{one}); err != nil {
+				one.fail(err)
+			}
+		}
+	default:
+		for _, one := range batch {
+			one.fail(err)
+		}
+	}
+}
+
+// runOnce runs calls in one transaction. It answers them if the transaction was committed.
+func (c *Coalescer[J]) runOnce(calls []*call[J]) error {
+	jobs := make([]J, len(calls))
+	for i, one := range calls {
+		jobs[i] = one.job
+	}
+	if err := c.Run(jobs); err != nil {
+		return err
+	}
+	for _, one := range calls {
+		close(one.done)
+	}
+	return nil
+}
+
+func (c *call[J]) fail(err error) {
+	c.err = err
+	close(c.done)
+}
+
+// Bounds of a batch.
+const (
+	MinItems = 100 // so many messages or receipts are worth a commit of their own
+	MaxItems = 5000
+	MaxBytes = 8 << 20
+)
+
+// Separable reports whether one of several requests may be the cause of an error. The
+// server refused the statement, so it changed nothing.
+func Separable(err error) bool {
+	_, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && !eventstore.Unreachable(err) && !errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) &&
+		!errors.Is(err, &eventstore.Error{Code: eventstore.DiskLow})
+}

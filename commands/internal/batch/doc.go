@@ -1,0 +1,2 @@
+// Package batch merges concurrent requests into shared transactions.
+package batch

@@ -1,0 +1,133 @@
+package core
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// Channel is what publishes, polls and acks need to know of a channel. While the id is in
+// use, only linked and the fields behind it can change.
+type Channel struct {
+	ID           eventstore.ChannelID
+	Name         string
+	FIFO         bool
+	Exchange     bool
+	Stream       bool
+	Linked       bool    // some enabled link leads from here
+	Expires      bool    // the broker deletes the queue when it is unused
+	Limited      bool    // a queue that takes one publish at a time, because it has a limit
+	KeysBounded  bool    // an ack may make other messages of its key deliverable
+	PublishRate  float64 // messages per second of each producer; 0: no limit
+	DeliveryRate float64 // messages per second; 0: no limit
+}
+
+// ChannelCache keeps channels by name. An entry is out of date if another broker has
+// deleted the channel. Then the SQL functions refuse its id, and the command reads the
+// channel again. When the settings of a channel change, all brokers forget all entries.
+type ChannelCache struct {
+	mu        sync.RWMutex
+	byName    map[string]Channel
+	names     map[eventstore.ChannelID]string // also of deleted channels
+	forgotten int                             // how often entries were forgotten
+}
+
+// NewChannelCache returns an empty cache.
+func NewChannelCache() *ChannelCache {
+	return &ChannelCache{byName: map[string]Channel{}, names: map[eventstore.ChannelID]string{}}
+}
+
+const findChannelSQL = `-- commands.findChannel
+select c.id, c.mode = 'fifo', c.kind = 'exchange', c.kind = 'stream', c.linked, c.delete_after > '0',
+    c.limit_messages + c.limit_bytes > 0, c.key_concurrency > 0, c.publish_rate, c.delivery_rate
+from leat.channels c
+where c.name = $1 and c.deleted_at is null`
+
+// FindQueue looks up a queue by its name.
+func (c *ChannelCache) FindQueue(ctx context.Context, db stmt.Querier, name string) (Channel, error) {
+	ch, err := c.Find(ctx, db, name)
+	switch {
+	case err != nil:
+		return Channel{}, err
+	case ch.Exchange:
+		return Channel{}, eventstore.NoQueue(name, "exchange")
+	case ch.Stream:
+		return Channel{}, eventstore.NoQueue(name, "stream")
+	}
+	return ch, nil
+}
+
+// Find looks up a channel by its name.
+func (c *ChannelCache) Find(ctx context.Context, db stmt.Querier, name string) (Channel, error) {
+	c.mu.RLock()
+	ch, ok := c.byName[name]
+	forgotten := c.forgotten
+	c.mu.RUnlock()
+	if ok {
+		return ch, nil
+	}
+	if !eventstore.IsName(name) {
+		return Channel{}, ChannelNotFound(name)
+	}
+	ch.Name = name
+	err := stmt.QueryRow(ctx, db, findChannelSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.Exchange, &ch.Stream, &ch.Linked, &ch.Expires,
+		&ch.Limited, &ch.KeysBounded, &ch.PublishRate, &ch.DeliveryRate)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return Channel{}, ChannelNotFound(name)
+	}
+	if err != nil {
+		return Channel{}, err
+	}
+	if _, inTx := db.(pgx.Tx); !inTx { // a transaction may see a channel that is never committed
+		c.mu.Lock()
+		if c.forgotten == forgotten { // otherwise the entry may be out of date already
+			c.byName[name] = ch
+		}
+		c.mu.Unlock()
+	}
+	return ch, nil
+}
+
+const channelNameSQL = `-- commands.channelName
+select c.name
+from leat.channels c
+where c.id = $1`
+
+// NameOf returns the name of a channel, even if the channel is deleted.
+func (c *ChannelCache) NameOf(ctx context.Context, db stmt.Querier, id eventstore.ChannelID) (string, error) {
+	c.mu.RLock()
+	name, ok := c.names[id]
+	c.mu.RUnlock()
+	if ok {
+		return name, nil
+	}
+	if err := stmt.QueryRow(ctx, db, channelNameSQL, []any{id}, &name); err != nil {
+		return "", err
+	}
+	c.mu.Lock()
+	c.names[id] = name
+	c.mu.Unlock()
+	return name, nil
+}
+
+// Forget removes the entry of a channel.
+func (c *ChannelCache) Forget(name string) {
+	c.mu.Lock()
+	delete(c.byName, name)
+	c.forgotten++
+	c.mu.Unlock()
+}
+
+// ForgetAll removes all entries.
+func (c *ChannelCache) ForgetAll() {
+	c.mu.Lock()
+	clear(c.byName)
+	clear(c.names)
+	c.forgotten++
+	c.mu.Unlock()
+}

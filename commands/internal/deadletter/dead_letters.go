@@ -1,0 +1,362 @@
+package deadletter
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// DeadLetters selects dead letters of a queue. Exactly one of IDs, Filter and All is set.
+type DeadLetters struct {
+	Queue  string
+	Actor  string // for the log; "" when not known
+	IDs    []eventstore.MessageID
+	Filter *DeadLettersFilter
+	All    bool
+	// Progress gets the result so far after each transaction. Default: none.
+	Progress func(DeadLettersResult)
+}
+
+// DeadLettersFilter selects dead letters that match each field that is set.
+type DeadLettersFilter struct {
+	RoutingKey   *string // nil is any
+	Reason       string  // one of eventstore.DeathReasons; "" is any
+	Detail       *string // reason that the last consumer gave, or "" for none; nil is any
+	ErrorClass   *string // the same for its error class
+	DiedAfter    time.Time
+	DiedBefore   time.Time // default: the start of the command, so that messages that die again stay
+	FromID, ToID eventstore.MessageID
+}
+
+// DeadLettersResult says what a command did with the selected dead letters.
+type DeadLettersResult struct {
+	Done        int64               // recovered or removed
+	CircuitOpen int64               // stay, because the circuit of their key is not closed
+	Remaining   int64               // selected by Filter or All and still there, CircuitOpen included
+	Failed      []FailedMessage     // selected by IDs
+	Position    eventstore.Position // the events of the command are at or below it
+}
+
+// FailedMessage is a selected message that stays as it was.
+type FailedMessage struct {
+	ID      eventstore.MessageID
+	Code    eventstore.Code // MessageNotDead, MessageNotFound, Unroutable or Busy
+	Message string
+}
+
+// PurgeDeadLetters removes dead letters; the log keeps them. Many dead letters take several
+// transactions. After an error, call it again for the rest.
+func (b *Broker) PurgeDeadLetters(ctx context.Context, req DeadLetters) (DeadLettersResult, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return DeadLettersResult{}, err
+	}
+	defer leave()
+	if err := b.checkDead(req); err != nil {
+		return DeadLettersResult{}, err
+	}
+	return b.onDead(ctx, req, deadCommand{kind: eventstore.MessagePurged, page: b.page})
+}
+
+const settleDeadSQL = `-- commands.settleDead
+select d.done, d.circuit_open, d.busy, d.remaining, coalesce(d.next, 0), (select s.last_value from leat.position_seq s)
+from leat_core.settle_dead($1, $11::text::leat.event_kind, ` + deadFilterSQL + `, $10, $12, nullif($13, ''), $14, nullif($15, '')) d`
+
+const settleDeadIDsSQL = `-- commands.settleDeadIDs
+select d.statuses, (select s.last_value from leat.position_seq s)
+from leat_core.settle_dead_ids($1, $3::text::leat.event_kind, $2, $4, nullif($5, ''), nullif($6, '')) d (statuses)`
+
+// deadCommand says what to do with the selected dead letters.
+type deadCommand struct {
+	kind eventstore.Kind               // MessageRecovered, MessageRedriven or MessagePurged
+	ttl  pgtype.Interval               // of recovered and redriven messages
+	to   string                        // the channel that gets redriven messages
+	page int                           // messages in one transaction
+	done func(...eventstore.ChannelID) // gets the queue after each commit that changed something; may be nil
+}
+
+// onDead runs a command on the selected dead letters.
+func (b *Broker) onDead(ctx context.Context, req DeadLetters, cmd deadCommand) (DeadLettersResult, error) {
+	ch, err := b.env.Channels.Find(ctx, b.env.Pool, req.Queue)
+	if err != nil {
+		return DeadLettersResult{}, err
+	}
+	work := deadWork{deadCommand: cmd, b: b, ch: ch, actor: req.Actor, progress: req.Progress}
+	result, err := work.run(ctx, req)
+	if core.IsGone(err) {
+		b.env.Channels.Forget(req.Queue)
+		if work.ch, err = b.env.Channels.Find(ctx, b.env.Pool, req.Queue); err != nil {
+			return result, err
+		}
+		return work.run(ctx, req)
+	}
+	return result, err
+}
+
+// deadWork is a command that runs.
+type deadWork struct {
+	deadCommand
+	b        *Broker
+	ch       core.Channel
+	actor    string
+	progress func(DeadLettersResult)
+	result   DeadLettersResult
+}
+
+func (w *deadWork) run(ctx context.Context, req DeadLetters) (DeadLettersResult, error) {
+	w.result = DeadLettersResult{}
+	var err error
+	if req.IDs != nil {
+		err = w.ids(ctx, req.IDs)
+	} else {
+		err = w.pages(ctx, req.Filter)
+	}
+	return w.result, err
+}
+
+// A command tries again, for a limited time, while another transaction holds dead letters.
+const busyPatience = 5 * time.Second
+
+// again waits before the next try. It answers false if the time for tries is over.
+func (w *deadWork) again(ctx context.Context, since time.Time, pause *time.Duration) (bool, error) {
+	if time.Since(since) > busyPatience {
+		return false, nil
+	}
+	timer := time.NewTimer(*pause)
+	defer timer.Stop()
+	*pause = core.BusyBackoff.Next(*pause)
+	select {
+	case <-timer.C:
+		return true, nil
+	case <-w.b.env.Stopping:
+		return false, core.ShuttingDown()
+	case <-ctx.Done():
+		return false, ctx.Err()
+	}
+}
+
+// goOn returns an error if there must not be another transaction.
+func (w *deadWork) goOn(ctx context.Context) error {
+	select {
+	case <-w.b.env.Stopping:
+		return core.ShuttingDown()
+	default:
+		return ctx.Err()
+	}
+}
+
+const deadStartSQL = `-- commands.deadStart
+select clock_timestamp()`
+
+// pages runs the command on all selected dead letters, page by page. It starts again while
+// other transactions hold some of them.
+func (w *deadWork) pages(ctx context.Context, f *DeadLettersFilter) error {
+	var start time.Time
+	if err := stmt.QueryRow(ctx, w.b.env.Pool, deadStartSQL, nil, &start); err != nil {
+		return err
+	}
+	filter := f.args(start)
+	for begin, pause := time.Now(), core.BusyBackoff.Min; ; {
+		busy, err := w.pass(ctx, filter)
+		if err != nil {
+			return err
+		}
+		if busy == 0 {
+			return nil
+		}
+		if more, err := w.again(ctx, begin, &pause); err != nil || !more {
+			return err
+		}
+	}
+}
+
+// pass goes through the pages once. busy counts the dead letters that other transactions
+// hold.
+func (w *deadWork) pass(ctx context.Context, filter []any) (busy int64, err error) {
+	w.result.CircuitOpen, w.result.Remaining = 0, 0
+	for after := int64(0); ; {
+		if err := w.goOn(ctx); err != nil {
+			return 0, err
+		}
+		var done, open, others, remaining, next int64
+		args := slices.Concat([]any{w.ch.ID}, filter, []any{after, string(w.kind), w.ttl, w.actor, w.page, w.to})
+		if err := stmt.QueryRow(ctx, w.b.env.Pool, settleDeadSQL, args, &done, &open, &others, &remaining, &next, &w.result.Position); err != nil {
+			return 0, err
+		}
+		w.result.Done += done
+		w.result.CircuitOpen += open
+		w.result.Remaining += remaining
+		busy += others
+		w.report(done)
+		if next == 0 {
+			return busy, nil
+		}
+		after = next
+	}
+}
+
+func (w *deadWork) report(n int64) {
+	if n > 0 && w.done != nil {
+		w.done(w.ch.ID)
+	}
+	if w.progress != nil {
+		w.progress(w.result)
+	}
+}
+
+// Statuses of selected ids, as leat_core.settle_dead_ids answers them.
+const (
+	deadDone int16 = iota
+	deadNot
+	deadUnknown
+	deadBusy
+	deadUnroutable
+)
+
+// ids runs the command on selected ids, once for each id.
+func (w *deadWork) ids(ctx context.Context, named []eventstore.MessageID) error {
+	left := make([]int64, 0, len(named))
+	seen := make(map[eventstore.MessageID]bool, len(named))
+	for _, id := range named {
+		if !seen[id] {
+			seen[id] = true
+			left = append(left, int64(id))
+		}
+	}
+	for begin, pause := time.Now(), core.BusyBackoff.Min; ; {
+		busy, err := w.try(ctx, left)
+		if err != nil {
+			return err
+		}
+		if len(busy) == 0 {
+			return nil
+		}
+		more, err := w.again(ctx, begin, &pause)
+		if err != nil {
+			return err
+		}
+		if !more {
+			for _, id := range busy {
+				w.fail(id, eventstore.Busy, "Another transaction holds the message or its key.")
+			}
+			return nil
+		}
+		left = busy
+	}
+}
+
+// try runs the command on messages once. busy are the messages that other transactions
+// hold.
+func (w *deadWork) try(ctx context.Context, ids []int64) (busy []int64, err error) {
+	var statuses []int16
+	args := []any{w.ch.ID, ids, string(w.kind), w.ttl, w.actor, w.to}
+	if err := stmt.QueryRow(ctx, w.b.env.Pool, settleDeadIDsSQL, args, &statuses, &w.result.Position); err != nil {
+		return nil, err
+	}
+	before := w.result.Done
+	for i, s := range statuses {
+		switch s {
+		case deadDone:
+			w.result.Done++
+		case deadNot:
+			w.fail(ids[i], eventstore.MessageNotDead, "The message is not among the dead letters.")
+		case deadUnknown:
+			w.fail(ids[i], eventstore.MessageNotFound, "There is no such message in this queue.")
+		case deadUnroutable:
+			w.fail(ids[i], eventstore.Unroutable, "No link of the target channel takes the message.")
+		case deadBusy:
+			busy = append(busy, ids[i])
+		}
+	}
+	w.report(w.result.Done - before)
+	return busy, nil
+}
+
+func (w *deadWork) fail(id int64, code eventstore.Code, message string) {
+	w.result.Failed = append(w.result.Failed, FailedMessage{ID: eventstore.MessageID(id), Code: code, Message: message})
+}
+
+// deadFilterSQL is a leat.dead_filter of the parameters from $2 on.
+const deadFilterSQL = `row($2::text, $3::text, $4::text, $5::text, $6::timestamptz, $7::timestamptz,
+    nullif(int8multirange(int8range($8::bigint, null)) * int8multirange(int8range(null, $9::bigint, '[]')), '{(,)}'))::leat.dead_filter`
+
+// args are the parameters of deadFilterSQL. Messages that died at start or later are left
+// out.
+func (f *DeadLettersFilter) args(start time.Time) []any {
+	if f == nil {
+		f = &DeadLettersFilter{}
+	}
+	before := f.DiedBefore
+	if before.IsZero() || start.Before(before) {
+		before = start
+	}
+	return []any{
+		f.RoutingKey,
+		pgtype.Text{String: f.Reason, Valid: f.Reason != ""},
+		f.Detail, f.ErrorClass,
+		stmt.Time(f.DiedAfter), stmt.Time(before),
+		pgtype.Int8{Int64: int64(f.FromID), Valid: f.FromID != 0},
+		pgtype.Int8{Int64: int64(f.ToID), Valid: f.ToID != 0},
+	}
+}
+
+// checkDead checks a selection.
+func (b *Broker) checkDead(req DeadLetters) error {
+	var f check.Faults
+	f.Label("actor", req.Actor)
+	ways := 0
+	for _, given := range []bool{req.IDs != nil, req.Filter != nil, req.All} {
+		if given {
+			ways++
+		}
+	}
+	switch {
+	case ways != 1:
+		return eventstore.NewError(eventstore.InvalidRequest, "The request must select dead letters by one of ids, filter and all; it has %d of them.", ways)
+	case req.IDs != nil && len(req.IDs) == 0:
+		return eventstore.NewError(eventstore.BatchEmpty, "The request holds no ids.")
+	case len(req.IDs) > check.MaxMessageIDs:
+		return eventstore.NewError(eventstore.BatchTooLarge,
+			"The request holds %d ids, more than %d.", len(req.IDs), check.MaxMessageIDs)
+	}
+	for i, id := range req.IDs {
+		if id <= 0 {
+			f.Invalid(i, "ids", "must be greater than 0")
+		}
+	}
+	if req.Filter != nil {
+		req.Filter.check(&f)
+	}
+	return f.Err()
+}
+
+func (f *DeadLettersFilter) check(all *check.Faults) {
+	if *f == (DeadLettersFilter{}) {
+		all.Invalid(-1, "filter", "is empty: to select all dead letters, use all")
+	}
+	if f.RoutingKey != nil {
+		all.Key(-1, "filter.routingKey", *f.RoutingKey)
+	}
+	if f.Reason != "" && !eventstore.IsDeathReason(f.Reason) {
+		all.Invalid(-1, "filter.reason", "must be one of %s", strings.Join(eventstore.DeathReasons(), ", "))
+	}
+	for field, text := range map[string]*string{"filter.detail": f.Detail, "filter.errorClass": f.ErrorClass} {
+		if text != nil {
+			all.Text(-1, field, *text, check.MaxReason)
+		}
+	}
+	if f.FromID < 0 {
+		all.Invalid(-1, "filter.fromId", "must be greater than 0")
+	}
+	if f.ToID < 0 {
+		all.Invalid(-1, "filter.toId", "must be greater than 0")
+	}
+}

@@ -1,0 +1,61 @@
+package deadletter
+
+import (
+	"context"
+	"time"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// RecoverRequest asks to deliver dead letters again.
+type RecoverRequest struct {
+	DeadLetters
+	To  string        // another channel, which gets them as new messages; "": their own queue, under the same ids
+	TTL time.Duration // from the recovery on; 0: that of the queue, or none
+}
+
+// redrivePage is how many dead letters go to another channel in one transaction. There,
+// each of them costs as much as a publish.
+const redrivePage = 10_000
+
+// Recover makes dead letters ready in their queue. They keep their ids, and their attempts
+// count from the start. A recovered message of a FIFO key comes before all newer messages.
+// IDs are recovered even if the circuit of their key is open. Filter and All skip keys
+// whose circuit is not closed.
+//
+// With To, the messages go to another channel instead. There they are new messages with the
+// same origins, and they follow the links of the channel. Messages that no link takes stay
+// dead.
+//
+// Many dead letters take several transactions. The messages of a FIFO key share one. After
+// an error, or when the context has ended, call Recover again for the rest. Messages that
+// die again meanwhile stay dead.
+func (b *Broker) Recover(ctx context.Context, req RecoverRequest) (DeadLettersResult, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return DeadLettersResult{}, err
+	}
+	defer leave()
+	if err := b.checkDead(req.DeadLetters); err != nil {
+		return DeadLettersResult{}, err
+	}
+	var f check.Faults
+	if req.To != "" {
+		f.Name("to", req.To)
+	}
+	f.Between(-1, "ttl", req.TTL, 0, check.MaxAhead)
+	if err := f.Err(); err != nil {
+		return DeadLettersResult{}, err
+	}
+	cmd := deadCommand{kind: eventstore.MessageRecovered, page: b.page, done: b.env.Notifier.Committed}
+	if req.To != "" {
+		// The transaction itself wakes the pollers of the target queues (leat_core.wake).
+		cmd = deadCommand{kind: eventstore.MessageRedriven, page: min(b.page, redrivePage), to: req.To}
+	}
+	if req.TTL > 0 {
+		cmd.ttl = stmt.Interval(req.TTL)
+	}
+	return b.onDead(ctx, req.DeadLetters, cmd)
+}

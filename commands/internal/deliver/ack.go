@@ -1,0 +1,172 @@
+package deliver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/commands/internal/batch"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// Ack settles messages as done and answers after the commit. Acks for several queues share
+// a transaction. Acking the same receipt twice is not an error.
+func (b *Broker) Ack(ctx context.Context, req SettleRequest) (SettleResult, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return SettleResult{}, err
+	}
+	defer leave()
+	s, err := b.prepareSettle(ctx, req)
+	if err != nil {
+		return SettleResult{}, err
+	}
+	return b.ackSettlement(ctx, s)
+}
+
+func (b *Broker) ackSettlement(ctx context.Context, s settlement) (SettleResult, error) {
+	began := time.Now()
+	done, err := b.ack(ctx, s)
+	b.env.Traces.Settle(ctx, "ack", s.channel.Name, began, s.receipts, err)
+	if err != nil {
+		return SettleResult{}, err
+	}
+	result, err := b.settled(ctx, s, done.statuses, done.position, outcomeAcked)
+	b.env.Metrics.Acked.Add(float64(result.Settled))
+	if err == nil && result.Settled > 0 && (s.channel.FIFO || s.channel.KeysBounded) {
+		b.env.Notifier.Committed(s.channel.ID) // the ack makes the next message of each key ready
+	}
+	return result, err
+}
+
+// ack first settles receipts in a batch that does not wait for locks. If a lock or a lost
+// connection stops that batch, it sends them again in a batch that waits. Acking twice does
+// no harm.
+func (b *Broker) ack(ctx context.Context, s settlement) (*ackJob, error) {
+	job := &ackJob{settlement: s}
+	err := b.rounds.Submit(ctx, job)
+	if errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || eventstore.Unreachable(err) {
+		uncertain := stmt.Uncertain(err)
+		if err = b.heldAcks.Submit(ctx, job); uncertain {
+			err = stmt.MaybeExecuted(err)
+		}
+	}
+	return job, err
+}
+
+// ackJob is a settlement in a batch, with the answers of its transaction.
+type ackJob struct {
+	settlement
+	statuses []status
+	position eventstore.Position
+}
+
+func (a *ackJob) Size() (items, weight int) { return len(a.receipts), 0 }
+
+// newHeldAcker makes the coalescer for acks that met a locked row. Its transactions wait
+// for the lock, so that other acks need not.
+func (b *Broker) newHeldAcker() *batch.Coalescer[*ackJob] {
+	return &batch.Coalescer[*ackJob]{
+		Parallel:  roundBatches,
+		MinItems:  batch.MinItems,
+		MaxItems:  batch.MaxItems,
+		MaxWeight: batch.MaxBytes,
+		Run: func(jobs []*ackJob) error {
+			return b.env.Commit(b.env.Metrics.ConsumeCommits, ackAll(jobs, true))
+		},
+		Separable: batch.Separable,
+		Start:     b.env.Workers.Run,
+	}
+}
+
+// The query reads the sequence last. So the position is not below those of the new events.
+const ackSQL = `-- commands.ack
+select a.statuses, (select s.last_value from leat.position_seq s)
+from leat_core.ack_many($1, $2, $3, $4, $5, $6, $7) a (statuses)`
+
+// ackAll acks the receipts of several settlements in one statement.
+func ackAll(jobs []*ackJob, wait bool) stmt.Statement {
+	order := ackOrder(jobs)
+	c := newAckColumns(jobs, order)
+	var (
+		statuses []status
+		position eventstore.Position
+	)
+	ack := stmt.OneRow(ackSQL, []any{c.channels, c.actors, c.deliveries, c.starts, c.messages, c.fifo, wait}, &statuses, &position)
+	return ack.Then(func() error {
+		if statuses != nil && len(statuses) != len(order) {
+			return fmt.Errorf("ack %d receipts: got %d statuses", len(order), len(statuses))
+		}
+		for _, job := range jobs {
+			job.statuses, job.position = make([]status, len(job.receipts)), position
+		}
+		for i, status := range statuses {
+			jobs[order[i].settlement].statuses[order[i].receipt] = status
+		}
+		return nil
+	})
+}
+
+// place is the index of a settlement in a batch, and of a receipt in that settlement.
+type place struct{ settlement, receipt int }
+
+// ackOrder sorts the receipts of a batch as leat_core.ack_many needs them: by channel, actor,
+// delivery and message.
+func ackOrder(batch []*ackJob) []place {
+	var order []place
+	for i, s := range batch {
+		for j := range s.receipts {
+			order = append(order, place{i, j})
+		}
+	}
+	compare := func(a, b place) int {
+		s, t := batch[a.settlement], batch[b.settlement]
+		r, u := s.receipts[a.receipt], t.receipts[b.receipt]
+		return cmp.Or(
+			cmp.Compare(s.channel.ID, t.channel.ID),
+			cmp.Compare(s.actor, t.actor),
+			cmp.Compare(r.Delivery, u.Delivery),
+			cmp.Compare(r.Message, u.Message))
+	}
+	if !slices.IsSortedFunc(order, compare) {
+		slices.SortFunc(order, compare)
+	}
+	return order
+}
+
+// ackColumns are the parameters of leat_core.ack_many. A group has the messages of one delivery
+// that one actor acks.
+type ackColumns struct {
+	channels   []int32
+	actors     pgtype.FlatArray[pgtype.Text]
+	deliveries []int64
+	starts     []int32 // index of each group's first message, from 1
+	messages   []int64
+	fifo       bool // at least one channel is a FIFO queue
+}
+
+func newAckColumns(batch []*ackJob, order []place) *ackColumns {
+	c := &ackColumns{messages: make([]int64, 0, len(order))}
+	var last *ackJob
+	for _, p := range order {
+		s := batch[p.settlement]
+		receipt := s.receipts[p.receipt]
+		if last == nil || s.channel.ID != last.channel.ID || s.actor != last.actor ||
+			int64(receipt.Delivery) != c.deliveries[len(c.deliveries)-1] {
+			c.channels = append(c.channels, int32(s.channel.ID))
+			c.fifo = c.fifo || s.channel.FIFO
+			c.actors = append(c.actors, pgtype.Text{String: s.actor, Valid: s.actor != ""})
+			c.deliveries = append(c.deliveries, int64(receipt.Delivery))
+			c.starts = append(c.starts, int32(len(c.messages)+1))
+		}
+		c.messages = append(c.messages, int64(receipt.Message))
+		last = s
+	}
+	return c
+}

@@ -1,0 +1,320 @@
+package deliver
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+	"leat/eventstore/spec"
+)
+
+// claimJob claims messages for several waiters, in the order of the waiters. All of them
+// want the same routing keys, or all of them take any message.
+type claimJob struct {
+	channel core.Channel
+	waiters []*waiter
+	from    *bounds              // where the scan begins; nil: a full scan
+	grain   int                  // the first waiters get at least so many messages each, the last ones perhaps none
+	likely  int                  // how many messages the claim will probably find
+	settled *eventstore.Position // gets the settled position before the claim; nil: it is not read
+}
+
+func (c *claimJob) Size() (items, weight int) { return c.likely, 0 }
+
+const claimSQL = `-- commands.claim
+select c.request, c.delivery, c.lease_until, c.message_ids, c.origin_ids, c.keys, c.priorities, c.attempts, c.published_ats,
+    c.content_types, c.headers, c.payloads, c.published_to, extract(epoch from c.lease_until - clock_timestamp())::float8,
+    (select greatest(k.position, (select h.restored from leat.home h)) from leat.last_crash k)
+from leat_core.claim($1, $2, $3, $4, $5, $6, $7, $8) c`
+
+const settledSQL = `-- commands.settled
+select leat_core.settled_position()`
+
+// claim has the statement that delivers messages to the waiters. Large messages come without
+// their payloads, which conclude reads.
+func (c *claimJob) claim(durable bool) (statements []stmt.Statement) {
+	var (
+		n         = len(c.waiters)
+		wants     = make([]int32, n)
+		leases    = make(pgtype.FlatArray[pgtype.Interval], n)
+		consumers = make(pgtype.FlatArray[pgtype.Text], n)
+	)
+	for i, w := range c.waiters {
+		wants[i] = int32(w.want)
+		if w.req.Lease > 0 {
+			leases[i] = stmt.Interval(w.req.Lease)
+		}
+		if w.req.Consumer != "" {
+			consumers[i] = stmt.Text(w.req.Consumer)
+		}
+	}
+	var keys []string // nil becomes null, which means any key
+	if c.waiters[0].filters() {
+		keys = c.waiters[0].req.RoutingKeys
+	}
+	if c.settled != nil {
+		statements = append(statements, stmt.OneRow(settledSQL, nil, c.settled))
+	}
+	return append(statements, stmt.Statement{
+		SQL:  claimSQL,
+		Args: []any{c.channel.ID, wants, leases, consumers, keys, c.from.array(), c.grain, durable},
+		Read: c.scan,
+	})
+}
+
+// conclude runs after the commit. It reads the names of the channels where copies come from, and the
+// payloads of large messages. A message that is too large for the memory, or cannot be read, goes to
+// the waiter's excess.
+//
+// After an error there are no deliveries. If the claim was committed, its messages come
+// again when their leases end.
+func (c *claimJob) conclude(ctx context.Context, b *Broker, err error) error {
+	if err != nil {
+		for _, w := range c.waiters {
+			w.deliveries = nil
+		}
+		return eventstore.FromPg(err)
+	}
+	err = errors.Join(c.nameSources(ctx, b), readContents(ctx, b.env.Pool, c.waiters))
+	for _, w := range c.waiters {
+		w.cut(err != nil)
+	}
+	return eventstore.FromPg(err)
+}
+
+// cut keeps the messages before the first message without a payload. With all, it keeps
+// none.
+func (w *waiter) cut(all bool) {
+	n := slices.IndexFunc(w.deliveries, func(d Delivery) bool { return all || d.Payload == nil })
+	if n < 0 {
+		return
+	}
+	w.excess = receiptsOf(w.deliveries[n:])
+	w.deliveries = w.deliveries[:n]
+	if n > 0 {
+		w.want = n // the waiter cannot get more messages now
+	}
+}
+
+// nameSources sets PublishedTo of copies.
+func (c *claimJob) nameSources(ctx context.Context, b *Broker) (err error) {
+	for _, w := range c.waiters {
+		for i := range w.deliveries {
+			if d := &w.deliveries[i]; d.source != 0 && err == nil {
+				d.PublishedTo, err = b.env.Channels.NameOf(ctx, b.env.Pool, d.source)
+			}
+		}
+	}
+	return err
+}
+
+// noHeaders are the headers of a message that has none.
+var noHeaders = json.RawMessage(`{}`)
+
+// claimed is a row of leat_core.claim: the messages of one delivery.
+type claimed struct {
+	delivery     eventstore.Position
+	leaseUntil   time.Time
+	ids          []eventstore.MessageID
+	origins      []*int64 // nil: the message is its own origin
+	keys         []string
+	priorities   []int16
+	attempts     []int32
+	publishedAts []time.Time
+	contentTypes pgtype.FlatArray[pgtype.Text]
+	headers      [][]byte    // nil: the message has no headers, or they come with its payload
+	payloads     [][]byte    // nil: the payload is too large for this row
+	sources      []*int32    // nil: the messages were published to this queue
+	crashed      pgtype.Int8 // deliveries of messages up to this id may have been lost; null: of any message
+}
+
+func (c *claimJob) scan(rows pgx.Rows) error {
+	var (
+		request int
+		left    float64 // seconds until the lease ends
+		row     claimed
+	)
+	targets := []any{
+		&request, &row.delivery, &row.leaseUntil, &row.ids, &row.origins, &row.keys, &row.priorities, &row.attempts, &row.publishedAts,
+		&row.contentTypes, &row.headers, &row.payloads, &row.sources, &left, &row.crashed,
+	}
+	_, err := pgx.ForEachRow(rows, targets, func() error {
+		if request < 1 || request > len(c.waiters) {
+			return fmt.Errorf("claim from %s: request %d of %d", c.channel.Name, request, len(c.waiters))
+		}
+		w := c.waiters[request-1]
+		w.deliveries = row.deliveries(c.channel)
+		w.ends = time.Now().Add(time.Duration(left * float64(time.Second)))
+		return nil
+	})
+	return err
+}
+
+// deliveries converts the messages of a row.
+func (c *claimed) deliveries(ch core.Channel) []Delivery {
+	deliveries := make([]Delivery, len(c.ids))
+	for i, id := range c.ids {
+		d := &deliveries[i]
+		*d = Delivery{
+			Receipt:         eventstore.Receipt{Delivery: c.delivery, Message: id},
+			MessageID:       id,
+			OriginMessageID: id,
+			Channel:         ch.Name,
+			PublishedTo:     ch.Name,
+			RoutingKey:      c.keys[i],
+			Payload:         c.payloads[i],
+			ContentType:     spec.ContentJSON,
+			Headers:         noHeaders,
+			Priority:        int(c.priorities[i]),
+			Attempt:         int(c.attempts[i]),
+			Redelivered:     c.attempts[i] > 1 || !c.crashed.Valid || int64(id) <= c.crashed.Int64,
+			PublishedAt:     c.publishedAts[i],
+			LeaseUntil:      c.leaseUntil,
+		}
+		if o := c.origins[i]; o != nil {
+			d.OriginMessageID = eventstore.MessageID(*o)
+		}
+		if c.sources != nil && c.sources[i] != nil {
+			d.source = eventstore.ChannelID(*c.sources[i])
+		}
+		if t := c.contentTypes[i]; t.Valid {
+			d.ContentType = t.String
+		}
+		if h := c.headers[i]; h != nil {
+			d.Headers = h
+		}
+	}
+	return deliveries
+}
+
+// claimBytes bounds the large payloads that a claim reads. The first message of each waiter
+// is read in any case. The small payloads are at most claimMessages of 8 KiB.
+const claimBytes = 16 << 20
+
+// The headers and payloads that leat_core.claim left out, by the ids of the origins in $1. The
+// first $2 are read in any case, the others until their sizes add up to $3. octet_length
+// reads no payload from disk.
+const contentsSQL = `-- commands.contents
+select c.position, c.headers::text, c.payload
+from (
+    select o.n, e.position, e.headers, e.payload, sum(octet_length(e.payload)) over (order by o.n) as size
+    from unnest($1::bigint[]) with ordinality o (id, n)
+    join leat.events e on e.position = o.id
+    where e.position = any ($1)
+) c
+where c.n <= $2 or c.size <= $3`
+
+// readContents reads the payloads of large messages: the first message of each waiter, then
+// the second of each waiter, and so on, up to claimBytes. The other messages stay without a
+// payload.
+func readContents(ctx context.Context, db stmt.Querier, waiters []*waiter) error {
+	var (
+		bare    map[int64][]*Delivery // deliveries without a payload, by origin
+		origins []int64               // in the order in which they are read
+		first   int                   // how many origins belong to first messages of waiters
+	)
+	for i, more := 0, true; more; i++ {
+		more = false
+		for _, w := range waiters {
+			if i >= len(w.deliveries) {
+				continue
+			}
+			more = true
+			d := &w.deliveries[i]
+			if d.Payload != nil {
+				continue
+			}
+			if bare == nil {
+				bare = make(map[int64][]*Delivery)
+			}
+			origin := int64(d.OriginMessageID)
+			if bare[origin] == nil {
+				origins = append(origins, origin)
+			}
+			bare[origin] = append(bare[origin], d)
+		}
+		if i == 0 {
+			first = len(origins)
+		}
+	}
+	if bare == nil {
+		return nil
+	}
+	rows, err := db.Query(ctx, contentsSQL, origins, first, claimBytes)
+	if err != nil {
+		return err
+	}
+	var (
+		id               int64
+		headers, payload []byte
+	)
+	_, err = pgx.ForEachRow(rows, []any{&id, &headers, &payload}, func() error {
+		for _, d := range bare[id] {
+			d.Payload = payload
+			if headers != nil && len(d.Headers) == len(noHeaders) { // otherwise the claim has merged the headers already
+				d.Headers = headers
+			}
+		}
+		payload, headers = nil, nil
+		return nil
+	})
+	return err
+}
+
+// bounds are the lowest message ids that a claim has to look at, by rank (9 - priority).
+// While any session holds an old snapshot, the index keeps entries of messages that were
+// claimed long ago. A scan from the start would read all of them again.
+type bounds [check.MaxPriority + 1]int64
+
+// array is the parameter of leat_core.claim.
+func (b *bounds) array() []int64 {
+	if b == nil {
+		return nil
+	}
+	return b[:]
+}
+
+// lower moves the bounds back to a message that may be ready again. The rank of the message
+// is not known, so it moves the bounds of all ranks.
+func (b *bounds) lower(message int64) {
+	for rank := range b {
+		b[rank] = min(b[rank], message)
+	}
+}
+
+// follow moves the bounds to the first message of each rank that was claimed. Messages
+// before it were gone, or another consumer has them. A FIFO queue has only one rank.
+//
+// The bounds do not pass the position that was settled before the claim, because a message behind it may
+// be in an open transaction. Otherwise a claim could miss this message, and deliver a later one of the same
+// publisher first.
+func (b *bounds) follow(waiters []*waiter, fifo bool, settled eventstore.Position) {
+	var seen bounds
+	for _, w := range waiters {
+		for i := range w.deliveries {
+			d := &w.deliveries[i]
+			rank, id := check.MaxPriority-d.Priority, int64(d.MessageID)
+			if fifo {
+				rank = 0
+			}
+			if seen[rank] == 0 || id < seen[rank] {
+				seen[rank] = id
+			}
+		}
+	}
+	for rank, id := range seen {
+		if id != 0 {
+			b[rank] = min(id, int64(settled)+1)
+		}
+	}
+}

@@ -1,0 +1,351 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/catalog"
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// ConsumeRequest asks for the messages of a queue as they arrive.
+type ConsumeRequest struct {
+	Queue       string
+	Consumer    string        // name of the consumer, for the log and for peeking; "" when not known
+	Client      string        // address of the consumer, which people see beside its name
+	Prefetch    int           // how many deliveries may be outstanding, 1 to 65,535
+	Lease       time.Duration // how long a delivery belongs to the consumer; 0: the queue's lease
+	RoutingKeys []string      // only messages with one of these keys; none: any
+	Priority    int           // at one broker, waiting consumers with a higher priority get messages first; polls have 0
+	// Exclusive refuses all other consumers of the queue, at all brokers. If it has one already, the
+	// error is queue_in_use.
+	Exclusive bool
+	// Single consumers of a queue take turns: each gets messages when all earlier ones, at all brokers,
+	// have left.
+	Single bool
+}
+
+// Consumer gets messages pushed. Whenever it has room for messages, it waits in the line of
+// its queue. So the consumers and polls of a broker share claims.
+//
+// Next has one caller at a time. The other methods may run beside it. A Consumer belongs to
+// one queue: it ends when the queue is deleted.
+type Consumer struct {
+	broker  *Broker
+	channel core.Channel
+	request ConsumeRequest
+	lease   time.Duration
+	leave   func()
+	through eventstore.Connection // as it was at the beginning
+	changed chan struct{}         // holds one signal that the room has changed
+	lost    atomic.Pointer[error] // why the consumer has to end
+
+	// The mutex of the broker's uses guards these fields.
+	use     *queueUse
+	arrived *time.Time // by the server's clock
+
+	// Only Next and Close use these fields, which have one caller at a time.
+	dispatcher *dispatcher
+	waiter     *waiter // nil: the consumer is not in line
+
+	mu          sync.Mutex
+	outstanding outstanding
+	closed      bool
+}
+
+const consumeSQL = `-- commands.consume
+select c.id, c.mode = 'fifo', c.kind, extract(epoch from c.lease)::float8
+from leat.channels c
+where c.name = $1 and c.deleted_at is null`
+
+// Consume begins to consume a queue. The consumer counts as a running command until it is
+// closed, and Run waits for it.
+func (b *Broker) Consume(ctx context.Context, req ConsumeRequest) (*Consumer, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return nil, err
+	}
+	c := &Consumer{broker: b, request: req, leave: leave, changed: make(chan struct{}, 1), outstanding: newOutstanding()}
+	if err := c.begin(ctx); err != nil {
+		leave()
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *Consumer) begin(ctx context.Context) error {
+	if p := c.request.Prefetch; p < 1 || p > check.MaxPrefetch {
+		var f check.Faults
+		f.Invalid(-1, "prefetch", "must be from 1 to %d", check.MaxPrefetch)
+		return f.Err()
+	}
+	poll := c.poll(1)
+	if err := c.broker.checkPoll(&poll); err != nil {
+		return err
+	}
+	// The cache may hold a queue that was deleted, so this reads the database.
+	ch, lease, err := c.broker.findConsumed(ctx, c.request.Queue)
+	if err != nil {
+		return err
+	}
+	c.channel, c.lease = ch, lease
+	if c.request.Lease != 0 {
+		c.lease = c.request.Lease
+	}
+	c.through = eventstore.Connection{Client: c.request.Client, Prefetch: c.request.Prefetch, Since: time.Now()}
+	return c.broker.register(ctx, c)
+}
+
+func (b *Broker) findConsumed(ctx context.Context, name string) (ch core.Channel, lease time.Duration, err error) {
+	if !eventstore.IsName(name) {
+		return core.Channel{}, 0, core.ChannelNotFound(name)
+	}
+	var (
+		kind    string
+		seconds float64
+	)
+	ch.Name = name
+	err = stmt.QueryRow(ctx, b.env.Pool, consumeSQL, []any{name}, &ch.ID, &ch.FIFO, &kind, &seconds)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows):
+		return core.Channel{}, 0, core.ChannelNotFound(name)
+	case err != nil:
+		return core.Channel{}, 0, err
+	case kind != catalog.Queue:
+		return core.Channel{}, 0, eventstore.NoQueue(name, kind)
+	}
+	return ch, time.Duration(seconds * float64(time.Second)), nil
+}
+
+// Lease returns how long a delivery belongs to the consumer. If the request had no lease,
+// this is the lease that the queue had when the consumer began.
+func (c *Consumer) Lease() time.Duration { return c.lease }
+
+// FIFO reports whether the queue keeps the order of each routing key.
+func (c *Consumer) FIFO() bool { return c.channel.FIFO }
+
+func (c *Consumer) poll(room int) PollRequest {
+	r := c.request
+	return PollRequest{Queue: r.Queue, Consumer: r.Consumer, Max: room, Lease: r.Lease, RoutingKeys: r.RoutingKeys}
+}
+
+// Next waits until the consumer has room and messages arrive. After idle it answers no
+// messages and no error.
+//
+// The errors views_rebuilding, database_unavailable and busy are temporary: Next reports
+// each of them once, and the caller calls Next again. After any other error, or when ctx
+// has ended, the caller closes the consumer.
+func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, error) {
+	timer := time.NewTimer(idle)
+	defer timer.Stop()
+	for {
+		if err := c.lost.Load(); err != nil {
+			return nil, *err
+		}
+		room, next := c.room()
+		c.lineUp(room)
+		var done, failed <-chan struct{}
+		if c.waiter != nil {
+			done, failed = c.waiter.done, c.waiter.newError
+		}
+		select {
+		case <-done:
+			deliveries, err := c.take()
+			traceDeliveries(ctx, c.broker.env.Traces, c.channel.Name, time.Now(), deliveries)
+			return deliveries, err
+		case <-failed:
+			return nil, c.dispatcher.lastError(c.waiter)
+		case <-c.changed:
+		case <-next:
+		case <-timer.C:
+			return nil, nil
+		case <-c.broker.env.Stopping:
+			return nil, core.ShuttingDown()
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// room returns how many more deliveries the consumer may have now, and a channel that fires
+// when the next lease ends.
+func (c *Consumer) room() (room int, next <-chan time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := time.Now()
+	end := c.outstanding.expire(now)
+	if !end.IsZero() {
+		next = time.After(end.Sub(now))
+	}
+	if c.request.Single && !c.broker.uses.leads(c) {
+		return 0, next
+	}
+	return min(c.request.Prefetch-c.outstanding.len(), check.MaxPoll), next
+}
+
+// lineUp keeps the consumer in the line of its queue, for as many messages as it has room
+// for.
+func (c *Consumer) lineUp(room int) {
+	switch {
+	case c.waiter != nil:
+		if c.dispatcher.resize(c.waiter, room) {
+			c.waiter = nil
+		}
+	case room > 0:
+		c.waiter = newConsumerWaiter(c.poll(room), c.request.Priority)
+		c.dispatcher = c.broker.join(c.channel, c.waiter, false)
+	}
+}
+
+// take returns what the waiter got. The messages are outstanding from now on.
+func (c *Consumer) take() ([]Delivery, error) {
+	w := c.waiter
+	c.waiter = nil
+	if w.err != nil {
+		return nil, w.err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.outstanding.add(receiptsOf(w.deliveries), w.ends)
+	return w.deliveries, nil
+}
+
+// drop removes deliveries from the outstanding ones, whatever became of them.
+func (c *Consumer) drop(receipts []eventstore.Receipt) {
+	c.mu.Lock()
+	n := c.outstanding.remove(receipts)
+	c.mu.Unlock()
+	if n > 0 {
+		c.more()
+	}
+}
+
+// more makes Next look how much room there is now.
+func (c *Consumer) more() {
+	select {
+	case c.changed <- struct{}{}:
+	default:
+	}
+}
+
+// settlement checks receipts. They may belong to any consumer of the queue.
+func (c *Consumer) settlement(receipts []string) (settlement, error) {
+	s, err := c.broker.checkSettle(SettleRequest{Queue: c.request.Queue, Actor: c.request.Consumer, Receipts: receipts})
+	s.channel = c.channel
+	return s, err
+}
+
+// Ack is Broker.Ack for the consumer's queue. After an answer the receipts are not
+// outstanding any more, even those that failed.
+func (c *Consumer) Ack(ctx context.Context, receipts []string) (SettleResult, error) {
+	s, err := c.settlement(receipts)
+	if err != nil {
+		return SettleResult{}, err
+	}
+	result, err := c.broker.ackSettlement(ctx, s)
+	if err == nil {
+		c.drop(s.receipts)
+	}
+	return result, err
+}
+
+// Nack is Broker.Nack for the consumer's queue. Outstanding deliveries change as with Ack.
+func (c *Consumer) Nack(ctx context.Context, req NackRequest) (SettleResult, error) {
+	s, err := c.settlement(req.Receipts)
+	if err != nil {
+		return SettleResult{}, err
+	}
+	if err := req.complete(); err != nil {
+		return SettleResult{}, err
+	}
+	result, err := c.broker.nackSettlement(ctx, s, req)
+	if err == nil {
+		c.drop(s.receipts)
+	}
+	return result, err
+}
+
+// Release is Broker.Release for the consumer's queue. Outstanding deliveries change as with
+// Ack.
+func (c *Consumer) Release(ctx context.Context, receipts []string) (SettleResult, error) {
+	s, err := c.settlement(receipts)
+	if err != nil {
+		return SettleResult{}, err
+	}
+	result, err := c.broker.releaseSettlement(ctx, s)
+	if err == nil {
+		c.drop(s.receipts)
+	}
+	return result, err
+}
+
+// Extend is Broker.Extend for the consumer's queue. Without a lease it uses the consumer's
+// lease. Receipts that failed are not outstanding any more.
+func (c *Consumer) Extend(ctx context.Context, receipts []string, lease time.Duration) (SettleResult, time.Time, error) {
+	s, err := c.settlement(receipts)
+	if err != nil {
+		return SettleResult{}, time.Time{}, err
+	}
+	if lease == 0 {
+		lease = c.request.Lease
+	}
+	span, err := c.broker.checkLease(lease)
+	if err != nil {
+		return SettleResult{}, time.Time{}, err
+	}
+	mine := c.stillOutstanding(s.receipts)
+	result, until, left, err := c.broker.extendSettlement(ctx, s, span)
+	if err == nil {
+		c.extended(mine, result.Failed, time.Now().Add(left))
+	}
+	return result, until, err
+}
+
+// stillOutstanding returns which of the receipts are outstanding.
+func (c *Consumer) stillOutstanding(receipts []eventstore.Receipt) []eventstore.Receipt {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(receipts), func(r eventstore.Receipt) bool { return c.outstanding.of[r] == nil })
+}
+
+// extended notes new ends of leases, also for deliveries whose old lease has ended
+// meanwhile.
+func (c *Consumer) extended(receipts []eventstore.Receipt, failed []FailedReceipt, ends time.Time) {
+	lost := make(map[string]bool, len(failed))
+	for _, f := range failed {
+		lost[f.Receipt] = true
+	}
+	c.mu.Lock()
+	c.outstanding.remove(receipts)
+	c.outstanding.add(slices.DeleteFunc(receipts, func(r eventstore.Receipt) bool { return lost[r.String()] }), ends)
+	c.mu.Unlock()
+	c.more() // Next has to wait for another end of a lease now
+}
+
+// Close releases the outstanding deliveries, at once and without counting an attempt. Do
+// not begin a settlement after it. Close may be called again.
+func (c *Consumer) Close() {
+	c.mu.Lock()
+	receipts := c.outstanding.all()
+	closed := c.closed
+	c.closed = true
+	c.mu.Unlock()
+	if closed {
+		return
+	}
+	defer c.leave()
+	if c.waiter != nil {
+		receipts = append(receipts, receiptsOf(c.dispatcher.withdraw(c.waiter))...)
+	}
+	c.broker.giveBack(c.channel, c.request.Consumer, receipts)
+	c.broker.unregister(c)
+}

@@ -1,0 +1,99 @@
+package deliver
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/stmt"
+)
+
+// Actions of a nack.
+const (
+	RetryAction      = "retry"      // deliver the message again, as the queue's policy says
+	DeadLetterAction = "deadLetter" // move the message to the dead letters, with the reason
+	DiscardAction    = "discard"    // drop the message
+)
+
+// NackRequest says that a consumer failed to handle messages.
+type NackRequest struct {
+	SettleRequest
+	Action     string         // default RetryAction
+	Delay      *time.Duration // of a retry, instead of the policy's
+	Reason     string         // for the log and the dead letter, which keep 1,024 bytes
+	ErrorClass string         // a class in the queue's NonRetryable list dead-letters the message at once
+}
+
+// nackOutcomes are the possible outcomes of each action. For example, a retry dead-letters
+// a message that has no attempts left.
+var nackOutcomes = map[string][]string{
+	RetryAction:      {outcomeRetried, outcomeDeadLettered},
+	DeadLetterAction: {outcomeDeadLettered},
+	DiscardAction:    {outcomeDiscarded, outcomeDeadLettered},
+}
+
+const nackSQL = `-- commands.nack
+select s.statuses, (select p.last_value from leat.position_seq p)
+from leat_core.settle($1, $2, $3, $4, nullif($8, ''), $5, nullif($6, ''), nullif($7, '')) s`
+
+// Nack settles messages as failed and answers after the commit. Sending the same nack twice
+// is not an error. A retry dead-letters a message that has no attempts left.
+func (b *Broker) Nack(ctx context.Context, req NackRequest) (SettleResult, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return SettleResult{}, err
+	}
+	defer leave()
+	if err := req.complete(); err != nil {
+		return SettleResult{}, err
+	}
+	return b.oneQueue(ctx, req.SettleRequest, func(s settlement) (SettleResult, error) {
+		return b.nackSettlement(ctx, s, req)
+	})
+}
+
+func (b *Broker) nackSettlement(ctx context.Context, s settlement, req NackRequest) (SettleResult, error) {
+	delay := pgtype.Interval{}
+	if req.Delay != nil {
+		delay = stmt.Interval(*req.Delay)
+	}
+	deliveries, messages := columns(s.receipts)
+	if req.Action == RetryAction {
+		b.returned(s.channel.ID, s.receipts)
+	}
+	began := time.Now()
+	result, err := b.settle(ctx, s, nackOutcomes[req.Action], nackSQL, s.channel.ID, deliveries, messages,
+		req.Action, delay, req.Reason, req.ErrorClass, s.actor)
+	b.env.Traces.Settle(ctx, "nack", s.channel.Name, began, s.receipts, err)
+	b.env.Metrics.Nacked[req.Action].Add(float64(result.Settled))
+	if err == nil && result.Settled > 0 {
+		if req.Action == RetryAction {
+			b.returned(s.channel.ID, s.receipts)
+		}
+		b.env.Notifier.Committed(s.channel.ID)
+	}
+	return result, err
+}
+
+// complete sets defaults and checks the other fields.
+func (r *NackRequest) complete() error {
+	if r.Action == "" {
+		r.Action = RetryAction
+	}
+	var f check.Faults
+	if _, ok := nackOutcomes[r.Action]; !ok {
+		f.Invalid(-1, "action", "must be %s, %s or %s", RetryAction, DeadLetterAction, DiscardAction)
+	}
+	if r.Delay != nil {
+		f.Between(-1, "delay", *r.Delay, 0, check.MaxAhead)
+		if r.Action != RetryAction {
+			f.Invalid(-1, "delay", "goes with action %s only", RetryAction)
+		}
+	}
+	// A bad reason must not make a nack fail: the message would be delivered again and
+	// again.
+	r.Reason, r.ErrorClass = check.ToStorable(r.Reason), check.ToStorable(r.ErrorClass)
+	return f.Err()
+}

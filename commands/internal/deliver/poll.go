@@ -1,0 +1,119 @@
+package deliver
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/eventstore"
+)
+
+// PollRequest asks for messages of a queue.
+type PollRequest struct {
+	Queue       string
+	Consumer    string        // name of the consumer, for the log and for peeking; "" when not known
+	Max         int           // how many messages at most, 1 to 1,000
+	Wait        time.Duration // how long to wait for the first message, at most a minute
+	Lease       time.Duration // how long the messages belong to the consumer; 0: the queue's lease
+	RoutingKeys []string      // take only messages with one of these keys; none: any key
+}
+
+// Delivery is a message that was delivered under a lease. It belongs to the consumer until
+// LeaseUntil. The consumer settles it by its receipt.
+type Delivery struct {
+	Receipt         eventstore.Receipt
+	MessageID       eventstore.MessageID
+	OriginMessageID eventstore.MessageID
+	Channel         string
+	PublishedTo     string // the channel to which the message was published first; for a copy, this is another one
+	RoutingKey      string
+	Payload         []byte
+	ContentType     string
+	Headers         json.RawMessage
+	Priority        int
+	Attempt         int // 1 at the first delivery
+	PublishedAt     time.Time
+	LeaseUntil      time.Time
+	// Redelivered says that a consumer may have seen the message. It is also true at the first attempt if the message is
+	// older than the last crash, failover or restore of the database, which can lose the record of a delivery.
+	Redelivered bool
+	source      eventstore.ChannelID // PublishedTo, if that is another channel
+}
+
+// Poll returns up to Max messages, in the order of the queue, as soon as there is a
+// message. When the wait is over, it answers no messages and no error. It makes at least
+// one attempt, even if the wait is 0. If payloads are large, it answers fewer messages than
+// Max, but at least one.
+//
+// While the views are rebuilt or the database is unavailable, Poll tries again until the
+// wait is over. Then it answers views_rebuilding or database_unavailable. If the context
+// ends, Poll releases messages that were claimed for the caller.
+func (b *Broker) Poll(ctx context.Context, req PollRequest) ([]Delivery, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	if err := b.checkPoll(&req); err != nil {
+		return nil, err
+	}
+	if req.Wait > 0 && eventstore.IsName(req.Queue) { // the queue may get its DeleteAfter during the wait
+		b.tracker.Add(req.Queue, 1)
+		defer b.tracker.Add(req.Queue, -1)
+	}
+	began := time.Now()
+	deadline := began.Add(req.Wait)
+	deliveries, err := b.pollOnce(ctx, req, deadline)
+	if core.IsGone(err) { // the queue was deleted, and perhaps declared again
+		b.env.Channels.Forget(req.Queue)
+		deliveries, err = b.pollOnce(ctx, req, deadline)
+	}
+	traceDeliveries(ctx, b.env.Traces, req.Queue, began, deliveries)
+	return deliveries, err
+}
+
+func (b *Broker) pollOnce(ctx context.Context, req PollRequest, deadline time.Time) ([]Delivery, error) {
+	for {
+		ch, err := b.env.Channels.FindQueue(ctx, b.env.Pool, req.Queue)
+		if err == nil {
+			err = b.tracker.Touch(ctx, ch, req.Wait)
+		}
+		if err == nil {
+			return b.await(ctx, ch, newWaiter(req, deadline))
+		}
+		if !temporary(err) || !time.Now().Add(retryEvery).Before(deadline) {
+			return nil, err
+		}
+		if err := b.env.Pause(ctx, retryEvery); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// temporary reports whether a poll may wait until the error is over.
+func temporary(err error) bool {
+	e, ok := errors.AsType[*eventstore.Error](err)
+	return ok && e.Code.Temporary()
+}
+
+func (b *Broker) checkPoll(req *PollRequest) error {
+	var f check.Faults
+	f.Label("consumer", req.Consumer)
+	if req.Max < 1 || req.Max > check.MaxPoll {
+		f.Invalid(-1, "max", "must be from 1 to %d", check.MaxPoll)
+	}
+	f.Between(-1, "wait", req.Wait, 0, check.MaxPollWait)
+	if req.Lease != 0 {
+		f.Between(-1, "lease", req.Lease, check.MinLease, check.MaxLease)
+	}
+	if len(req.RoutingKeys) > check.MaxPollKeys {
+		f.Invalid(-1, "routingKeys", "has more than %d keys", check.MaxPollKeys)
+	}
+	for i, key := range req.RoutingKeys {
+		f.Key(i, "routingKeys", key)
+	}
+	return f.Err()
+}

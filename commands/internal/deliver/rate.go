@@ -1,0 +1,35 @@
+package deliver
+
+import "time"
+
+// bound asks how many messages the queue may deliver now.
+func (d *dispatcher) bound() {
+	ctx, cancel := d.broker.env.BatchContext()
+	defer cancel()
+	// The settings may be newer than those of d.channel. If they cannot be read, the claim says why.
+	ch, err := d.broker.env.Channels.Find(ctx, d.broker.env.Pool, d.channel.Name)
+	if d.room = unlimited; err == nil && ch.DeliveryRate > 0 {
+		d.perSecond = d.broker.env.Share(ch.DeliveryRate)
+		d.room = d.rate.Room(time.Now(), d.perSecond)
+	} else {
+		d.perSecond = 0
+	}
+}
+
+// delivered counts messages that consumers got.
+func (d *dispatcher) delivered(messages int) {
+	if d.perSecond > 0 && messages > 0 {
+		d.rate.Pass(time.Now(), d.perSecond, messages)
+		d.room -= messages
+	}
+}
+
+// allot makes a group of waiters want no more messages together than the queue may deliver. Each of them
+// may want one.
+func (d *dispatcher) allot(group []*waiter) {
+	left := d.room - len(group)
+	for _, w := range group {
+		w.want = min(w.want, 1+left)
+		left -= w.want - 1
+	}
+}

@@ -1,0 +1,173 @@
+package deliver
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// SettleRequest names deliveries of one queue by their receipts. A malformed receipt
+// refuses the request. A receipt that is no longer valid fails alone.
+type SettleRequest struct {
+	Queue    string
+	Actor    string // name of the consumer, for the log; "" when not known
+	Receipts []string
+}
+
+// SettleResult says what became of the receipts. Each receipt is either counted or listed
+// in Failed.
+type SettleResult struct {
+	Settled        int
+	AlreadySettled int // settled before in the same way, or named twice in this request
+	Failed         []FailedReceipt
+	Position       eventstore.Position // the events of the request are at or below it
+}
+
+// FailedReceipt is a receipt that changed nothing.
+type FailedReceipt struct {
+	Receipt string
+	Code    eventstore.Code // LeaseLost, AlreadySettled or ReceiptUnknown
+	Message string
+}
+
+// status of a receipt in the answer of an SQL function.
+type status int16
+
+const (
+	settled status = iota
+	notInFlight
+)
+
+// settlement is a checked SettleRequest.
+type settlement struct {
+	channel  core.Channel
+	actor    string
+	receipts []eventstore.Receipt
+	repeated int // receipts that the request names again
+}
+
+// prepareSettle checks a request and looks up its queue.
+func (b *Broker) prepareSettle(ctx context.Context, req SettleRequest) (settlement, error) {
+	s, err := b.checkSettle(req)
+	if err != nil {
+		return settlement{}, err
+	}
+	s.channel, err = b.env.Channels.FindQueue(ctx, b.env.Pool, req.Queue)
+	return s, err
+}
+
+func (b *Broker) checkSettle(req SettleRequest) (settlement, error) {
+	switch n := len(req.Receipts); {
+	case n == 0:
+		return settlement{}, eventstore.NewError(eventstore.BatchEmpty, "The request holds no receipts.")
+	case n > check.MaxReceipts:
+		return settlement{}, eventstore.NewError(eventstore.BatchTooLarge,
+			"The request holds %d receipts, more than %d.", n, check.MaxReceipts)
+	}
+	var f check.Faults
+	f.Label("actor", req.Actor)
+	s := settlement{actor: req.Actor, receipts: make([]eventstore.Receipt, 0, len(req.Receipts))}
+	seen := make(map[eventstore.Receipt]struct{}, len(req.Receipts))
+	for i, text := range req.Receipts {
+		receipt, err := eventstore.ParseReceipt(text)
+		if err != nil {
+			f.Add(eventstore.ReceiptMalformed, i, "receipts", "%.300q is not a receipt: give the receipt of a delivery, such as 57:12", text)
+			continue
+		}
+		if _, ok := seen[receipt]; ok {
+			s.repeated++
+			continue
+		}
+		seen[receipt] = struct{}{}
+		s.receipts = append(s.receipts, receipt)
+	}
+	return s, f.Err()
+}
+
+// columns splits receipts into two arrays.
+func columns(receipts []eventstore.Receipt) (deliveries, messages []int64) {
+	deliveries = make([]int64, len(receipts))
+	messages = make([]int64, len(receipts))
+	for i, r := range receipts {
+		deliveries[i], messages[i] = int64(r.Delivery), int64(r.Message)
+	}
+	return deliveries, messages
+}
+
+// oneQueue runs a settlement. If the queue's id is gone, it looks up the queue and runs the
+// settlement again. Commands that do not share transactions use it.
+func (b *Broker) oneQueue(
+	ctx context.Context, req SettleRequest, run func(settlement) (SettleResult, error),
+) (SettleResult, error) {
+	s, err := b.prepareSettle(ctx, req)
+	if err != nil {
+		return SettleResult{}, err
+	}
+	result, err := run(s)
+	if core.IsGone(err) {
+		b.env.Channels.Forget(req.Queue)
+		if s.channel, err = b.env.Channels.FindQueue(ctx, b.env.Pool, req.Queue); err != nil {
+			return SettleResult{}, err
+		}
+		result, err = run(s)
+	}
+	return result, err
+}
+
+const outcomesSQL = `-- commands.outcomes
+select leat_core.receipt_outcome($1, u.delivery, u.message)
+from unnest($2::bigint[], $3::bigint[]) with ordinality u (delivery, message, n)
+order by u.n`
+
+// settle runs a statement that answers statuses and a position. For same see settled.
+func (b *Broker) settle(ctx context.Context, s settlement, same []string, sql string, args ...any) (SettleResult, error) {
+	var (
+		statuses []status
+		position eventstore.Position
+	)
+	if err := stmt.QueryRow(ctx, b.env.Pool, sql, args, &statuses, &position); err != nil {
+		return SettleResult{}, err
+	}
+	return b.settled(ctx, s, statuses, position, same...)
+}
+
+// settled counts the statuses of a settlement. same are the outcomes that the command
+// itself leads to.
+func (b *Broker) settled(
+	ctx context.Context, s settlement, statuses []status, position eventstore.Position, same ...string,
+) (SettleResult, error) {
+	result := SettleResult{AlreadySettled: s.repeated, Position: position}
+	if len(statuses) != len(s.receipts) {
+		return result, fmt.Errorf("settle in %s: got %d statuses for %d receipts", s.channel.Name, len(statuses), len(s.receipts))
+	}
+	var lost []eventstore.Receipt
+	for i, status := range statuses {
+		if status == settled {
+			result.Settled++
+		} else {
+			lost = append(lost, s.receipts[i])
+		}
+	}
+	if len(lost) == 0 {
+		return result, nil
+	}
+	deliveries, messages := columns(lost)
+	rows, err := b.env.Pool.Query(ctx, outcomesSQL, s.channel.ID, deliveries, messages)
+	if err != nil {
+		return result, stmt.MaybeExecuted(err)
+	}
+	outcomes, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil {
+		return result, stmt.MaybeExecuted(err)
+	}
+	for i, outcome := range outcomes {
+		result.addOutcome(lost[i], outcome, same)
+	}
+	return result, nil
+}

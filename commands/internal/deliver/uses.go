@@ -1,0 +1,352 @@
+package deliver
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+	"leat/commands/internal/usage"
+	"leat/eventstore"
+)
+
+// uses has the consumers of this broker. leat.queue_uses has their numbers, for the other brokers.
+type uses struct {
+	mu     sync.Mutex
+	queues map[eventstore.ChannelID]*queueUse
+}
+
+// queueUse has the consumers of a queue. The mutex of uses guards its fields.
+type queueUse struct {
+	id        eventstore.ChannelID
+	consumers []*Consumer   // in the order of their arrival
+	stale     bool          // leat.queue_uses does not have these consumers yet
+	first     bool          // no other broker has a Single consumer that came earlier
+	writing   chan struct{} // holds an item while a call of note runs
+}
+
+// queue returns the consumers of a queue. The caller holds mu.
+func (u *uses) queue(id eventstore.ChannelID) *queueUse {
+	q := u.queues[id]
+	if q == nil {
+		q = &queueUse{id: id, writing: make(chan struct{}, 1)}
+		u.queues[id] = q
+	}
+	return q
+}
+
+// add adds a consumer. Beside an Exclusive consumer there is no other one.
+func (u *uses) add(c *Consumer) error {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	q := u.queue(c.channel.ID)
+	if len(q.consumers) > 0 && (c.request.Exclusive || q.consumers[0].request.Exclusive) {
+		return queueInUse(c)
+	}
+	q.consumers, q.stale, c.use = append(q.consumers, c), true, q
+	return nil
+}
+
+func (u *uses) remove(c *Consumer) (found bool) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	q := c.use
+	i := slices.Index(q.consumers, c)
+	if i < 0 {
+		return false
+	}
+	if q.single() == c {
+		q.first = false // a consumer of another broker may be next
+	}
+	q.consumers, q.stale = slices.Delete(q.consumers, i, i+1), true
+	return true
+}
+
+// single returns the first Single consumer, or nil.
+func (q *queueUse) single() *Consumer {
+	if i := slices.IndexFunc(q.consumers, func(c *Consumer) bool { return c.request.Single }); i >= 0 {
+		return q.consumers[i]
+	}
+	return nil
+}
+
+// since returns when the first Single consumer came, or nil.
+func (q *queueUse) since() *time.Time {
+	if c := q.single(); c != nil {
+		return c.arrived
+	}
+	return nil
+}
+
+// lead notes whether the first Single consumer of this broker is that of all brokers.
+func (q *queueUse) lead(first bool) {
+	if q.first != first {
+		q.first = first
+		if c := q.single(); c != nil {
+			c.more()
+		}
+	}
+}
+
+// leads reports whether a Single consumer may get messages.
+func (u *uses) leads(c *Consumer) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return c.use.first && c.use.single() == c
+}
+
+func queueInUse(c *Consumer) *eventstore.Error {
+	if c.request.Exclusive {
+		return eventstore.NewError(eventstore.QueueInUse, "The queue %s has a consumer already, so no other one can have it alone.", c.channel.Name)
+	}
+	return eventstore.NewError(eventstore.QueueInUse, "An exclusive consumer has the queue %s alone.", c.channel.Name)
+}
+
+// Consumers of a queue begin one after another, and not while the queue is being deleted. They commit durably:
+// a queue without a record of its consumer could be deleted as unused.
+const (
+	briefLocksSQL = `-- commands.briefLocks
+select set_config('lock_timeout', '2s', true)`
+	lockQueueSQL = `-- commands.lockQueue
+select c.id
+from leat.channels c
+where c.id = $1 and c.deleted_at is null
+for no key update`
+	noteConsumersSQL = `-- commands.noteConsumers
+insert into leat.queue_uses as u (channel_id, broker, consumers, exclusive, single_since, used_until, connected)
+select c.id, $2, $3, $4, case when $5 then coalesce($6, now_) end, now_, $7::jsonb
+from leat.channels c
+cross join clock_timestamp() now_
+where c.id = $1 and c.deleted_at is null
+  and not exists (
+    select from leat.queue_uses o
+    where o.channel_id = c.id and o.broker <> $2 and o.consumers > 0 and (o.exclusive or $4))
+on conflict (channel_id, broker) do update
+set (consumers, exclusive, single_since, used_until, connected) =
+    row(excluded.consumers, excluded.exclusive, excluded.single_since, excluded.used_until, excluded.connected)
+returning u.used_until, ` + firstSQL
+
+	// firstSQL says whether the broker of the row u has the Single consumer that came first.
+	firstSQL = `(u.single_since is null or not exists (
+    select from leat.queue_uses o
+    where o.channel_id = u.channel_id and o.broker <> u.broker and o.single_since < u.single_since))`
+)
+
+// leaveSQL ends uses. A condition follows.
+const leaveSQL = `
+update leat.queue_uses u
+set consumers = 0, exclusive = false, single_since = null, used_until = clock_timestamp()
+where u.consumers > 0 and `
+
+const leaveQueueSQL = `-- commands.leaveQueue` + leaveSQL + `u.channel_id = $1 and u.broker = $2`
+
+// note writes the consumers of a queue to leat.queue_uses, unless another call has done so meanwhile. It
+// answers queue_in_use if an Exclusive consumer is in the way.
+func (b *Broker) note(ctx context.Context, q *queueUse) error {
+	select {
+	case q.writing <- struct{}{}:
+		defer func() { <-q.writing }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	u := &b.uses
+	u.mu.Lock()
+	stale, consumers, since := q.stale, slices.Clone(q.consumers), q.since()
+	single := q.single() != nil
+	q.stale = false
+	u.mu.Unlock()
+	if !stale {
+		return nil
+	}
+	var (
+		now          time.Time // by the server's clock
+		alive, first bool
+		err          error
+		broker       = b.env.Notifier.Broker()
+	)
+	if len(consumers) == 0 {
+		err = stmt.Run(ctx, b.env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(leaveQueueSQL, q.id, broker))
+	} else {
+		err = stmt.Run(ctx, b.env.Pool, stmt.NoRow(briefLocksSQL),
+			stmt.OneRow(lockQueueSQL, []any{q.id}).Then(func() error { alive = true; return nil }),
+			stmt.OneRow(noteConsumersSQL, []any{q.id, broker, len(consumers), consumers[0].request.Exclusive, single, since, connected(consumers)}, &now, &first))
+	}
+	if errors.Is(err, pgx.ErrNoRows) {
+		err = core.ChannelNotFound(consumers[0].channel.Name)
+		if alive {
+			err = queueInUse(consumers[0])
+		}
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	switch {
+	case err != nil:
+		q.stale = true
+	case len(q.consumers) > 0:
+		for _, c := range consumers {
+			if c.arrived == nil {
+				c.arrived = &now
+			}
+		}
+		q.lead(first)
+	case !q.stale:
+		delete(u.queues, q.id)
+	}
+	return err
+}
+
+// connected describes the first hundred consumers for leat.queue_uses.
+func connected(consumers []*Consumer) string {
+	type connection struct {
+		Consumer string `json:"consumer"`
+		eventstore.Connection
+	}
+	list := make([]connection, min(len(consumers), 100))
+	for i := range list {
+		list[i] = connection{consumers[i].request.Consumer, consumers[i].through}
+	}
+	text, _ := json.Marshal(list) // all values are JSON
+	return string(text)
+}
+
+// register makes a consumer one of its queue.
+func (b *Broker) register(ctx context.Context, c *Consumer) error {
+	if err := b.uses.add(c); err != nil {
+		return err
+	}
+	err := b.note(ctx, c.use)
+	if err != nil {
+		b.uses.remove(c)
+	}
+	return err
+}
+
+// noteWithin is how long a consumer waits at its end until leat.queue_uses has changed. After an error,
+// watchUses tries again.
+const noteWithin = time.Second
+
+// unregister is the end of register. It may be called again.
+func (b *Broker) unregister(c *Consumer) {
+	if !b.uses.remove(c) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(b.env.Work, noteWithin)
+	defer cancel()
+	_ = b.note(ctx, c.use)
+}
+
+const (
+	// A broker that has just started, or lost its connection, may not be in leat.brokers yet.
+	endDeadUsesSQL = `-- commands.endDeadUses` + leaveSQL + `u.broker <> $1
+  and u.used_until < clock_timestamp() - $2::interval and leat_core.broker_is_dead(u.broker)`
+
+	// Of the uses that are over, only the last one counts, and whether there ever was a consumer.
+	tidyUsesSQL = `-- commands.tidyUses
+delete from leat.queue_uses u
+using leat.channels c
+where c.id = u.channel_id and u.consumers = 0
+  and (c.delete_after = '0' or exists (
+    select from leat.queue_uses o
+    where o.channel_id = u.channel_id and (o.used_until, o.ctid) > (u.used_until, u.ctid) and (o.broker is not null or u.broker is null)))`
+
+	ownUsesSQL = `-- commands.ownUses
+select u.channel_id, u.consumers, u.single_since, ` + firstSQL + `
+from leat.queue_uses u
+where u.broker = $1 and u.consumers > 0`
+)
+
+// ownUse is a row of this broker in leat.queue_uses.
+type ownUse struct {
+	Queue     eventstore.ChannelID
+	Consumers int
+	Since     *time.Time
+	First     bool
+}
+
+// watchUses ends the uses of dead brokers, and tells Single consumers that it is their turn. It also compares
+// leat.queue_uses with the consumers of this broker. The table may have lost rows in a crash, and another
+// broker may have thought that this one is dead.
+func (b *Broker) watchUses(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
+	defer cancel()
+	if err := b.tracker.ReportService(ctx); err != nil {
+		return err
+	}
+	var (
+		broker = b.env.Notifier.Broker()
+		rows   []ownUse
+		errs   []error
+	)
+	err := stmt.Run(ctx, b.env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(endDeadUsesSQL, broker, eventstore.BrokerLife), stmt.NoRow(tidyUsesSQL),
+		stmt.Statement{SQL: ownUsesSQL, Args: []any{broker}, Read: func(found pgx.Rows) (err error) {
+			rows, err = pgx.CollectRows(found, pgx.RowToStructByPos[ownUse])
+			return err
+		}})
+	if err != nil {
+		return err
+	}
+	for _, q := range b.uses.compare(rows) {
+		switch err := b.note(ctx, q); {
+		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}):
+			b.uses.end(q, err)
+		case !core.IsGone(err): // the consumers of a deleted queue end by themselves
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// compare returns the queues whose rows in leat.queue_uses are wrong.
+func (u *uses) compare(rows []ownUse) (wrong []*queueUse) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	known := make(map[eventstore.ChannelID]ownUse, len(rows))
+	for _, row := range rows {
+		known[row.Queue] = row
+		u.queue(row.Queue) // it may have no consumers
+	}
+	for id, q := range u.queues {
+		row, since := known[id], q.since()
+		same := row.Since == since || row.Since != nil && since != nil && row.Since.Equal(*since)
+		if !q.stale && same && row.Consumers == len(q.consumers) {
+			q.lead(row.First)
+		} else {
+			q.stale = true
+			wrong = append(wrong, q)
+		}
+	}
+	return wrong
+}
+
+// end ends all consumers of a queue with an error.
+func (u *uses) end(q *queueUse, err error) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, c := range q.consumers {
+		c.lost.Store(&err)
+		c.more()
+	}
+}
+
+const consumersSQL = `-- commands.consumers
+select coalesce(sum(u.consumers), 0)
+from leat.channels c
+left join leat.queue_uses u on u.channel_id = c.id
+where c.name = $1 and c.deleted_at is null
+group by c.id`
+
+// Consumers returns how many consumers a queue has at all brokers. Polls are no consumers. A broker that dies
+// counts for another 15 seconds.
+func (b *Broker) Consumers(ctx context.Context, queue string) (n int, err error) {
+	err = stmt.QueryRow(ctx, b.env.Pool, consumersSQL, []any{queue}, &n)
+	if errors.Is(err, pgx.ErrNoRows) {
+		err = core.ChannelNotFound(queue)
+	}
+	return n, err
+}

@@ -1,0 +1,233 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	"leat/commands/internal/core"
+	"leat/eventstore"
+)
+
+// waiter is a poll that waits for its answer. The broker's mu guards its fields. But while
+// claiming is set, the dispatcher alone uses want, deliveries, excess and ends.
+type waiter struct {
+	req        PollRequest
+	priority   int // waiters with a higher one are served first
+	deadline   time.Time
+	want       int // messages that the current claim asks for, at most req.Max
+	deliveries []Delivery
+	excess     []eventstore.Receipt // claimed messages that are too large for the memory
+	ends       time.Time            // end of the lease, by this broker's clock
+	err        error                // of the last attempt
+	claiming   bool                 // a claim for the waiter runs
+	tried      bool                 // at least one attempt was made
+	left       bool                 // the waiter is not in line any more
+	answered   bool                 // the waiter has its answer
+	done       chan struct{}        // closed when the waiter has its answer
+	newError   chan struct{}        // of a consumer: holds a signal that err is a new temporary error
+}
+
+func newWaiter(req PollRequest, deadline time.Time) *waiter {
+	return &waiter{req: req, deadline: deadline, done: make(chan struct{})}
+}
+
+// newConsumerWaiter makes a waiter that waits until it is withdrawn.
+func newConsumerWaiter(req PollRequest, priority int) *waiter {
+	w := newWaiter(req, time.Now().Add(forever))
+	w.priority = priority
+	w.newError = make(chan struct{}, 1)
+	return w
+}
+
+const forever = 100 * 365 * 24 * time.Hour
+
+// filters reports whether the waiter wants certain routing keys. Then it shares claims only
+// with waiters that want the same keys.
+func (w *waiter) filters() bool { return len(w.req.RoutingKeys) > 0 }
+
+// expired reports whether the time of the waiter is over.
+func (w *waiter) expired(now time.Time) bool { return !now.Before(w.deadline) }
+
+// await adds a waiter to the line of its queue, and waits for its answer.
+func (b *Broker) await(ctx context.Context, ch core.Channel, w *waiter) ([]Delivery, error) {
+	_, hasDeadline := ctx.Deadline()
+	d := b.join(ch, w, !hasDeadline)
+	wait := time.NewTimer(time.Until(w.deadline))
+	defer wait.Stop()
+	stopping := b.env.Stopping
+	for {
+		select {
+		case <-w.done:
+			if ctx.Err() != nil {
+				d.abandon(w)
+				return nil, ctx.Err()
+			}
+			return w.deliveries, w.err
+		case <-wait.C:
+			// Without an attempt yet, the dispatcher answers after the first attempt.
+			if d.dismiss(w) {
+				return nil, w.err
+			}
+		case <-stopping:
+			if d.dismiss(w) {
+				return nil, core.ShuttingDown()
+			}
+			stopping = nil
+		case <-ctx.Done():
+			d.abandon(w)
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// join adds the waiter to its dispatcher, and starts the dispatcher if it does not run. If
+// the last claim found too few messages and no wake-up came since, there is nothing to look
+// for. Then the first attempt comes with the next wake-up, or when the waiter's time ends.
+//
+// With helps, the caller makes the first attempt itself, as in coalescer.submit.
+func (b *Broker) join(ch core.Channel, w *waiter, helps bool) *dispatcher {
+	d, first := b.enqueue(ch, w)
+	if !first {
+		return d
+	}
+	if helps {
+		select {
+		case <-d.woken:
+			d.attempt()
+			if _, needed := d.rest(); !needed {
+				return d
+			}
+		default:
+		}
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.env.Hold() // the dispatcher may run longer than the commands that it serves
+	b.env.Workers.Run(d.run)
+	return d
+}
+
+// enqueue adds the waiter to the line of its dispatcher. If first is true, the caller has
+// to run the dispatcher.
+func (b *Broker) enqueue(ch core.Channel, w *waiter) (d *dispatcher, first bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	d = b.dispatchers[ch.ID]
+	if d == nil {
+		d = &dispatcher{broker: b, channel: ch, woken: make(chan struct{}, 1), most: unlimited, room: unlimited, returned: math.MaxInt64}
+		b.dispatchers[ch.ID] = d
+	}
+	at := len(d.waiters)
+	for at > 0 && d.waiters[at-1].priority < w.priority {
+		at--
+	}
+	d.waiters = slices.Insert(d.waiters, at, w)
+	d.gatherer.Came(len(d.waiters), false)
+	now := time.Now()
+	if w.filters() || w.expired(now) || now.Sub(d.emptySince) > fallbackEvery {
+		d.wake()
+	}
+	first = !d.running
+	d.running = true
+	return d, first
+}
+
+// dismiss removes a waiter whose time is over. It answers false if a claim for the waiter
+// runs, or if no attempt was made yet. Then the dispatcher answers after that attempt.
+func (d *dispatcher) dismiss(w *waiter) bool {
+	d.broker.mu.Lock()
+	defer d.broker.mu.Unlock()
+	if w.answered || w.claiming {
+		return false
+	}
+	if !w.tried {
+		d.wake()
+		return false
+	}
+	d.drop(w)
+	return true
+}
+
+// abandon removes a waiter whose caller went away, and releases its messages.
+func (d *dispatcher) abandon(w *waiter) {
+	d.broker.giveBack(d.channel, w.req.Consumer, receiptsOf(d.withdraw(w)))
+}
+
+// withdraw removes a waiter and answers the messages that it got. If a claim for it runs,
+// the dispatcher releases the messages of that claim.
+func (d *dispatcher) withdraw(w *waiter) []Delivery {
+	d.broker.mu.Lock()
+	defer d.broker.mu.Unlock()
+	if w.answered {
+		return w.deliveries
+	}
+	d.drop(w)
+	return nil
+}
+
+// resize changes how many messages a waiter wants, unless a claim for it runs. It removes a
+// waiter that wants none.
+func (d *dispatcher) resize(w *waiter, most int) (out bool) {
+	d.broker.mu.Lock()
+	defer d.broker.mu.Unlock()
+	switch {
+	case w.answered || w.claiming:
+	case most > 0:
+		w.req.Max = most
+	default:
+		d.drop(w)
+		return true
+	}
+	return false
+}
+
+// lastError returns the error of the waiter's last attempt.
+func (d *dispatcher) lastError(w *waiter) error {
+	d.broker.mu.Lock()
+	defer d.broker.mu.Unlock()
+	return w.err
+}
+
+// note keeps the error of an attempt, while the waiter stays in line. A consumer gets a
+// signal if the error has another code than the last.
+func (w *waiter) note(err error) {
+	if w.newError != nil && err != nil && !sameCode(err, w.err) {
+		select {
+		case w.newError <- struct{}{}:
+		default:
+		}
+	}
+	w.err = err
+}
+
+// drop removes a waiter that has no answer. The dispatcher ends after its last waiter.
+func (d *dispatcher) drop(w *waiter) {
+	if d.remove(w); len(d.waiters) == 0 {
+		d.nudge()
+	}
+}
+
+func (d *dispatcher) remove(w *waiter) {
+	w.left = true
+	if i := slices.Index(d.waiters, w); i >= 0 {
+		d.waiters = slices.Delete(d.waiters, i, i+1)
+	}
+}
+
+func receiptsOf(deliveries []Delivery) []eventstore.Receipt {
+	receipts := make([]eventstore.Receipt, len(deliveries))
+	for i := range deliveries {
+		receipts[i] = deliveries[i].Receipt
+	}
+	return receipts
+}
+
+// sameCode reports whether two errors have the same code, or neither has a code.
+func sameCode(a, b error) bool {
+	x, _ := errors.AsType[*eventstore.Error](a)
+	y, _ := errors.AsType[*eventstore.Error](b)
+	return (x == nil) == (y == nil) && (x == nil || x.Code == y.Code)
+}

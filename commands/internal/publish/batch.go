@@ -1,0 +1,147 @@
+package publish
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/commands/internal/batch"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+const publishSQL = `-- commands.publish
+select w.ids, w.statuses, w.offsets, w.notes, w.ns, w.channels, w.dead, w.target_ids, w.names, w.stale is true
+from leat_core.write_messages($1, $2, $3, $4, $5, $6::text[]::jsonb[], $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19) w`
+
+// publishJob is a submission in a batch, with the answers to its pending messages.
+type publishJob struct {
+	*submission
+	routes
+	answers []publishAnswer
+	stale   bool // the database did not use the routes
+}
+
+func (p *publishJob) Size() (items, weight int) { return p.items, p.weight + routeWeight*len(p.copies) }
+
+// publishWay says how a batch waits for other transactions.
+type publishWay struct {
+	wait     bool          // wait for every lock, as long as it takes
+	patience time.Duration // without wait: how long to wait for other publishes to a stream
+}
+
+func (b *Broker) newPublisher(parallel, maxItems int, patience time.Duration) *batch.Coalescer[*publishJob] {
+	return &batch.Coalescer[*publishJob]{
+		Parallel:  parallel,
+		MinItems:  batch.MinItems,
+		MaxItems:  maxItems,
+		MaxWeight: batch.MaxBytes,
+		Run: func(jobs []*publishJob) error {
+			// Two batches lock the channels in the same order.
+			slices.SortStableFunc(jobs, func(a, b *publishJob) int { return cmp.Compare(a.channel.ID, b.channel.ID) })
+			var statements []stmt.Statement
+			for len(jobs) > 0 {
+				n := 1
+				for n < len(jobs) && jobs[n].channel.ID == jobs[0].channel.ID && jobs[n].table == jobs[0].table {
+					n++
+				}
+				statements, jobs = append(statements, publishAll(jobs[:n], publishWay{patience: patience})), jobs[n:]
+			}
+			return b.env.Commit(b.env.Metrics.PublishCommits, statements...)
+		},
+		Separable: batch.Separable,
+		Start:     b.env.Workers.Run,
+	}
+}
+
+// publishAll stores the pending messages of submissions that share their channel and their routing table.
+func publishAll(jobs []*publishJob, way publishWay) stmt.Statement {
+	c := newPublishColumns(jobs)
+	var w written
+	return stmt.OneRow(publishSQL, c.args(way), &w.ids, &w.statuses, &w.offsets, &w.notes, &w.ns, &w.channels, &w.dead,
+		&w.targets, &w.names, &w.stale).Then(func() error {
+		answers, err := w.answers(len(c.keys))
+		if err != nil {
+			return err
+		}
+		for _, job := range jobs {
+			n := len(job.pending)
+			job.answers, answers, job.stale = answers[:n:n], answers[n:], w.stale
+		}
+		return nil
+	})
+}
+
+// written is the SQL type leat.written.
+type written struct {
+	ids          []int64
+	statuses     []int16
+	offsets      []*eventstore.Offset
+	notes        pgtype.FlatArray[pgtype.Text]
+	ns, channels []int32
+	dead         []bool
+	targets      []int32 // ascending
+	names        []string
+	stale        bool
+}
+
+// answers returns the result message by message.
+func (w *written) answers(messages int) ([]publishAnswer, error) {
+	answers := make([]publishAnswer, messages)
+	for i := range answers {
+		a := &answers[i]
+		a.id, a.status, a.offset = eventstore.MessageID(get(w.ids, i)), publishStatus(get(w.statuses, i)), get(w.offsets, i)
+		if note := get(w.notes, i); a.status != duplicate {
+			a.refuser = note.String
+		} else if note.Valid {
+			var first []struct {
+				Target string
+				Dead   bool
+			}
+			if err := json.Unmarshal([]byte(note.String), &first); err != nil {
+				return nil, fmt.Errorf("read the outcome of message %d: %w", a.id, err)
+			}
+			for _, arrival := range first {
+				a.arrive(routed{name: arrival.Target, dead: arrival.Dead})
+			}
+		}
+	}
+	for i, n := range w.ns {
+		to := routed{id: eventstore.ChannelID(w.channels[i]), dead: get(w.dead, i)}
+		if at, copied := slices.BinarySearch(w.targets, w.channels[i]); copied {
+			to.name = w.names[at]
+		}
+		answers[n-1].arrive(to)
+	}
+	return answers, nil
+}
+
+// arrive notes a copy, or the message itself if to has no name.
+func (a *publishAnswer) arrive(to routed) {
+	if to.name == "" {
+		a.dead = to.dead
+	} else {
+		a.routedTo = append(a.routedTo, to)
+	}
+}
+
+// publishError says whether messages may have been stored when a connection was lost.
+func publishError(err error) error {
+	e, ok := errors.AsType[*eventstore.Error](err)
+	if !ok || e.Code != eventstore.DatabaseUnavailable {
+		return err
+	}
+	said := *e
+	if !e.Uncertain {
+		said.Message = "The database cannot be reached; nothing was stored."
+	} else {
+		said.Message = "The connection to the database was lost; it is not known whether the messages were stored. " +
+			"Publish again with the same dedupId to be safe."
+	}
+	return &said
+}

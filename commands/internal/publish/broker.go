@@ -1,0 +1,59 @@
+// Package publish validates, routes and batches messages, and hands them to the one SQL function that writes them.
+package publish
+
+import (
+	"time"
+
+	"leat/commands/internal/batch"
+	"leat/commands/internal/catalog"
+	"leat/commands/internal/core"
+	"leat/commands/internal/routing"
+)
+
+// Broker has the commands of this package. commands.Broker embeds it, so its exported methods are public.
+type Broker struct {
+	env       *core.Env
+	catalog   catalog.Declarations
+	wait      time.Duration // how long a publish retries while another transaction holds a key
+	routes    routing.Cache
+	producers producerRates
+	standard  *batch.Coalescer[*publishJob]   // publishes to standard queues
+	fifo      *batch.Coalescer[*publishJob]   // publishes to FIFO queues, and to exchanges
+	streams   []*batch.Coalescer[*publishJob] // publishes to streams and to queues with a limit; a channel always uses the same one
+	held      *batch.Coalescer[*publishJob]   // publishes that met a lock
+	durable   chan struct{}                   // one slot for each AppendDurable, so that they leave connections for other commands
+}
+
+// New returns a Broker.
+func New(env *core.Env, d catalog.Declarations, wait time.Duration) *Broker {
+	b := &Broker{
+		env: env, catalog: d, wait: wait,
+		producers: producerRates{rates: map[producer]*core.Rate{}},
+		durable:   make(chan struct{}, max(1, env.Pool.Config().MaxConns/4)),
+	}
+	b.standard = b.newPublisher(standardBatches, batch.MaxItems, 0)
+	b.fifo = b.newPublisher(fifoBatches, batch.MaxItems, fifoPatience)
+	for range streamCoalescers {
+		b.streams = append(b.streams, b.newPublisher(fifoBatches, batch.MaxItems, StreamPatience))
+	}
+	b.held = b.newPublisher(heldBatches, 1, 0)
+	return b
+}
+
+// How many batches of each kind may run at once. FIFO publishes have one batch at a time,
+// so a broker never competes with itself for the append lock of a key. The same holds for
+// the publishes of each stream.
+const (
+	standardBatches  = 2
+	fifoBatches      = 1
+	streamCoalescers = 2
+	heldBatches      = 2
+)
+
+// How long a batch waits while another transaction publishes to the same stream. All
+// publishes of the batch wait with it. fifoPatience is shorter, because all FIFO publishes
+// of the broker wait too.
+const (
+	StreamPatience = 100 * time.Millisecond
+	fifoPatience   = 20 * time.Millisecond
+)

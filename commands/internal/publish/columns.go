@@ -1,0 +1,135 @@
+package publish
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// publishColumns are the parameters of leat_core.write_messages. A column is nil
+// if no message uses it.
+type publishColumns struct {
+	routes
+	channel          eventstore.ChannelID
+	requests         []int32
+	keys             []string
+	payloads         [][]byte
+	contentTypes     pgtype.FlatArray[pgtype.Text]
+	headers          pgtype.FlatArray[pgtype.Text]
+	priorities       []int16
+	delays, ttls     pgtype.FlatArray[pgtype.Interval]
+	dues, expires    pgtype.FlatArray[pgtype.Timestamptz]
+	dedupIDs, actors pgtype.FlatArray[pgtype.Text]
+}
+
+func newPublishColumns(jobs []*publishJob) *publishColumns {
+	n := 0
+	for _, p := range jobs {
+		n += len(p.pending)
+	}
+	c := &publishColumns{
+		requests: make([]int32, 0, n),
+		routes:   routes{table: jobs[0].table},
+		channel:  jobs[0].channel.ID,
+		keys:     make([]string, 0, n),
+		payloads: make([][]byte, 0, n),
+	}
+	request := int32(0)
+	for _, p := range jobs {
+		for _, to := range p.copies {
+			to.message += len(c.keys)
+			c.copies = append(c.copies, to)
+		}
+		request++
+		for _, i := range p.pending {
+			if p.partial {
+				request++
+			}
+			c.add(n, request, p.actor, &p.messages[i])
+		}
+	}
+	return c
+}
+
+// add appends a message. n is the length of the columns.
+func (c *publishColumns) add(n int, request int32, actor string, m *Message) {
+	i := len(c.requests)
+	c.requests = append(c.requests, request)
+	c.keys = append(c.keys, m.RoutingKey)
+	payload := m.Payload
+	if payload == nil {
+		payload = []byte{} // nil would become null
+	}
+	c.payloads = append(c.payloads, payload)
+	if m.ContentType != "" && m.ContentType != JSON {
+		set(&c.contentTypes, n, i, stmt.Text(m.ContentType))
+	}
+	if len(m.Headers) > 0 {
+		set(&c.headers, n, i, stmt.Text(string(m.Headers)))
+	}
+	if m.Priority != 0 {
+		set(&c.priorities, n, i, int16(m.Priority))
+	}
+	if m.Delay > 0 {
+		set(&c.delays, n, i, stmt.Interval(m.Delay))
+	}
+	if m.TTL > 0 {
+		set(&c.ttls, n, i, stmt.Interval(m.TTL))
+	}
+	if !m.DeliverAt.IsZero() {
+		set(&c.dues, n, i, moment(m.DeliverAt))
+	}
+	if !m.ExpiresAt.IsZero() {
+		set(&c.expires, n, i, moment(m.ExpiresAt))
+	}
+	if m.DedupID != "" {
+		set(&c.dedupIDs, n, i, stmt.Text(m.DedupID))
+	}
+	if actor != "" {
+		set(&c.actors, n, i, stmt.Text(actor))
+	}
+}
+
+// set makes the column when the first message uses it. The other values are null, or 0.
+func set[S ~[]T, T any](column *S, n, i int, value T) {
+	if *column == nil {
+		*column = make(S, n)
+	}
+	(*column)[i] = value
+}
+
+// get reads a column that may be null.
+func get[S ~[]T, T any](column S, i int) (value T) {
+	if column != nil {
+		value = column[i]
+	}
+	return value
+}
+
+func moment(t time.Time) pgtype.Timestamptz { return pgtype.Timestamptz{Time: t, Valid: true} }
+
+func (c *publishColumns) args(way publishWay) []any {
+	var (
+		version     pgtype.Int8
+		ns, targets []int32
+		keys        []string
+	)
+	if c.table != nil {
+		version = pgtype.Int8{Int64: c.table.Version, Valid: true}
+	}
+	slices.SortFunc(c.copies, func(a, b route) int { return cmp.Or(cmp.Compare(a.Target, b.Target), a.message-b.message) })
+	for i, to := range c.copies {
+		set(&ns, len(c.copies), i, int32(to.message+1))
+		set(&targets, len(c.copies), i, int32(to.Target))
+		set(&keys, len(c.copies), i, to.Key)
+	}
+	return []any{
+		int32(c.channel), way.wait, c.keys, c.payloads, c.actors, c.headers, c.contentTypes, c.priorities, c.dues, c.expires, c.dedupIDs,
+		c.delays, c.ttls, c.requests, way.patience.Milliseconds(), version, ns, targets, keys,
+	}
+}

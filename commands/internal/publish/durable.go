@@ -1,0 +1,314 @@
+package publish
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/catalog"
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/policy"
+	"leat/commands/internal/stmt"
+	"leat/commands/internal/usage"
+	"leat/eventstore"
+)
+
+// DurableAppend appends to a stream, or closes it, as a client of Durable Streams does.
+type DurableAppend struct {
+	Stream     string
+	Actor      string
+	Messages   []Message // none: the request only closes the stream
+	MaxPayload int       // as in PublishRequest
+	Close      bool      // the stream takes no more messages after these
+
+	// Producer numbers its requests in each of its epochs, from 0 on. So a request that is repeated changes nothing.
+	// "" means that the requests have no numbers.
+	Producer string
+	Epoch    int64
+	Seq      int64
+	// StreamSeq must be greater than the previous one of the stream, whichever client sent that. "" means none.
+	StreamSeq string
+}
+
+// DurableState is what a stream knows after a DurableAppend, also after one that it has refused.
+type DurableState struct {
+	Channel   eventstore.ChannelID
+	End       eventstore.Offset // offset of the next message
+	Closed    bool
+	Epoch     int64 // of the producer
+	Seq       int64 // of its last request that was accepted; -1: there is none
+	Duplicate bool  // the request had been accepted before
+}
+
+// check decides whether the request is the next one.
+func (a *DurableAppend) check(s *DurableState, last string) error {
+	if a.Producer != "" && a.Epoch < s.Epoch {
+		return eventstore.NewError(eventstore.ProducerRefused, "The producer has begun epoch %d, so requests of epoch %d are too late.", s.Epoch, a.Epoch)
+	}
+	s.Duplicate = a.Producer != "" && a.Epoch == s.Epoch && a.Seq <= s.Seq || s.Closed && len(a.Messages) == 0
+	next := s.Seq + 1
+	if a.Epoch > s.Epoch {
+		next = 0
+	}
+	switch {
+	case s.Duplicate:
+		return nil
+	case s.Closed:
+		return eventstore.NewError(eventstore.StreamIsClosed, "The stream %q is closed: it takes no more messages.", a.Stream)
+	case a.Producer != "" && a.Seq != next && a.Epoch > s.Epoch:
+		return eventstore.NewError(eventstore.InvalidRequest, "The first request of an epoch has the number 0, not %d.", a.Seq)
+	case a.Producer != "" && a.Seq != next:
+		return eventstore.NewError(eventstore.SequenceConflict, "The next request of the producer has the number %d, not %d.", next, a.Seq)
+	case a.StreamSeq != "" && a.StreamSeq <= last:
+		return eventstore.NewError(eventstore.SequenceConflict, "The last Stream-Seq was %q, and %q is not greater.", last, a.StreamSeq)
+	}
+	return nil
+}
+
+// holdStreamSQL takes the locks of a publish. The next statement sees what happened before them.
+const (
+	holdStreamSQL = `-- commands.holdStream
+select pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), c.id),
+       pg_advisory_xact_lock(leat_core.lock_class('key'), leat_core.append_lock(c.id, ''))
+from set_config('lock_timeout', $2, true)
+cross join leat.channels c
+where c.name = $1 and c.deleted_at is null and c.kind = 'stream'`
+
+	durableStateSQL = `-- commands.durableState
+select c.id, h.next_offset, h.closed, coalesce(p.epoch, $3), coalesce(p.seq, '-1')::bigint, coalesce(l.seq, '')
+from leat.channels c
+join leat.stream_ends h on h.channel_id = c.id
+left join leat.stream_producers p on p.channel_id = c.id and p.producer = $2 and $2 <> ''
+left join leat.stream_producers l on l.channel_id = c.id and l.producer = ''
+where c.name = $1 and c.deleted_at is null and c.kind = 'stream'`
+
+	noteProducerSQL = `-- commands.noteProducer
+select leat_core.record_catalog('producer.advanced', $1, nullif($5, ''),
+    jsonb_build_object('producer', $2::text, 'epoch', $3::bigint, 'seq', $4::text))`
+
+	// A commit waits for the disk and for the synchronous standby only if the transaction has written something.
+	confirmSQL = `-- commands.confirm
+select pg_logical_emit_message(true, 'leat', '')`
+
+	closeStreamSQL = `-- commands.closeStream
+with closed as (
+    update leat.stream_heads h
+    set closed = true
+    where h.channel_id = $1
+    returning h.next_offset
+)
+select leat_core.append('stream.closed', $1, nullif($2, ''), null, jsonb_build_object('nextOffset', c.next_offset))
+from closed c`
+)
+
+// AppendDurable appends messages, and remembers the numbers of the request in the same transaction. If the stream
+// refuses the request, the state says why. While another transaction publishes to the stream, AppendDurable waits as
+// Publish does.
+func (b *Broker) AppendDurable(ctx context.Context, a DurableAppend) (s DurableState, err error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return s, err
+	}
+	defer leave()
+	deadline, delay := time.Now().Add(b.wait), minHeldDelay
+	for {
+		s, err = b.tryDurable(ctx, &a)
+		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Now().After(deadline) {
+			return s, err
+		}
+		if err := b.env.Pause(ctx, delay); err != nil {
+			return s, err
+		}
+		delay = min(2*delay, maxHeldDelay)
+	}
+}
+
+func (b *Broker) tryDurable(ctx context.Context, a *DurableAppend) (s DurableState, err error) {
+	select {
+	case b.durable <- struct{}{}:
+		defer func() { <-b.durable }()
+	case <-ctx.Done():
+		return s, ctx.Err()
+	}
+	job := &publishJob{submission: &submission{}} // without messages, nothing is published
+	err = pgx.BeginFunc(ctx, b.env.Pool, func(tx pgx.Tx) error {
+		s, err = b.appendDurable(ctx, tx, a, job)
+		return err
+	})
+	if err != nil {
+		return s, publishError(eventstore.FromPg(err))
+	}
+	b.env.Metrics.Received.Add(float64(job.stored))
+	b.published(job.submission, job.answers)
+	return s, nil
+}
+
+func (b *Broker) appendDurable(ctx context.Context, tx pgx.Tx, a *DurableAppend, job *publishJob) (s DurableState, err error) {
+	var last string
+	err = stmt.Run(ctx, tx, stmt.NoRow(holdStreamSQL, a.Stream, StreamPatience.String()),
+		stmt.OneRow(durableStateSQL, []any{a.Stream, a.Producer, a.Epoch}, &s.Channel, &s.End, &s.Closed, &s.Epoch, &s.Seq, &last))
+	if errors.Is(err, pgx.ErrNoRows) {
+		err = core.ChannelNotFound(a.Stream)
+	}
+	if err == nil {
+		err = a.check(&s, last)
+	}
+	if err == nil && s.Duplicate {
+		err = stmt.Run(ctx, tx, stmt.NoRow(confirmSQL))
+	}
+	if err != nil || s.Duplicate {
+		return s, err
+	}
+	if len(a.Messages) > 0 {
+		*job, err = b.publishHeld(ctx, tx, s.Channel, PublishRequest{
+			Channel: a.Stream, Actor: a.Actor, Messages: a.Messages, MaxPayload: a.MaxPayload,
+		})
+		if err != nil {
+			return s, err
+		}
+		s.End += eventstore.Offset(len(a.Messages))
+	}
+	var notes []stmt.Statement
+	if a.Producer != "" {
+		s.Epoch, s.Seq = a.Epoch, a.Seq
+		notes = append(notes, stmt.NoRow(noteProducerSQL, s.Channel, a.Producer, a.Epoch, strconv.FormatInt(a.Seq, 10), a.Actor))
+	}
+	if a.StreamSeq != "" {
+		notes = append(notes, stmt.NoRow(noteProducerSQL, s.Channel, "", 0, a.StreamSeq, a.Actor))
+	}
+	if a.Close {
+		s.Closed = true
+		notes = append(notes, stmt.NoRow(closeStreamSQL, s.Channel, a.Actor), stmt.NoRow(usage.TouchSQL, a.Stream, time.Duration(0)))
+	}
+	return s, stmt.Run(ctx, tx, notes...)
+}
+
+// publishHeld publishes to a stream in a transaction that has its locks, or has made it.
+func (b *Broker) publishHeld(ctx context.Context, tx pgx.Tx, stream eventstore.ChannelID, req PublishRequest) (job publishJob, err error) {
+	if ch, err := b.env.Channels.Find(ctx, tx, req.Channel); err == nil && ch.ID != stream {
+		b.env.Channels.Forget(req.Channel) // it was declared again
+	}
+	if job.submission, err = b.preparePublish(ctx, tx, req); err != nil {
+		return job, err
+	}
+	if err := stmt.Run(ctx, tx, publishAll([]*publishJob{&job}, publishWay{})); err != nil {
+		return job, err
+	}
+	job.settle(job.answers)
+	if len(job.pending) > 0 && !job.gone {
+		job.giveUp()
+	}
+	_, err = job.result()
+	return job, err
+}
+
+// DurableSpec declares a stream for clients of Durable Streams.
+type DurableSpec struct {
+	Name        string
+	Stream      eventstore.DurableStream
+	DeleteAfter *time.Duration
+	Messages    []Message // the first messages; of a fork, they come after those of the source
+	MaxPayload  int       // as in PublishRequest
+	Closed      bool      // the stream takes no more messages
+
+	// A fork has the messages of the stream Source between these offsets.
+	Source     eventstore.ChannelID
+	First, End eventstore.Offset
+}
+
+// beginForkSQL lets a fork begin where its source begins.
+const (
+	lockErasureSQL = `-- commands.lockErasure
+select pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)`
+
+	beginForkSQL = `-- commands.beginFork
+with head as (
+    update leat.stream_heads h set next_offset = $2 where h.channel_id = $1
+), stream as (
+    update leat.streams s set first_offset = $2 where s.channel_id = $1
+), epochs as (
+    insert into leat.epochs (channel_id, epoch, began)
+    select c.id, k.key::bigint, k.value::bigint
+    from leat.channels c
+    cross join lateral jsonb_each_text(c.durable_stream #> '{fork,epochs}') k
+    where c.id = $1
+)
+select case when $2 > 0 then leat_core.append('stream.trimmed', $1, nullif($3, ''), null, jsonb_build_object('firstOffset', $2::bigint, 'bytes', 0)) end`
+
+	forkSQL = `-- commands.fork
+select count(*)
+from leat_core.write_copies(array(
+    select row(m.stream_offset - $3 + 1, 1, $1, 'stream', null, null, $2, m.message_id, m.origin_id, null, null, null, m.routing_key,
+        null, null, nullif($5, ''), m.headers)::leat.arrival
+    from leat_core.stream_messages($2, $3, $4) m
+    order by m.stream_offset), 'republish', false) a
+where a.status = 0`
+
+	forkPage = 10_000 // messages
+)
+
+// DeclareDurable makes a stream with its first messages, or finds a channel of this name. It does not compare the
+// settings of a stream that it finds.
+func (b *Broker) DeclareDurable(ctx context.Context, actor string, spec DurableSpec) (created bool, err error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return false, err
+	}
+	defer leave()
+	if n := spec.End - spec.First; n > check.MaxFork {
+		return false, eventstore.NewError(eventstore.BatchTooLarge, "A fork can have %d messages of its source, not %d.", check.MaxFork, n)
+	}
+	err = pgx.BeginFunc(ctx, b.env.Pool, func(tx pgx.Tx) error {
+		if spec.Stream.Fork != nil {
+			if err := stmt.Run(ctx, tx, stmt.NoRow(lockErasureSQL)); err != nil {
+				return err
+			}
+		}
+		var channel catalog.Channel
+		channel, created, err = catalog.InTx(b.catalog, tx).DeclareChannel(ctx, actor, catalog.ChannelSpec{
+			Name: spec.Name, Kind: catalog.Stream, Policy: policy.Patch{DeleteAfter: spec.DeleteAfter}, Durable: &spec.Stream,
+		})
+		if err != nil || !created {
+			return err
+		}
+		return b.fillDurable(ctx, tx, actor, channel.ID, &spec)
+	})
+	b.env.Channels.Forget(spec.Name)
+	return created, eventstore.FromPg(err)
+}
+
+// fillDurable gives a new stream its messages.
+func (b *Broker) fillDurable(ctx context.Context, tx pgx.Tx, actor string, stream eventstore.ChannelID, spec *DurableSpec) error {
+	if spec.Stream.Fork != nil {
+		if err := stmt.Run(ctx, tx, stmt.NoRow(beginForkSQL, stream, spec.First, actor)); err != nil {
+			return err
+		}
+		for at := spec.First; at < spec.End; at += forkPage {
+			var copied eventstore.Offset
+			page := min(forkPage, spec.End-at)
+			if err := stmt.QueryRow(ctx, tx, forkSQL, []any{stream, spec.Source, at, page, actor}, &copied); err != nil {
+				return err
+			}
+			if copied != page {
+				return eventstore.NewError(eventstore.EventsGone, "Messages of the source have left the log.")
+			}
+		}
+	}
+	if len(spec.Messages) > 0 {
+		b.env.Channels.Forget(spec.Name)
+		if _, err := b.publishHeld(ctx, tx, stream, PublishRequest{
+			Channel: spec.Name, Actor: actor, Messages: spec.Messages, MaxPayload: cmp.Or(spec.MaxPayload, check.APIPayload),
+		}); err != nil {
+			return err
+		}
+	}
+	if spec.Closed {
+		return stmt.Run(ctx, tx, stmt.NoRow(closeStreamSQL, stream, actor))
+	}
+	return nil
+}

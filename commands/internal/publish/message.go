@@ -1,0 +1,101 @@
+package publish
+
+import (
+	"encoding/json"
+	"time"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/eventstore"
+)
+
+// JSON is the default content type.
+const JSON = "application/json"
+
+// Message is a message to publish. Delay and DeliverAt exclude each other, and so do TTL
+// and ExpiresAt.
+type Message struct {
+	RoutingKey  string          // 0 to 255 bytes: the key of FIFO order, links and filters
+	Payload     []byte          // any bytes; delivered as they were published
+	ContentType string          // default JSON
+	Headers     json.RawMessage // a JSON object; keeps names and values, but not their order and number format
+	Priority    int             // 0 to 9, higher first; 0 in a FIFO queue and in a stream
+	Delay       time.Duration   // deliver the message after this time; not in a stream
+	DeliverAt   time.Time       // deliver the message from then on; at most 24 h ago; not in a stream
+	TTL         time.Duration   // do not deliver the message after this time; 0: no limit; not in a stream
+	ExpiresAt   time.Time       // do not deliver the message from then on; not in a stream
+	DedupID     string          // a message with the same id, within the channel's window, is a duplicate
+}
+
+// weight is roughly the size of the message on the wire.
+func (m *Message) weight() int { return len(m.Payload) + len(m.Headers) + len(m.RoutingKey) + 64 }
+
+// CheckMessage notes the errors of message i.
+func CheckMessage(m *Message, f *check.Faults, i int, ch core.Channel, now time.Time, maxPayload int) {
+	if len(m.Payload) > check.MaxPayload {
+		f.Add(eventstore.PayloadTooLarge, i, "payload", "is %d bytes, more than %d", len(m.Payload), check.MaxPayload)
+	}
+	f.Key(i, "routingKey", m.RoutingKey)
+	f.Text(i, "contentType", m.ContentType, check.MaxLabel)
+	f.Text(i, "dedupId", m.DedupID, check.MaxLabel)
+	if len(m.Headers) > check.MaxHeaders {
+		f.Add(eventstore.HeadersTooLarge, i, "headers", "are %d bytes, more than %d", len(m.Headers), check.MaxHeaders)
+	} else if err := check.Headers(m.Headers); err != nil {
+		f.Invalid(i, "headers", "%v", err)
+	}
+	if m.Priority < 0 || m.Priority > check.MaxPriority {
+		f.Invalid(i, "priority", "must be from 0 to %d", check.MaxPriority)
+	}
+	m.checkTimes(f, i, now)
+	m.checkMode(f, i, ch)
+}
+
+// checkMode notes fields that the channel does not allow.
+func (m *Message) checkMode(f *check.Faults, i int, ch core.Channel) {
+	if ch.FIFO && m.Priority > 0 && m.Priority <= check.MaxPriority {
+		f.Invalid(i, "priority", "must be 0 in a FIFO queue")
+	}
+	if field := m.notOfStreams(); ch.Stream && field != "" {
+		f.Invalid(i, field, notInStream)
+	}
+}
+
+const notInStream = "cannot be given for a stream: every consumer reads all of it, in the order of the offsets"
+
+// notOfStreams returns the first field that a message of a stream may not have, or "".
+func (m *Message) notOfStreams() string {
+	switch {
+	case m.Priority != 0:
+		return "priority"
+	case m.Delay != 0:
+		return "delay"
+	case !m.DeliverAt.IsZero():
+		return "deliverAt"
+	case m.TTL != 0:
+		return "ttl"
+	case !m.ExpiresAt.IsZero():
+		return "expiresAt"
+	default:
+		return ""
+	}
+}
+
+func (m *Message) checkTimes(f *check.Faults, i int, now time.Time) {
+	f.Between(i, "delay", m.Delay, 0, check.MaxAhead)
+	f.Between(i, "ttl", m.TTL, 0, check.MaxAhead)
+	if m.Delay != 0 && !m.DeliverAt.IsZero() {
+		f.Invalid(i, "deliverAt", "and delay cannot be given together")
+	}
+	if m.TTL != 0 && !m.ExpiresAt.IsZero() {
+		f.Invalid(i, "expiresAt", "and ttl cannot be given together")
+	}
+	if !m.DeliverAt.IsZero() && (m.DeliverAt.Before(now.Add(-check.MaxBehind)) || m.DeliverAt.After(now.Add(check.MaxAhead))) {
+		f.Invalid(i, "deliverAt", "must be at most 24 h ago and at most 10 years ahead")
+	}
+	if !m.ExpiresAt.IsZero() && (!m.ExpiresAt.After(now) || m.ExpiresAt.After(now.Add(check.MaxAhead))) {
+		f.Invalid(i, "expiresAt", "must be in the future and at most 10 years ahead")
+	}
+}
+
+// waits reports whether the message cannot be delivered at once.
+func (m *Message) waits(now time.Time) bool { return m.Delay > 0 || m.DeliverAt.After(now) }

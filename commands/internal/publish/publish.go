@@ -1,0 +1,272 @@
+package publish
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/batch"
+	"leat/commands/internal/check"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// PublishRequest is a batch of messages for one channel.
+type PublishRequest struct {
+	Channel  string
+	Actor    string // name of the publisher, for the log; "" when not known
+	Messages []Message
+	// Partial stores the valid messages, and reports the others one by one. Without it, one
+	// refused message refuses the whole request.
+	Partial bool
+	// MaxPayload is the greatest size of a payload in bytes. 0 is 1 MiB.
+	MaxPayload int
+}
+
+// Published is the outcome of one message.
+type Published struct {
+	MessageID       eventstore.MessageID // of a duplicate: the id of the first message
+	OriginMessageID eventstore.MessageID
+	// Offset is the message's place in a stream. A duplicate has the offset of the first
+	// message. It is nil in other channels, and if the first message has left the log.
+	Offset         *eventstore.Offset
+	Duplicate      bool              // the dedupId was used before, for a message with the same content
+	DeadLettered   bool              // the message went to the dead letters at once, because the circuit of its key is not closed
+	RoutedTo       []string          // channels that got a copy through links
+	DeadLetteredIn []string          // channels in RoutedTo where the copy went to the dead letters at once
+	Err            *eventstore.Error // why the message was not stored; only in a partial request
+}
+
+// PublishResult has the outcomes in the order of the request.
+type PublishResult struct {
+	Messages []Published
+	Position eventstore.Position // the events of the request are at or below it
+}
+
+// Publish stores messages and answers after the commit. Concurrent publishes share
+// transactions. While another transaction holds a FIFO key, a stream or a dedupId, Publish
+// tries again, until the context ends. After Config.PublishWait it answers busy.
+//
+// After database_unavailable the messages may have been stored; the error's text says
+// whether this is known. With a dedupId it is safe to publish again.
+//
+// When the context has ended, a batch may still send the messages. So do not change their
+// payloads. Publish may ignore the end of a context that has no deadline, while the batch
+// runs.
+func (b *Broker) Publish(ctx context.Context, req PublishRequest) (PublishResult, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return PublishResult{}, err
+	}
+	defer leave()
+	p, err := b.preparePublish(ctx, b.env.Pool, req)
+	if err != nil {
+		return PublishResult{}, stmt.NotExecuted(err)
+	}
+	ctx, end := p.trace(ctx, b.env.Traces)
+	result, err := b.publish(ctx, p)
+	end(err)
+	b.env.Metrics.Received.Add(float64(p.stored))
+	return result, err
+}
+
+// PublishTx is Publish in a transaction of the caller. It waits for other transactions that
+// hold the same FIFO keys, streams or dedupIds. Then it holds them itself until the
+// transaction ends. No other transaction can publish to the stream before. Brokers learn of
+// the messages at the commit.
+func (b *Broker) PublishTx(ctx context.Context, tx pgx.Tx, req PublishRequest) (PublishResult, error) {
+	p, err := b.preparePublish(ctx, tx, req)
+	if err != nil {
+		return PublishResult{}, err
+	}
+	if len(p.pending) > 0 {
+		job := &publishJob{submission: p}
+		if err := stmt.Run(ctx, tx, publishAll([]*publishJob{job}, publishWay{wait: true})); err != nil {
+			return PublishResult{}, publishError(err)
+		}
+		p.settle(job.answers)
+	}
+	return p.result()
+}
+
+// preparePublish checks a request and looks up its channel.
+func (b *Broker) preparePublish(ctx context.Context, db stmt.Querier, req PublishRequest) (*submission, error) {
+	if err := b.checkBatch(req); err != nil {
+		return nil, err
+	}
+	ch, err := b.env.Channels.Find(ctx, db, req.Channel)
+	if err != nil {
+		return nil, err
+	}
+	now, err := ClockFor(ctx, db, req.Messages)
+	if err != nil {
+		return nil, err
+	}
+	var (
+		f check.Faults
+		p = newSubmission(ch, req)
+	)
+	for i := range req.Messages {
+		before := len(f.List)
+		CheckMessage(&req.Messages[i], &f, i, ch, now, cmp.Or(req.MaxPayload, check.APIPayload))
+		if req.Partial {
+			if len(f.List) > before {
+				p.refuse(i, f.List[before])
+			}
+			f.List = f.List[:before]
+		} else if f.Full() {
+			break
+		}
+	}
+	if err := f.Err(); err != nil {
+		return nil, err
+	}
+	p.addPending(now)
+	return p, b.checkRate(ch, req.Actor, len(p.pending))
+}
+
+// ClockSQL reads the database's time.
+const ClockSQL = `-- commands.clock
+select clock_timestamp()`
+
+// ClockFor returns the time of the database, because all times are compared with its clock.
+// It asks the database only if a message has a deliverAt or expiresAt.
+func ClockFor(ctx context.Context, db stmt.Querier, messages []Message) (now time.Time, err error) {
+	if slices.ContainsFunc(messages, func(m Message) bool { return !m.DeliverAt.IsZero() || !m.ExpiresAt.IsZero() }) {
+		err = stmt.QueryRow(ctx, db, ClockSQL, nil, &now)
+	}
+	return now, err
+}
+
+// checkBatch checks the request as a whole.
+func (b *Broker) checkBatch(req PublishRequest) error {
+	switch n := len(req.Messages); {
+	case n == 0:
+		return eventstore.NewError(eventstore.BatchEmpty, "The request holds no messages.")
+	case n > check.MaxMessages:
+		return eventstore.NewError(eventstore.BatchTooLarge,
+			"The request holds %d messages; at most %d fit into one. Send several requests.", n, check.MaxMessages)
+	}
+	bytes := 0
+	for i := range req.Messages {
+		m := &req.Messages[i]
+		bytes += len(m.Payload) + len(m.Headers) + len(m.RoutingKey)
+	}
+	if bytes > check.MaxRequestBytes {
+		return eventstore.NewError(eventstore.BatchTooLarge,
+			"The messages of the request have %d bytes; at most %d fit into one request. Send several.", bytes, check.MaxRequestBytes)
+	}
+	var f check.Faults
+	f.Label("actor", req.Actor)
+	return f.Err()
+}
+
+// Delays between two tries while another transaction holds a key, a stream or a dedupId.
+const (
+	minHeldDelay = 5 * time.Millisecond
+	maxHeldDelay = 100 * time.Millisecond
+)
+
+// publish sends the pending messages until each of them has an outcome.
+func (b *Broker) publish(ctx context.Context, p *submission) (PublishResult, error) {
+	var (
+		deadline  = time.Now().Add(b.wait)
+		delay     = minHeldDelay
+		refreshed = false
+		held      = false
+	)
+	for len(p.pending) > 0 {
+		routes, err := b.route(ctx, p)
+		if err != nil {
+			return p.fail(stmt.NotExecuted(err))
+		}
+		job := &publishJob{submission: p, routes: routes}
+		switch err := b.publisher(job, held).Submit(ctx, job); {
+		case errors.Is(err, &eventstore.Error{Code: eventstore.Busy}):
+			held = true
+		case err != nil:
+			return p.fail(publishError(err))
+		default:
+			if job.stale {
+				b.outdate(job)
+			}
+			p.settle(job.answers)
+			b.published(p, job.answers)
+		}
+		if p.gone {
+			if refreshed {
+				break
+			}
+			refreshed = true
+			if err := b.refresh(ctx, p); err != nil {
+				return p.fail(stmt.NotExecuted(err))
+			}
+			held = false
+			continue
+		}
+		if len(p.pending) == 0 {
+			break
+		}
+		if time.Now().After(deadline) {
+			p.giveUp()
+			break
+		}
+		if err := b.env.Pause(ctx, delay); err != nil {
+			return p.fail(err)
+		}
+		delay = min(2*delay, maxHeldDelay)
+	}
+	return p.result()
+}
+
+// publisher returns the coalescer for a submission's channel.
+func (b *Broker) publisher(p *publishJob, held bool) *batch.Coalescer[*publishJob] {
+	switch {
+	case held: // no other publish should wait for the lock in the same batch
+		return b.held
+	case p.channel.Stream || p.channel.Limited:
+		return b.streams[int(p.channel.ID)%len(b.streams)]
+	case p.channel.FIFO || p.channel.Linked && (p.table == nil || p.table.Ordered):
+		return b.fifo
+	default:
+		return b.standard
+	}
+}
+
+// refresh looks up a channel again by its name, because its id is gone.
+func (b *Broker) refresh(ctx context.Context, p *submission) error {
+	b.env.Channels.Forget(p.channel.Name)
+	ch, err := b.env.Channels.Find(ctx, b.env.Pool, p.channel.Name)
+	if err != nil {
+		return err
+	}
+	p.moveTo(ch)
+	return nil
+}
+
+// published wakes polls if messages were stored that can be delivered now.
+func (b *Broker) published(p *submission, answers []publishAnswer) {
+	if !p.deliverable {
+		return
+	}
+	ready := map[eventstore.ChannelID]struct{}{}
+	for _, a := range answers {
+		if a.status != stored {
+			continue
+		}
+		if !p.channel.Exchange {
+			ready[p.channel.ID] = struct{}{}
+		}
+		for _, to := range a.routedTo {
+			ready[to.id] = struct{}{}
+		}
+	}
+	if len(ready) > 0 {
+		b.env.Notifier.Committed(slices.Collect(maps.Keys(ready))...)
+	}
+}

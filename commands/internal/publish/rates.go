@@ -1,0 +1,74 @@
+package publish
+
+import (
+	"strings"
+	"sync"
+	"time"
+
+	"leat/commands/internal/core"
+	"leat/eventstore"
+)
+
+// producer is a publisher of a channel.
+type producer struct {
+	channel eventstore.ChannelID
+	name    string
+}
+
+// producerOf returns the part of an actor that names the producer: the user, or else the client.
+func producerOf(actor string) string {
+	name, _, _ := strings.Cut(actor, "/")
+	return name
+}
+
+// maxRates bounds the memory for the rates of producers.
+const maxRates = 10_000
+
+// producerRates has the rates of the producers that published lately.
+type producerRates struct {
+	mu    sync.Mutex
+	rates map[producer]*core.Rate
+}
+
+// pass counts the messages of a producer. If the producer publishes too fast, pass counts nothing, and
+// returns how long the producer has to wait.
+func (p *producerRates) pass(who producer, perSecond float64, messages int) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	if len(p.rates) >= maxRates {
+		for other, r := range p.rates {
+			if now.Sub(r.Free) > time.Second { // a new rate is the same
+				delete(p.rates, other)
+			}
+		}
+		if len(p.rates) >= maxRates {
+			clear(p.rates)
+		}
+	}
+	r := p.rates[who]
+	if r == nil {
+		r = &core.Rate{}
+		p.rates[who] = r
+	}
+	wait := r.Wait(now)
+	if wait == 0 {
+		r.Pass(now, perSecond, messages)
+	}
+	return wait
+}
+
+// checkRate refuses messages of a producer that publishes faster than the channel allows.
+func (b *Broker) checkRate(ch core.Channel, actor string, messages int) error {
+	if ch.PublishRate == 0 {
+		return nil
+	}
+	wait := b.producers.pass(producer{ch.ID, producerOf(actor)}, b.env.Share(ch.PublishRate), messages)
+	if wait == 0 {
+		return nil
+	}
+	e := eventstore.NewError(eventstore.RateExceeded, "The producer %q may publish %v messages per second to %s.",
+		producerOf(actor), ch.PublishRate, ch.Name)
+	e.RetryAfter = wait
+	return e
+}

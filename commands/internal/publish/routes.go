@@ -1,0 +1,54 @@
+package publish
+
+import (
+	"context"
+
+	"leat/commands/internal/routing"
+)
+
+const (
+	maxRoutes   = 100_000 // of a request, in the broker's memory; the database routes a wider fan-out
+	routeWeight = 64      // roughly the bytes of a route on the wire
+)
+
+// routes are the copies that a broker has decided on. Without a table, the database decides.
+type routes struct {
+	table  *routing.Table
+	copies []route
+}
+
+type route struct {
+	routing.Route
+	message int // index among the pending messages
+}
+
+// route decides where the pending messages go. It runs on the caller's goroutine, so a costly
+// topology delays no batch.
+func (b *Broker) route(ctx context.Context, p *submission) (routes, error) {
+	if !p.channel.Linked {
+		return routes{}, nil
+	}
+	table, err := b.routes.Get(ctx, b.env.Pool, p.channel.ID)
+	if table == nil || err != nil {
+		return routes{}, err
+	}
+	router := routing.Router{Table: table}
+	copies := make([]route, 0, len(p.pending))
+	for n, i := range p.pending {
+		for _, to := range router.Route(p.messages[i].RoutingKey, p.messages[i].Headers) {
+			copies = append(copies, route{to, n})
+		}
+		if len(copies) > maxRoutes {
+			return routes{}, nil
+		}
+	}
+	return routes{table, copies}, nil
+}
+
+// outdate makes the next publish reload what the database has found stale.
+func (b *Broker) outdate(job *publishJob) {
+	b.routes.Outdated(job.channel.ID, job.table)
+	if !job.channel.Linked {
+		b.env.Channels.Forget(job.channel.Name)
+	}
+}

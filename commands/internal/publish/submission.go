@@ -1,0 +1,240 @@
+package publish
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/telemetry"
+	"leat/eventstore"
+)
+
+// submission is a publish that runs. Some of its messages have an outcome, and the others
+// are pending.
+type submission struct {
+	channel     core.Channel
+	actor       string
+	messages    []Message
+	partial     bool
+	outcomes    []Published
+	pending     []int // indexes of messages that have no outcome yet
+	items       int   // number of pending messages
+	weight      int
+	deliverable bool // at least one message is not delayed
+	gone        bool // the channel's id was refused
+	position    eventstore.Position
+	refused     check.Faults // why the request was refused
+	stored      int          // number of messages that were stored
+}
+
+// publishStatus is the status of a message in the answer of leat_core.write_messages.
+type publishStatus int16
+
+const (
+	stored publishStatus = iota
+	duplicate
+	dedupConflict
+	busy
+	channelGone
+	refusedWithOthers
+	queueFull
+	overLimit
+	producerRefused
+)
+
+// publishAnswer is what one transaction did with a message.
+type publishAnswer struct {
+	id       eventstore.MessageID
+	status   publishStatus
+	dead     bool               // the message went to the dead letters
+	offset   *eventstore.Offset // in a stream
+	routedTo []routed
+	refuser  string // of queueFull and overLimit: the name of the queue
+}
+
+// routed is a channel that got a copy.
+type routed struct {
+	id   eventstore.ChannelID
+	name string
+	dead bool // the copy went to the dead letters
+}
+
+func newSubmission(ch core.Channel, req PublishRequest) *submission {
+	return &submission{
+		channel:  ch,
+		actor:    req.Actor,
+		messages: req.Messages,
+		partial:  req.Partial,
+		outcomes: make([]Published, len(req.Messages)),
+	}
+}
+
+// refuse notes why a message was not stored.
+func (p *submission) refuse(i int, e eventstore.Error) {
+	p.outcomes[i].Err = &e
+	if !p.partial && !p.refused.Full() {
+		p.refused.List = append(p.refused.List, e)
+	}
+}
+
+// addPending makes all messages pending that were not refused.
+func (p *submission) addPending(now time.Time) {
+	p.pending = make([]int, 0, len(p.messages))
+	for i := range p.messages {
+		if p.outcomes[i].Err != nil {
+			continue
+		}
+		p.pending = append(p.pending, i)
+		p.weight += p.messages[i].weight()
+		p.deliverable = p.deliverable || !p.messages[i].waits(now)
+	}
+	p.items = len(p.pending)
+}
+
+// settle takes the answers of a transaction.
+func (p *submission) settle(answers []publishAnswer) {
+	asked, still := p.pending, p.pending[:0:0]
+	for n, i := range asked {
+		if !p.settleOne(i, answers[n]) {
+			still = append(still, i)
+		}
+	}
+	p.wait(asked, still)
+}
+
+// wait decides which messages stay pending. A request that was refused waits for nothing
+// more. Without partial, messages are stored together or not at all, so all of them stay
+// pending while one does.
+func (p *submission) wait(asked, still []int) {
+	switch {
+	case p.refused.Err() != nil:
+		still = nil
+	case !p.partial && len(still) > 0:
+		still = asked
+	}
+	p.pending, p.items = still, len(still)
+}
+
+// settleOne notes the outcome of a message. It answers false if the message stays pending.
+func (p *submission) settleOne(i int, a publishAnswer) bool {
+	switch a.status {
+	case stored, duplicate:
+		if a.status == stored {
+			p.stored++
+		}
+		outcome := Published{
+			MessageID: a.id, OriginMessageID: a.id, Offset: a.offset, Duplicate: a.status == duplicate, DeadLettered: a.dead,
+		}
+		for _, to := range a.routedTo {
+			outcome.RoutedTo = append(outcome.RoutedTo, to.name)
+			if to.dead {
+				outcome.DeadLetteredIn = append(outcome.DeadLetteredIn, to.name)
+			}
+		}
+		p.outcomes[i] = outcome
+		p.position = max(p.position, eventstore.Position(a.id))
+		return true
+	case dedupConflict:
+		p.refuse(i, eventstore.Error{
+			Code: eventstore.DedupConflict, Index: i, Field: "dedupId",
+			Message: "was used for message " + a.id.String() + ", which has other content",
+		})
+		p.outcomes[i].MessageID, p.outcomes[i].OriginMessageID = a.id, a.id
+		return true
+	case queueFull:
+		e := eventstore.NewError(eventstore.QueueFull, "The queue %s is full.", a.refuser)
+		e.RetryAfter = eventstore.RetryFull
+		return p.refuseRequest(i, e)
+	case overLimit:
+		return p.refuseRequest(i, eventstore.NewError(eventstore.BatchTooLarge,
+			"The request is larger than the limit of the queue %s. Send several requests.", a.refuser))
+	case producerRefused:
+		return p.refuseRequest(i, eventstore.NewError(eventstore.ProducerRefused,
+			"The channel %s does not take messages of the producer %q.", p.channel.Name, producerOf(p.actor)))
+	case channelGone:
+		p.gone = true
+	case busy, refusedWithOthers:
+	}
+	return false
+}
+
+// refuseRequest notes an error that concerns the whole request, or a single message if the request is
+// partial.
+func (p *submission) refuseRequest(i int, e *eventstore.Error) (settled bool) {
+	if p.partial {
+		e.Index = i
+	}
+	if p.partial || p.refused.Err() == nil {
+		p.refuse(i, *e)
+	}
+	return true
+}
+
+// moveTo continues with the channel that has the name now. It may refuse messages that the
+// old channel allowed.
+func (p *submission) moveTo(ch core.Channel) {
+	p.channel, p.gone = ch, false
+	still := p.pending[:0:0]
+	for _, i := range p.pending {
+		var f check.Faults
+		if p.messages[i].checkMode(&f, i, ch); len(f.List) > 0 {
+			p.refuse(i, f.List[0])
+		} else {
+			still = append(still, i)
+		}
+	}
+	p.wait(p.pending, still)
+}
+
+// giveUp refuses the pending messages as busy.
+func (p *submission) giveUp() {
+	for _, i := range p.pending {
+		p.refuse(i, eventstore.Error{
+			Code: eventstore.Busy, Index: i, RetryAfter: time.Second,
+			Message: "An open transaction holds its routing key, its stream or its dedupId.",
+		})
+	}
+	p.pending = nil
+}
+
+// fail ends a publish by an error. If a part of the messages has been stored before, it is the error of the others.
+func (p *submission) fail(err error) (PublishResult, error) {
+	e, ok := errors.AsType[*eventstore.Error](err)
+	if !ok || !p.partial || p.position == 0 {
+		return PublishResult{}, err
+	}
+	for _, i := range p.pending {
+		one := *e
+		one.Index = i
+		p.refuse(i, one)
+	}
+	p.pending = nil
+	return p.result()
+}
+
+func (p *submission) result() (PublishResult, error) {
+	if err := p.refused.Err(); err != nil {
+		return PublishResult{}, err
+	}
+	if p.gone {
+		return PublishResult{}, core.ChannelNotFound(p.channel.Name)
+	}
+	return PublishResult{Messages: p.outcomes, Position: p.position}, nil
+}
+
+// trace begins the span of the publish.
+func (p *submission) trace(ctx context.Context, t *telemetry.Traces) (context.Context, func(error)) {
+	if t == nil {
+		return ctx, func(error) {}
+	}
+	p.messages = slices.Clone(p.messages) // they belong to the caller
+	headers := make([]*json.RawMessage, len(p.messages))
+	for i := range p.messages {
+		headers[i] = &p.messages[i].Headers
+	}
+	return telemetry.StartPublish(ctx, t, p.channel.Name, headers)
+}

@@ -1,0 +1,128 @@
+// Package relay moves rows from the tables of Watermill's SQL publisher to channels.
+package relay
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"leat/commands/internal/batch"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+	"leat/eventstore/supervise"
+)
+
+// Times and sizes of relays.
+const (
+	relaysEvery  = time.Second // between two searches for relays, and between two tries of a relay that fails
+	relayPage    = 1000        // rows of one transaction
+	relayTimeout = 30 * time.Second
+)
+
+// Relayer moves the rows of all relays. Many Relayers may run on one database. Only one of
+// them works on a relay at a time.
+type Relayer struct {
+	Pool   *pgxpool.Pool
+	Logger *slog.Logger
+}
+
+const relaysSQL = `-- commands.relays
+select r.name, r.every from leat.relays r`
+
+// task is a relay that this Relayer runs.
+type task struct {
+	name  string
+	every time.Duration
+}
+
+// Run works until the context ends. While the database is unavailable, it tries again.
+func (r *Relayer) Run(ctx context.Context) error {
+	supervise.Each(ctx, &supervise.Task{Name: "relays", Logger: r.Logger}, relaysEvery, r.tasks, r.work)
+	return nil
+}
+
+func (r *Relayer) tasks(ctx context.Context) ([]task, error) {
+	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
+	defer cancel()
+	rows, err := r.Pool.Query(ctx, relaysSQL)
+	if err != nil {
+		return nil, err
+	}
+	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (t task, err error) {
+		err = row.Scan(&t.name, &t.every)
+		return t, err
+	})
+}
+
+// work moves the rows of one relay. After a page that is refused, it moves single rows, up
+// to the row that is the cause.
+func (r *Relayer) work(ctx context.Context, t task) {
+	page := relayPage
+	(&supervise.Task{Name: "relay " + t.name, Logger: r.Logger}).Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
+		more, err := r.step(ctx, t, page)
+		if err != nil && page > 1 && refusedRow(err) {
+			page = 1
+			more, err = r.step(ctx, t, page)
+		}
+		switch {
+		case err == nil && more:
+			page = min(2*page, relayPage)
+			return 0, nil
+		case err == nil:
+			page = relayPage
+			return t.every, nil
+		case ctx.Err() == nil:
+			r.note(ctx, t, err)
+		}
+		return relaysEvery, err
+	})
+}
+
+// refusedRow reports whether a step failed because of one of its rows.
+func refusedRow(err error) bool {
+	return batch.Separable(err) && !errors.Is(err, &eventstore.Error{Code: eventstore.Busy})
+}
+
+const relayStepSQL = `-- commands.relayStep
+select s.more, s.restored, coalesce(s.failure, '') from leat_core.relay_step($1, $2) s`
+
+// step moves a page of rows. more says that there may be another page.
+func (r *Relayer) step(ctx context.Context, t task, page int) (more bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
+	defer cancel()
+	var (
+		restored bool
+		failure  string
+	)
+	if err := stmt.QueryRow(ctx, r.Pool, relayStepSQL, []any{t.name, page}, &more, &restored, &failure); err != nil {
+		return false, err
+	}
+	if restored {
+		r.Logger.Warn("the table of a relay was restored into another cluster, or created again: "+
+			"the relay finds the rows that it has not moved by their offsets", "relay", t.name)
+	}
+	if failure != "" {
+		return false, errors.New(failure)
+	}
+	return more, nil
+}
+
+const failRelaySQL = `-- commands.failRelay
+update leat.relays r
+set failure = $2, failed_at = clock_timestamp()
+where r.name = $1 and r.failure is distinct from $2`
+
+// note stores the error with the relay, where the API shows it.
+func (r *Relayer) note(ctx context.Context, t task, failure error) {
+	ctx, cancel := context.WithTimeout(ctx, relayTimeout)
+	defer cancel()
+	text := strings.ReplaceAll(failure.Error(), "\x00", "\uFFFD")
+	if _, err := r.Pool.Exec(ctx, failRelaySQL, t.name, text); err != nil && !eventstore.Unreachable(err) {
+		r.Logger.Warn("store the failure of a relay", "relay", t.name, "error", err)
+	}
+}

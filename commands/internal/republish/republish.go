@@ -1,0 +1,328 @@
+// Package republish publishes a range of the log again.
+package republish
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/publish"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// Broker has the commands of this package. commands.Broker embeds it, so its exported methods are public.
+type Broker struct {
+	env *core.Env
+}
+
+// New returns a Broker.
+func New(env *core.Env) *Broker { return &Broker{env: env} }
+
+// RepublishRequest selects messages that a channel had in the past, to publish them again.
+// Positions, times, and offsets of a stream bound the range. A field that is not set does
+// not bound it.
+type RepublishRequest struct {
+	Source string // may be a deleted channel
+	Target string // may be the source
+	Actor  string // for the log; "" when not known
+
+	From, To             eventstore.Position // of the messages' events, both inclusive; 0: no bound
+	FromOffset, ToOffset *eventstore.Offset  // of a stream, both inclusive
+	Since, Until         time.Time           // Since is inclusive, Until is exclusive
+	Pattern              eventstore.Pattern  // of routing keys
+	Rate                 int                 // messages per second; 0: no limit
+
+	DryRun bool // count messages, and write nothing
+	// Wait is how long to wait for open transactions that may still publish into the range
+	// of a queue. After that the error is Busy, and names the session. Default: 5 seconds.
+	Wait time.Duration
+	// Progress gets the state at the start and after each transaction. Default: none.
+	Progress func(eventstore.Republish)
+}
+
+// ResumeRequest continues a republish that has not finished.
+type ResumeRequest struct {
+	ID       eventstore.Position
+	Actor    string
+	Progress func(eventstore.Republish) // as in RepublishRequest
+}
+
+// republish is a republish with the fields that only its commands use.
+type republish struct {
+	eventstore.Republish
+	run   int                 // number of the current run; older runs are refused
+	ends  eventstore.Position // where the range ends; 0 for a stream, whose offsets have no gaps
+	state string              // row of leat.republishes, as text
+}
+
+const republishColumns = eventstore.RepublishColumns + `,
+       r.run,
+       case when r.by_offset then 0 else r.last end,
+       r::text`
+
+func (r *republish) columns() []any { return append(r.Columns(), &r.run, &r.ends, &r.state) }
+
+const planRepublishSQL = `-- commands.planRepublish
+select ` + republishColumns + `
+from leat_core.plan_republish($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, nullif($11, '')) r`
+
+const startRepublishSQL = `-- commands.startRepublish
+select ` + republishColumns + `
+from leat_core.begin_republish($1::text::leat.republishes, nullif($2, '')) r`
+
+const resumeRepublishSQL = `-- commands.resumeRepublish
+select ` + republishColumns + `
+from leat.republishes o
+cross join lateral leat_core.begin_republish(o, nullif($2, '')) r
+where o.id = $1`
+
+const republishSQL = `-- commands.republish
+select ` + republishColumns + `
+from leat_core.republish($1::text::leat.republishes, nullif($2, ''), $3, $4) r`
+
+// maxSettleWait bounds RepublishRequest.Wait.
+const maxSettleWait = time.Hour
+
+// Sizes and times of the transactions of a republish.
+const (
+	republishPage     = 5000
+	republishPause    = 100 * time.Millisecond // time between two pages at a limited rate; longer if one message takes longer
+	republishPatience = time.Minute            // how long a page tries again while another transaction holds what it needs
+)
+
+// Republish publishes again the messages that a channel had in a range of the past. The new
+// messages have the payloads, origins, headers, keys and priorities of the old ones, but
+// not their times. They come in the old order, and follow the links of the target. Nothing
+// detects duplicates: a range that is published twice is in the target twice.
+//
+// Republish works page by page. The transaction of a page also stores where the next page
+// begins. So a republish can be resumed after any failure, and no message is lost or repeated.
+// While another transaction holds up the next message, no later message overtakes it. After
+// a minute the error is Busy.
+func (b *Broker) Republish(ctx context.Context, req RepublishRequest) (eventstore.Republish, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return eventstore.Republish{}, err
+	}
+	defer leave()
+	if err := req.check(); err != nil {
+		return eventstore.Republish{}, err
+	}
+	r := republisher{b: b, actor: req.Actor, progress: req.Progress}
+	err = stmt.QueryRow(ctx, b.env.Pool, planRepublishSQL, req.args(), r.republish.columns()...)
+	if err == nil {
+		err = r.settle(ctx, req.Until, cmp.Or(req.Wait, eventstore.SettlePatience))
+	}
+	switch {
+	case err != nil:
+	case req.DryRun:
+		err = r.count(ctx)
+	default:
+		err = stmt.QueryRow(ctx, b.env.Pool, startRepublishSQL, []any{r.republish.state, r.actor}, r.republish.columns()...)
+		if err == nil {
+			err = r.run(ctx)
+		}
+	}
+	return r.republish.Republish, err
+}
+
+// ResumeRepublish continues a republish where it stopped. If another caller still runs the
+// republish, that caller gets RepublishTaken. A finished republish stays as it is.
+func (b *Broker) ResumeRepublish(ctx context.Context, req ResumeRequest) (eventstore.Republish, error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return eventstore.Republish{}, err
+	}
+	defer leave()
+	var f check.Faults
+	f.Text(-1, "actor", req.Actor, check.MaxLabel)
+	if err := f.Err(); err != nil {
+		return eventstore.Republish{}, err
+	}
+	r := republisher{b: b, actor: req.Actor, progress: req.Progress}
+	err = stmt.QueryRow(ctx, b.env.Pool, resumeRepublishSQL, []any{req.ID, req.Actor}, r.republish.columns()...)
+	if err != nil {
+		return eventstore.Republish{}, orNotFound(err, eventstore.NewError(eventstore.RepublishNotFound, "There is no republish %d.", req.ID))
+	}
+	err = r.run(ctx)
+	return r.republish.Republish, err
+}
+
+func (req *RepublishRequest) check() error {
+	var f check.Faults
+	f.Name("source", req.Source)
+	f.Name("target", req.Target)
+	f.Text(-1, "actor", req.Actor, check.MaxLabel)
+	for field, n := range map[string]int64{"from": int64(req.From), "to": int64(req.To), "rate": int64(req.Rate)} {
+		if n < 0 {
+			f.Invalid(-1, field, "must not be negative")
+		}
+	}
+	for field, n := range map[string]*eventstore.Offset{"fromOffset": req.FromOffset, "toOffset": req.ToOffset} {
+		if n != nil && *n < 0 {
+			f.Invalid(-1, field, "must not be negative")
+		}
+	}
+	for field, early := range map[string]bool{
+		"to":       req.To != 0 && req.To < req.From,
+		"toOffset": req.FromOffset != nil && req.ToOffset != nil && *req.ToOffset < *req.FromOffset,
+		"until":    !req.Until.IsZero() && req.Until.Before(req.Since),
+	} {
+		if early {
+			f.Invalid(-1, field, "must not be before where the range begins")
+		}
+	}
+	if req.Wait < 0 || req.Wait > maxSettleWait {
+		f.Invalid(-1, "wait", "must be from 0s to %s", maxSettleWait)
+	}
+	if req.Rate > check.MaxRate {
+		f.Invalid(-1, "rate", "must be at most %d messages per second; 0 is no bound", check.MaxRate)
+	}
+	return f.Err()
+}
+
+// args are the parameters of planRepublishSQL.
+func (req *RepublishRequest) args() []any {
+	pattern := pgtype.Text{String: req.Pattern.String(), Valid: !req.Pattern.IsZero()}
+	return []any{
+		req.Source, req.Target,
+		pgtype.Int8{Int64: int64(req.From), Valid: req.From != 0},
+		pgtype.Int8{Int64: int64(req.To), Valid: req.To != 0},
+		req.FromOffset, req.ToOffset, stmt.Time(req.Since), stmt.Time(req.Until), pattern, req.Rate, req.Actor,
+	}
+}
+
+// republisher is a republish that runs.
+type republisher struct {
+	b         *Broker
+	actor     string
+	progress  func(eventstore.Republish)
+	republish republish
+}
+
+func (r *republisher) report() {
+	if r.progress != nil {
+		r.progress(r.republish.Republish)
+	}
+}
+
+// settle waits for open transactions that may still publish into the range.
+func (r *republisher) settle(ctx context.Context, until time.Time, patience time.Duration) error {
+	log := eventstore.New(r.b.env.Pool)
+	for began := time.Now(); ; {
+		_, err := log.Settle(ctx, r.republish.ends, until, min(patience, time.Second))
+		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(began) >= patience {
+			return err
+		}
+		if err := r.pause(ctx, 0); err != nil { // the broker stops
+			return err
+		}
+	}
+}
+
+// count goes through the pages of a dry run.
+func (r *republisher) count(ctx context.Context) error {
+	for r.report(); !r.republish.Finished; r.report() {
+		if err := r.pause(ctx, 0); err != nil {
+			return err
+		}
+		if err := stmt.QueryRow(ctx, r.b.env.Pool, republishSQL, []any{r.republish.state, r.actor, republishPage, nil}, r.republish.columns()...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// run publishes the remaining pages.
+func (r *republisher) run(ctx context.Context) error {
+	size, began, before := r.pageSize(), time.Now(), r.republish.passed()
+	for r.report(); !r.republish.Finished; r.report() {
+		if err := r.pause(ctx, 0); err != nil {
+			return err
+		}
+		if err := r.page(ctx, size); err != nil {
+			return err
+		}
+		if r.republish.Rate > 0 && !r.republish.Finished {
+			due := time.Duration(r.republish.passed()-before) * time.Second / time.Duration(r.republish.Rate)
+			if err := r.pause(ctx, due-time.Since(began)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// passed counts the messages that the republish has dealt with. Its rate limits these.
+func (r *republish) passed() int64 { return r.Messages + r.Unroutable + r.Gone }
+
+// pageSize is the number of messages in one transaction. At a limited rate it is small, so
+// that messages come evenly.
+func (r *republisher) pageSize() int {
+	if r.republish.Rate == 0 {
+		return republishPage
+	}
+	return min(max(1, r.republish.Rate*int(republishPause)/int(time.Second)), republishPage)
+}
+
+// page publishes the next page. It tries again while another transaction holds a key or a
+// stream.
+func (r *republisher) page(ctx context.Context, size int) error {
+	for begin, wait := time.Now(), core.BusyBackoff.Min; ; {
+		next := r.republish
+		err := stmt.QueryRow(ctx, r.b.env.Pool, republishSQL,
+			[]any{r.republish.state, r.actor, size, publish.StreamPatience.Milliseconds()}, next.columns()...)
+		if err == nil {
+			r.republish = next
+			return nil
+		}
+		busy := errors.Is(err, &eventstore.Error{Code: eventstore.Busy})
+		if !busy || time.Since(begin) > republishPatience {
+			return err
+		}
+		if size > 1 { // the messages before the one that is held up may go
+			size /= 2
+			continue
+		}
+		if err := r.pause(ctx, wait); err != nil {
+			return err
+		}
+		wait = core.BusyBackoff.Next(wait)
+	}
+}
+
+// pause waits. It answers an error if there must not be another transaction.
+func (r *republisher) pause(ctx context.Context, d time.Duration) error {
+	timer := time.NewTimer(max(0, d))
+	defer timer.Stop()
+	select {
+	case <-r.b.env.Stopping:
+		return core.ShuttingDown()
+	case <-ctx.Done():
+		return ctx.Err()
+	default:
+	}
+	select {
+	case <-timer.C:
+		return nil
+	case <-r.b.env.Stopping:
+		return core.ShuttingDown()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// orNotFound returns missing if a statement has found no row.
+func orNotFound(err error, missing *eventstore.Error) error {
+	if errors.Is(err, pgx.ErrNoRows) {
+		return missing
+	}
+	return err
+}

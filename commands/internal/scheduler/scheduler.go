@@ -1,0 +1,188 @@
+// Package scheduler publishes the messages of schedules that are due.
+package scheduler
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/commands/internal/catalog"
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/publish"
+	"leat/commands/internal/schedule"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+type scheduler struct {
+	publisher *publish.Broker
+	env       *core.Env
+}
+
+// Run runs the schedules until the context ends.
+func Run(ctx context.Context, env *core.Env, publisher *publish.Broker) error {
+	return env.Tasks.Run(ctx, "schedules", (&scheduler{publisher, env}).runSchedules)
+}
+
+// Times of schedules.
+const (
+	schedulesEvery  = time.Second            // longest pause between two looks
+	schedulesAtMost = 20 * time.Millisecond  // pause after a message
+	scheduleAgain   = 250 * time.Millisecond // pause after an error
+	scheduleTimeout = 10 * time.Second
+)
+
+// Schedules that have failed come last, so that they do not delay others.
+const dueSchedulesSQL = `-- commands.dueSchedules
+select s.name, s.cron, s.zone, s.next_at, clock_timestamp()
+from leat.schedules s
+where s.next_at <= clock_timestamp() + $1
+order by s.failed_at nulls first, s.next_at`
+
+// due is a schedule that is due soon.
+type due struct {
+	Name string
+	Cron string
+	Zone string
+	At   time.Time
+	Now  time.Time // by the server's clock, which is the only one that counts
+}
+
+func (b *scheduler) dueSchedules(ctx context.Context) ([]due, error) {
+	ctx, cancel := context.WithTimeout(ctx, scheduleTimeout)
+	defer cancel()
+	rows, err := b.env.Pool.Query(ctx, dueSchedulesSQL, schedulesEvery)
+	if err != nil {
+		return nil, err
+	}
+	return pgx.CollectRows(rows, pgx.RowToStructByPos[due])
+}
+
+// runSchedules publishes the messages of schedules that are due. Every broker does this.
+func (b *scheduler) runSchedules(ctx context.Context) (pause time.Duration, err error) {
+	soon, err := b.dueSchedules(ctx)
+	if err != nil {
+		return schedulesEvery, err
+	}
+	began := time.Now()
+	pause = schedulesEvery
+	for _, s := range soon {
+		if left := s.At.Sub(s.Now); left > 0 {
+			pause = min(pause, left)
+			continue
+		}
+		switch err := b.runSchedule(ctx, s); {
+		case eventstore.Unreachable(err):
+			return schedulesEvery, err
+		case err != nil:
+			b.noteSchedule(ctx, s, err)
+			if pause = min(pause, scheduleAgain); time.Since(began) > schedulesEvery {
+				return 0, nil // other schedules may be due now
+			}
+		default:
+			pause = min(pause, schedulesAtMost) // the schedule may be due again soon
+		}
+	}
+	return pause, nil
+}
+
+// Another broker may have published the message since the look. Then there is no row.
+const takeScheduleSQL = `-- commands.takeSchedule
+select c.name, s.routing_key, s.payload, s.content_type, s.priority, s.ttl, s.actor,
+    (s.headers || jsonb_build_object('leat-schedule', s.name, 'leat-due-at', $3::text))::text
+from leat.schedules s
+join leat.channels c on c.id = s.channel_id
+where s.name = $1 and s.next_at = $2
+for update of s skip locked`
+
+const moveScheduleSQL = `-- commands.moveSchedule
+select leat_core.advance_schedule($1, $2, $3, $4)`
+
+// The runs from the first time up to the last one had no message.
+const skipRunsSQL = `-- commands.skipRuns
+select leat_core.append('schedule.skipped', s.channel_id, 'leat', null,
+    jsonb_build_object('schedule', s.name, 'from', $2::text, 'before', $3::text))
+from leat.schedules s
+where s.name = $1`
+
+const scheduleLocksSQL = `-- commands.scheduleLocks
+select set_config('lock_timeout', '250ms', true)`
+
+// runSchedule publishes the message of the last run that is due, and moves the schedule on, in one transaction.
+func (b *scheduler) runSchedule(ctx context.Context, s due) error {
+	ctx, cancel := context.WithTimeout(ctx, scheduleTimeout)
+	defer cancel()
+	at, err := schedule.Parse(s.Cron, s.Zone)
+	if err != nil {
+		return err
+	}
+	last := at.Last(s.At, s.Now)
+	next := at.Next(last)
+	if next.IsZero() {
+		return errors.New("the cron expression is not due again")
+	}
+	err = pgx.BeginFunc(ctx, b.env.Pool, func(tx pgx.Tx) error {
+		var (
+			request = publish.PublishRequest{Messages: make([]publish.Message, 1)}
+			m       = &request.Messages[0]
+			ttl     pgtype.Interval
+			headers string
+		)
+		err := stmt.Run(ctx, tx, stmt.NoRow(scheduleLocksSQL), stmt.OneRow(takeScheduleSQL, []any{s.Name, s.At, rfc3339(last)},
+			&request.Channel, &m.RoutingKey, &m.Payload, &m.ContentType, &m.Priority, &ttl, &request.Actor, &headers))
+		if errors.Is(err, pgx.ErrNoRows) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		m.Headers, m.TTL = json.RawMessage(headers), time.Duration(ttl.Microseconds)*time.Microsecond
+		result, err := b.publisher.PublishTx(ctx, tx, request)
+		if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
+			b.env.Channels.Forget(request.Channel) // it may have been declared again
+		}
+		if err != nil {
+			return err
+		}
+		statements := []stmt.Statement{stmt.NoRow(moveScheduleSQL, s.Name, next, last, result.Messages[0].MessageID)}
+		if last.After(s.At) {
+			statements = append(statements, stmt.NoRow(skipRunsSQL, s.Name, rfc3339(s.At), rfc3339(last)))
+		}
+		return stmt.Run(ctx, tx, statements...)
+	})
+	return eventstore.FromPg(err)
+}
+
+func rfc3339(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+
+const failScheduleSQL = `-- commands.failSchedule
+update leat.schedules s
+set failure = $2, failed_at = clock_timestamp()
+where s.name = $1 and s.next_at = $3`
+
+// noteSchedule stores why a message could not be published, for the API to show.
+func (b *scheduler) noteSchedule(ctx context.Context, s due, failure error) {
+	b.env.Logger.Debug("publish the message of a schedule", "schedule", s.Name, "error", failure)
+	if _, err := b.env.Pool.Exec(ctx, failScheduleSQL, s.Name, check.ToStorable(failure.Error()), s.At); err != nil && !eventstore.Unreachable(err) {
+		b.env.Logger.Warn("store the failure of a schedule", "schedule", s.Name, "error", err)
+	}
+}
+
+// CheckScheduled is catalog.Host.CheckMessage. It bypasses the cache, because db may be a transaction
+// that has just declared the channel.
+func CheckScheduled(ctx context.Context, db stmt.Querier, all *check.Faults, s catalog.ScheduleSpec) (now time.Time, err error) {
+	ch, err := core.NewChannelCache().Find(ctx, db, s.Channel)
+	if err != nil {
+		return now, err
+	}
+	if err := stmt.QueryRow(ctx, db, publish.ClockSQL, nil, &now); err != nil {
+		return now, err
+	}
+	m := publish.Message{RoutingKey: s.RoutingKey, Payload: s.Payload, ContentType: s.ContentType, Headers: s.Headers, Priority: s.Priority, TTL: s.TTL}
+	publish.CheckMessage(&m, all, -1, ch, now, check.APIPayload)
+	return now, nil
+}

@@ -1,0 +1,188 @@
+package telemetry
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/codes"
+	"go.opentelemetry.io/otel/propagation"
+	"go.opentelemetry.io/otel/trace"
+
+	"leat/eventstore"
+)
+
+// Traces makes spans for publishes, deliveries and settlements, by OpenTelemetry's conventions for
+// messaging. The header traceparent of a message names the span of its publisher. Copies, dead letters
+// and recovered messages keep their headers. So all spans about them have a link to that span. A nil
+// *Traces makes no spans.
+type Traces struct {
+	tracer trace.Tracer
+
+	mu         sync.Mutex
+	publishers map[eventstore.Receipt]trace.SpanContext // of messages in flight
+	receipts   []eventstore.Receipt                     // keys of publishers, the oldest first
+}
+
+// NewTraces makes a Traces.
+func NewTraces(tracer trace.Tracer) *Traces {
+	return &Traces{tracer: tracer, publishers: map[eventstore.Receipt]trace.SpanContext{}}
+}
+
+// rememberedReceipts is how many messages in flight have their publisher remembered, so that a settlement
+// can link to it.
+const rememberedReceipts = 50_000
+
+// Received is a message that a consumer gets.
+type Received struct {
+	Receipt           eventstore.Receipt // zero for messages of streams
+	MessageID, Origin eventstore.MessageID
+	Headers           json.RawMessage
+}
+
+// StartPublish begins the span of a publish of messages with these headers. Those without a traceparent get that of the span.
+func StartPublish(ctx context.Context, t *Traces, channel string, headers []*json.RawMessage) (context.Context, func(error)) {
+	var (
+		links    []trace.Link
+		untraced []*json.RawMessage
+	)
+	for _, h := range headers {
+		if publisher := publisherOf(*h); publisher.IsValid() {
+			links = append(links, trace.Link{SpanContext: publisher})
+		} else {
+			untraced = append(untraced, h)
+		}
+	}
+	ctx, span := t.start(ctx, "publish", "send", trace.SpanKindProducer, channel, time.Now(), links, len(headers))
+	for _, h := range untraced {
+		*h = withPublisher(ctx, *h)
+	}
+	return ctx, func(err error) { end(span, err) }
+}
+
+// Receive makes a span for messages that a consumer got. began is when it asked for them.
+func (t *Traces) Receive(ctx context.Context, channel string, began time.Time, messages []Received) {
+	if t == nil || len(messages) == 0 {
+		return
+	}
+	links := make([]trace.Link, 0, len(messages))
+	for _, m := range messages {
+		publisher := publisherOf(m.Headers)
+		if !publisher.IsValid() {
+			continue
+		}
+		links = append(links, trace.Link{SpanContext: publisher, Attributes: []attribute.KeyValue{
+			attribute.String("messaging.message.id", m.MessageID.String()),
+			attribute.String("leat.origin_message.id", m.Origin.String()),
+		}})
+		if m.Receipt.Delivery != 0 {
+			t.remember(m.Receipt, publisher)
+		}
+	}
+	_, span := t.start(ctx, "receive", "receive", trace.SpanKindClient, channel, began, links, len(messages))
+	span.End()
+}
+
+// Settle makes a span for a settlement that began then. operation is ack, nack, release or commit.
+func (t *Traces) Settle(ctx context.Context, operation, channel string, began time.Time, receipts []eventstore.Receipt, err error) {
+	if t == nil {
+		return
+	}
+	_, span := t.start(ctx, operation, "settle", trace.SpanKindClient, channel, began, t.forget(receipts), len(receipts))
+	end(span, err)
+}
+
+func (t *Traces) start(
+	ctx context.Context, operation, kind string, of trace.SpanKind, channel string, began time.Time, links []trace.Link, messages int,
+) (context.Context, trace.Span) {
+	return t.tracer.Start(ctx, operation+" "+channel, trace.WithTimestamp(began), trace.WithSpanKind(of), trace.WithLinks(links...),
+		trace.WithAttributes(
+			attribute.String("messaging.system", "leat"),
+			attribute.String("messaging.destination.name", channel),
+			attribute.String("messaging.operation.name", operation),
+			attribute.String("messaging.operation.type", kind),
+			attribute.Int("messaging.batch.message_count", messages),
+		))
+}
+
+// end ends a span. Of an error, it has only the code.
+func end(span trace.Span, err error) {
+	if err != nil {
+		code := "internal"
+		if refused, ok := errors.AsType[*eventstore.Error](err); ok {
+			code = string(refused.Code)
+		}
+		span.SetStatus(codes.Error, code)
+		span.SetAttributes(attribute.String("error.type", code))
+	}
+	span.End()
+}
+
+func (t *Traces) remember(receipt eventstore.Receipt, publisher trace.SpanContext) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.receipts) == rememberedReceipts {
+		for _, old := range t.receipts[:rememberedReceipts/2] {
+			delete(t.publishers, old)
+		}
+		t.receipts = slices.Delete(t.receipts, 0, rememberedReceipts/2)
+	}
+	t.publishers[receipt] = publisher
+	t.receipts = append(t.receipts, receipt)
+}
+
+// forget returns links to the publishers of settled messages.
+func (t *Traces) forget(receipts []eventstore.Receipt) (links []trace.Link) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, receipt := range receipts {
+		if publisher, ok := t.publishers[receipt]; ok {
+			links = append(links, trace.Link{SpanContext: publisher, Attributes: []attribute.KeyValue{
+				attribute.String("messaging.message.id", receipt.Message.String()),
+			}})
+			delete(t.publishers, receipt)
+		}
+	}
+	return links
+}
+
+// publisherOf returns the span that the headers of a message name.
+func publisherOf(headers json.RawMessage) trace.SpanContext {
+	if !bytes.Contains(headers, []byte("traceparent")) {
+		return trace.SpanContext{}
+	}
+	var carrier map[string]any
+	if json.Unmarshal(headers, &carrier) != nil {
+		return trace.SpanContext{}
+	}
+	parent, _ := carrier["traceparent"].(string)
+	state, _ := carrier["tracestate"].(string)
+	remote := propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{"traceparent": parent, "tracestate": state})
+	return trace.SpanContextFromContext(remote)
+}
+
+// withPublisher adds the span of ctx to headers, which are a JSON object, or nothing.
+func withPublisher(ctx context.Context, headers json.RawMessage) json.RawMessage {
+	carrier := propagation.MapCarrier{}
+	propagation.TraceContext{}.Inject(ctx, carrier)
+	var all map[string]json.RawMessage
+	if len(headers) > 0 && json.Unmarshal(headers, &all) != nil {
+		return headers
+	}
+	if all == nil {
+		all = map[string]json.RawMessage{}
+	}
+	for name, value := range carrier {
+		all[name], _ = json.Marshal(value) // a string can always be written
+	}
+	with, err := json.Marshal(all)
+	if err != nil {
+		return headers
+	}
+	return with
+}

@@ -1,0 +1,69 @@
+package usage
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// Declared says how a channel was declared.
+type Declared struct {
+	Name string
+	Kind string // Queue, Stream or Exchange
+	Type string // of an exchange
+	AMQP json.RawMessage
+	// Orphan says that the queue belongs to a connection to a broker that does not run any more.
+	Orphan bool
+	ID     eventstore.ChannelID
+}
+
+const declaredSQL = `-- commands.declared
+select c.id, c.kind, case when c.kind = 'exchange' then c.mode else '' end, c.amqp,
+    coalesce(c.amqp ->> 'owner' <> $2 and leat_core.broker_is_dead(c.amqp ->> 'owner'), false)
+from leat.channels c
+where c.name = $1 and c.deleted_at is null`
+
+// Declared looks up a channel.
+func (b *Broker) Declared(ctx context.Context, name string) (d Declared, err error) {
+	d.Name = name
+	err = stmt.QueryRow(ctx, b.env.Pool, declaredSQL, []any{name, b.env.Notifier.Broker()}, &d.ID, &d.Kind, &d.Type, &d.AMQP, &d.Orphan)
+	if errors.Is(err, pgx.ErrNoRows) {
+		err = core.ChannelNotFound(name)
+	}
+	return d, err
+}
+
+const readySQL = `-- commands.ready
+select coalesce(sum(cardinality(r.ids)), 0)::bigint
+from leat.queue_runs r
+where r.channel_id = (select c.id from leat.channels c where c.name = $1 and c.deleted_at is null)
+  and r.state <= 1
+  and (r.state = 0 or r.due_at <= clock_timestamp())
+  and (r.expires_at is null or r.expires_at > clock_timestamp())`
+
+// Ready counts the messages of a queue that can be delivered now.
+func (b *Broker) Ready(ctx context.Context, queue string) (ready int64, err error) {
+	err = stmt.QueryRow(ctx, b.env.Pool, readySQL, []any{queue}, &ready)
+	return ready, err
+}
+
+const awaitingSQL = `-- commands.awaiting
+select c.name, c.kind
+from leat.channels c
+where c.amqp ->> 'fallback' = $1 and c.dead_letter_to is null and c.deleted_at is null`
+
+// Awaiting returns the queues whose dead letters, and the exchanges whose other messages, should go to a channel that did
+// not exist when they were declared.
+func (b *Broker) Awaiting(ctx context.Context, channel string) ([]Declared, error) {
+	rows, err := b.env.Pool.Query(ctx, awaitingSQL, channel)
+	if err != nil {
+		return nil, err
+	}
+	return pgx.CollectRows(rows, pgx.RowToStructByNameLax[Declared])
+}

@@ -1,0 +1,103 @@
+package usage
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/catalog"
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+const TouchSQL = `-- commands.touch
+select leat_core.touch(c.id, $2)
+from leat.channels c
+where c.name = $1 and c.deleted_at is null and c.delete_after > '0'`
+
+// Touch notes a use of a queue or stream that lasts for a while. A channel with DeleteAfter is deleted so long after
+// its last use, or up to a quarter later. Consumers and polls need no Touch, nor does DeclareChannel, nor a publish to
+// a stream.
+func (b *Broker) Touch(ctx context.Context, name string, lasts time.Duration) error {
+	ch, err := b.env.Channels.Find(ctx, b.env.Pool, name)
+	if err != nil {
+		return err
+	}
+	return b.tracker.Touch(ctx, ch, lasts)
+}
+
+const (
+	// Cheap conditions come first, because this runs every second for all channels that can expire.
+	expiredQueuesSQL = `-- commands.expiredQueues
+select array(
+    select c.name
+    from leat.channels c
+    where c.deleted_at is null and (c.delete_after > '0' or c.durable_stream ? 'expiresAt') and case
+        when (c.durable_stream ->> 'expiresAt')::timestamptz < clock_timestamp() then true
+        when c.delete_after = '0' or c.declared_at > clock_timestamp() - c.delete_after then false
+        when exists (
+            select from leat.queue_uses u
+            where u.channel_id = c.id and (u.consumers > 0 or u.used_until > clock_timestamp() - c.delete_after)) then false
+        else not leat_core.channel_in_use(c, true) end
+    limit 500)`
+	unusedIDSQL = `-- commands.unusedID
+select c.id
+from leat.channels c
+where c.name = $1 and c.deleted_at is null and c.kind in ('queue', case when $2 then 'stream' end)`
+)
+
+// DeleteUnused deletes a queue with everything in it, if it has no consumer at any broker.
+func (b *Broker) DeleteUnused(ctx context.Context, actor, queue string) (deleted bool, err error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return false, err
+	}
+	defer leave()
+	var f check.Faults
+	f.Label("actor", actor)
+	if err := f.Err(); err != nil {
+		return false, err
+	}
+	return b.deleteUnused(ctx, actor, queue, false)
+}
+
+// deleteUnused is DeleteUnused. With expired, the time of the queue or stream must be over, too.
+func (b *Broker) deleteUnused(ctx context.Context, actor, queue string, expired bool) (deleted bool, err error) {
+	unused := catalog.Precondition{Unused: true, Idle: expired}
+	if err = stmt.QueryRow(ctx, b.env.Pool, unusedIDSQL, []any{queue, expired}, &unused.ID); err == nil {
+		_, err = b.catalog.Change(ctx, actor, catalog.DeleteChannel{Name: queue, Force: true, If: unused})
+	}
+	if core.IsGone(err) || errors.Is(err, pgx.ErrNoRows) || errors.Is(err, &eventstore.Error{Code: eventstore.ChannelInUse}) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// After an error, the next look for expired queues waits, because a deletion holds up declarations.
+const expireAgain = 30 * time.Second
+
+// expire deletes queues and streams whose time is over.
+func (b *Broker) expire(ctx context.Context) (pause time.Duration, err error) {
+	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
+	defer cancel()
+	var queues []string
+	if err := stmt.QueryRow(ctx, b.env.Pool, expiredQueuesSQL, nil, &queues); err != nil {
+		return time.Second, err
+	}
+	var errs []error
+	for _, queue := range queues {
+		_, err := b.deleteUnused(ctx, "leat", queue, true)
+		errs = append(errs, err)
+	}
+	if err := errors.Join(errs...); err != nil {
+		return expireAgain, err
+	}
+	if len(queues) > 0 {
+		return 0, nil // there may be more
+	}
+	return time.Second, nil
+}

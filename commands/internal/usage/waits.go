@@ -1,0 +1,73 @@
+package usage
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"leat/commands/internal/core"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// Tracker counts the long polls and subscriptions of this broker by channel.
+type Tracker struct {
+	env         *core.Env
+	interrupted bool // the last report failed; only ReportService uses it
+
+	mu     sync.Mutex
+	counts map[string]int
+}
+
+// NewTracker returns a Tracker.
+func NewTracker(env *core.Env) *Tracker { return &Tracker{env: env, counts: map[string]int{}} }
+
+// Add changes the number of callers that wait on a channel.
+func (w *Tracker) Add(channel string, n int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.counts[channel] += n
+}
+
+// take returns the channels on which anybody has waited since the last call.
+func (w *Tracker) take() []string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	channels := slices.Collect(maps.Keys(w.counts))
+	maps.DeleteFunc(w.counts, func(_ string, n int) bool { return n == 0 })
+	return channels
+}
+
+// Use keeps a queue or stream from being deleted for its DeleteAfter until release is called. release is idempotent.
+func (b *Broker) Use(ctx context.Context, name string) (release func()) {
+	if !eventstore.IsName(name) {
+		return func() {}
+	}
+	b.tracker.Add(name, 1)
+	_ = b.Touch(ctx, name, 0) // after a failure, the next report records the use
+	return sync.OnceFunc(func() { b.tracker.Add(name, -1) })
+}
+
+const reportServiceSQL = `-- commands.reportService
+select leat_core.report_service($1, $2, $3)`
+
+// ReportService proves that this broker can serve clients. It uses their pool, so an exhausted pool counts as an outage.
+func (w *Tracker) ReportService(ctx context.Context) error {
+	err := stmt.Run(ctx, w.env.Pool, stmt.NoRow(AsyncSQL), stmt.NoRow(reportServiceSQL, w.env.Notifier.Broker(), w.take(), w.interrupted))
+	w.interrupted = err != nil
+	return err
+}
+
+// Touch notes a use that lasts for a while.
+func (w *Tracker) Touch(ctx context.Context, ch core.Channel, lasts time.Duration) error {
+	if !ch.Expires {
+		return nil
+	}
+	return stmt.Run(ctx, w.env.Pool, stmt.NoRow(AsyncSQL), stmt.NoRow(TouchSQL, ch.Name, lasts))
+}
+
+// AsyncSQL is for transactions that a crash may undo. They do not wait long for a lock.
+const AsyncSQL = `-- commands.async
+select set_config('synchronous_commit', 'off', true), set_config('lock_timeout', '2s', true)`
