@@ -57,6 +57,7 @@ func (d doctor) examine(ctx context.Context) api.Examination {
 	if d.connection(ctx) && d.schema(ctx) {
 		d.database(ctx)
 		d.queueViews(ctx)
+		d.readers(ctx)
 		d.space(ctx)
 		d.standby(ctx)
 		d.maintenance()

@@ -45,6 +45,9 @@ func Run(ctx context.Context, config Config) error {
 		defer runtime.KeepAlive(make([]byte, ballast))
 	}
 	config = config.withDefaults()
+	if err := config.Issuer.Check(); err != nil {
+		return err
+	}
 	if config.Configuration != "" {
 		file, err := readConfiguration(config.Configuration)
 		if err != nil {
