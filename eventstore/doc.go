@@ -6,6 +6,8 @@
 //   - A reader that follows the log up to the settled position misses no event and sees no
 //     event twice, even if transactions commit late or roll back. Only transactions that append
 //     can hold the reader back (TestSettledPosition).
+//   - Readers outside the database get only events that a crash cannot take back (DurablePosition,
+//     TestReadersFlushTheLog).
 //   - A reader that waits at the Head learns of every append once it is settled, even without a
 //     notification (TestF26HeadWaitsForTheSettled).
 //   - A reader at a standby finds everything that was committed before it asked, and follows the
@@ -141,7 +143,8 @@
 // the timeline of its write-ahead log. NoticeRestore compares these with the current ones. If
 // they differ, consumers may have read messages that this database does not have. A
 // log.restored event then begins a new epoch of each stream, at the stream's current end
-// (leat.epochs, a view).
+// (leat.epochs, a view). The sequence skips all positions that the original may have issued, so
+// code must not walk positions in fixed steps (TestRecoveryUnderRunningBroker, TestSkippedPositions).
 //
 // The number of the epoch is a time. A position would not be unique, because the same dump can
 // be restored twice. Offsets of an older epoch stay valid up to the beginning of the next epoch

@@ -158,9 +158,10 @@
 // epoch_changed, offset_gone or shutting_down. With epoch_changed and offset_gone comes the
 // position from which a consumer can continue.
 //
-// After a restore of the database, streams have another epoch (eventstore.NoticeRestore).
+// After a restore of the database, streams have another epoch (eventstore.NoticeRestore). Subscriptions
+// that had lost messages end with epoch_changed, and the others with a retryable error (restored.go).
 //
-// A promoted standby or a restored older copy may lack messages that subscribers have received.
+// A database that was set back without a new epoch may lack messages that subscribers have received.
 // To notice that, the hub keeps a mark for each stream: the newest row that it has delivered a
 // message of. It looks for this row with each look at the table, and before it trusts the table
 // in a new generation.
