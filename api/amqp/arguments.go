@@ -22,8 +22,9 @@ type attributes struct {
 	Internal   bool           `json:"internal,omitempty"`
 	Arguments  map[string]any `json:"arguments,omitempty"`
 	// Fallback is the channel for the dead letters of a queue, or for what an exchange cannot route. It may not exist yet.
-	Fallback string `json:"fallback,omitempty"`
-	Owner    string `json:"owner,omitempty"` // id of the broker whose connection has the exclusive queue
+	Fallback   string `json:"fallback,omitempty"`
+	Owner      string `json:"owner,omitempty"`      // id of the broker whose connection has the exclusive queue
+	Connection string `json:"connection,omitempty"` // id of that connection
 }
 
 // attributesOf reads the attributes of a channel. One that no AMQP client has declared is durable.
@@ -129,7 +130,7 @@ func (c *connection) specOf(name string, a *attributes, arguments codec.Table, w
 	}
 	a.Fallback = fallback
 	spec := commands.ChannelSpec{Name: name, Kind: queue.Kind, Policy: commands.PolicyPatchOf(queue.Policy)}
-	if a.Exclusive || a.AutoDelete { // other brokers delete the queue if this one dies
+	if a.Exclusive || a.AutoDelete && spec.Policy.DeleteAfter == nil { // other brokers delete the queue if this one dies
 		spec.Policy.DeleteAfter = new(temporaryFor)
 	}
 	return spec, nil

@@ -2,6 +2,7 @@ package amqp
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
+	"leat/eventstore"
 	"leat/eventstore/supervise"
 )
 
@@ -34,6 +36,7 @@ const (
 
 // connection is the session of a client. One goroutine reads its frames, and owns the fields without a comment.
 type connection struct {
+	id       string
 	server   *Server
 	conn     net.Conn
 	out      *output
@@ -63,15 +66,15 @@ type connection struct {
 	closing sync.Once
 
 	mu        sync.Mutex
-	blocked   int               // how much work waits for the database
-	exclusive map[string]bool   // queues that end with the connection
-	targets   map[string]string // exchanges: their channels
+	blocked   int                             // how much work waits for the database
+	exclusive map[string]eventstore.ChannelID // queues that end with the connection
+	targets   map[string]string               // exchanges: their channels
 }
 
 func newConnection(s *Server, conn net.Conn) *connection {
 	c := &connection{
 		server: s, conn: conn, out: newOutput(conn), channels: map[uint16]*channel{}, targets: map[string]string{}, frameMax: mostFrame,
-		name: fmt.Sprintf("%v -> %v", conn.RemoteAddr(), conn.LocalAddr()), exclusive: map[string]bool{}, release: func() {},
+		name: fmt.Sprintf("%v -> %v", conn.RemoteAddr(), conn.LocalAddr()), exclusive: map[string]eventstore.ChannelID{}, id: rand.Text(), release: func() {},
 	}
 	c.reader = codec.Reader{Source: conn, FrameMax: mostFrame}
 	c.life, c.end = context.WithCancelCause(context.Background())

@@ -24,8 +24,9 @@ type consumer struct {
 	channel   *channel
 	tag       string
 	noAck     bool
-	window    int             // how many messages the client may have and not settle
-	settled   chan struct{}   // holds a signal that the client has settled messages
+	window    int           // how many messages the client may have and not settle
+	settled   chan struct{} // holds a signal that the client has settled messages
+	queueID   eventstore.ChannelID
 	temporary bool            // the queue ends with its last consumer
 	life      context.Context //nolint:containedctx // of the consumer, not of a call
 	stop      context.CancelFunc
@@ -48,7 +49,8 @@ func (ch *channel) consume(m *codec.BasicConsume) error {
 	}
 	c := &consumer{
 		source: source{connection: ch.connection, queue: found.Name}, channel: ch, tag: m.ConsumerTag, noAck: m.NoAck,
-		temporary: attributesOf(found.AMQP).AutoDelete, ended: make(chan struct{}), settled: make(chan struct{}, 1),
+		queueID: found.ID, temporary: found.Kind == commands.Queue && attributesOf(found.AMQP).AutoDelete,
+		ended: make(chan struct{}), settled: make(chan struct{}, 1),
 	}
 	if c.tag == "" {
 		c.tag = "amq.ctag-" + rand.Text()
@@ -372,11 +374,9 @@ func (c *consumer) lost(err error) {
 	if c.connection.can("consumer_cancel_notify") {
 		c.connection.reply(ch.id, &codec.BasicCancel{ConsumerTag: c.tag, NoWait: true})
 	}
-	if holds {
-		return
+	if !holds {
+		c.close()
 	}
-	c.temporary = c.temporary && !isCode(err, eventstore.ChannelNotFound) // a new queue may have the same name
-	c.close()
 }
 
 func (c *consumer) close() {
@@ -388,7 +388,7 @@ func (c *consumer) close() {
 func (c *consumer) leave() {
 	if c.temporary {
 		c.temporary = false
-		c.connection.drop(c.queue)
+		c.connection.drop(c.queue, c.queueID)
 	}
 }
 

@@ -30,15 +30,16 @@ func (c *connection) exchange(ctx context.Context, name string) (found commands.
 		if err := c.allow(access.Configure|access.Publish, c.prefix+name+exchangeSuffix); err != nil {
 			return found, err
 		}
-		made, created, err := c.server.Commands.DeclareChannel(ctx, "leat", commands.ChannelSpec{
+		made, _, err := c.server.Commands.DeclareChannel(ctx, "leat", commands.ChannelSpec{
 			Name: c.prefix + name + exchangeSuffix, Kind: commands.Exchange, Type: kind, AMQP: attributes{Durable: true}.json(),
 		})
-		if created {
-			err = c.attach(ctx, made.Name)
-		}
-		return commands.Declared{Name: made.Name, Kind: made.Kind, Type: made.Type, AMQP: made.AMQP}, err
+		return declaredOf(made), err
 	}
 	return found, refuse(notFound, "no exchange '%s' in vhost '%s'", name, c.vhost)
+}
+
+func declaredOf(c commands.Channel) commands.Declared {
+	return commands.Declared{ID: c.ID, Name: c.Name, Kind: c.Kind, Type: c.Type, AMQP: c.AMQP}
 }
 
 func (ch *channel) declareExchange(m *codec.ExchangeDeclare) error {
@@ -75,7 +76,10 @@ func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare,
 		if found.Type != m.Type {
 			return refuse(preconditionFailed, "inequivalent arg 'type' for %s: received '%s' but current is '%s'", what, m.Type, found.Type)
 		}
-		return a.differs(attributesOf(found.AMQP), what)
+		if err := a.differs(attributesOf(found.AMQP), what); err != nil {
+			return err
+		}
+		return c.restoreAlternate(ctx, found)
 	}
 	if strings.HasPrefix(m.Exchange, "amq.") {
 		return refuse(accessRefused, "exchange name '%s' contains reserved prefix 'amq.*'", m.Exchange)
@@ -90,135 +94,35 @@ func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare,
 			return err
 		}
 	}
-	made, _, err := c.server.Commands.DeclareChannel(ctx, c.actor, commands.ChannelSpec{
+	_, created, err := c.server.Commands.DeclareChannel(ctx, c.actor, commands.ChannelSpec{
 		Name: name, Kind: commands.Exchange, Type: m.Type, AMQP: a.json(),
 	})
-	if err != nil {
-		return err
+	if err == nil && !created { // another client was faster, perhaps with other arguments
+		return c.makeExchange(ctx, m, a)
 	}
-	if a.Fallback != "" {
-		err := c.fallBack(ctx, commands.Declared{Name: made.Name, Kind: made.Kind}, a.Fallback)
-		if err != nil && !isCode(err, eventstore.ChannelNotFound) {
-			return err
-		}
-	}
-	return c.attach(ctx, made.Name)
-}
-
-// attach makes a new channel the fallback of those that were declared before it.
-func (c *connection) attach(ctx context.Context, channel string) error {
-	waiting, err := c.server.Commands.Awaiting(ctx, channel)
-	if err != nil {
-		return err
-	}
-	for _, from := range waiting {
-		if err := c.fallBack(ctx, from, channel); err != nil && !isCode(err, eventstore.ChannelNotFound) {
-			return err
-		}
-	}
-	return nil
-}
-
-// fallBack sends the dead letters of a queue to a channel, or what no binding of an exchange takes.
-func (c *connection) fallBack(ctx context.Context, from commands.Declared, to string) error {
-	if from.Kind == commands.Exchange {
-		_, _, err := c.server.Commands.DeclareLink(ctx, c.actor, commands.LinkSpec{
-			Source: from.Name, Target: to, Match: commands.Match{Type: commands.MatchUnmatched},
-		})
-		return err
-	}
-	_, err := c.server.Commands.AlterChannel(ctx, c.actor, from.Name, commands.PolicyPatch{DeadLetterTo: &to})
 	return err
 }
 
-func (ch *channel) deleteExchange(m *codec.ExchangeDelete) error {
-	c := ch.connection
-	if m.Exchange == "" || strings.HasPrefix(m.Exchange, "amq.") {
-		return refuse(accessRefused, "operation not permitted on the exchange '%s'", m.Exchange)
-	}
-	err := c.patiently(func(ctx context.Context) error {
-		found, err := c.exchange(ctx, m.Exchange)
-		if isFault(err, notFound) {
-			return nil
-		}
-		if err == nil {
-			err = c.allow(access.Configure, found.Name)
-		}
-		if err == nil && m.IfUnused {
-			var used bool
-			if used, err = c.hasBindings(ctx, found.Name); used {
-				err = refuse(preconditionFailed, "exchange '%s' in vhost '%s' in use", m.Exchange, c.vhost)
-			}
-		}
-		if err != nil {
-			return err
-		}
-		c.forgetExchange(m.Exchange)
-		return c.deleteChannel(ctx, found.Name)
-	})
-	if err != nil {
-		return err
-	}
-	return ch.reply(m.NoWait, &codec.ExchangeDeleteOK{})
-}
-
-// deleteChannel deletes a channel, and the exchanges that are to go with their last binding.
-func (c *connection) deleteChannel(ctx context.Context, name string) error {
-	return c.deleteBound(ctx, name, func() (bool, error) {
-		err := c.server.Commands.DeleteChannel(ctx, c.actor, name, true)
-		return err == nil, err
-	})
-}
-
-func (c *connection) deleteBound(ctx context.Context, name string, remove func() (bool, error)) error {
-	links, _, err := c.server.Queries.Links(ctx, queries.LinksFilter{Target: name, Limit: queries.MaxLimit})
-	deleted := false
-	if err == nil {
-		deleted, err = remove()
-	}
-	if deleted || isCode(err, eventstore.ChannelNotFound) {
-		c.mu.Lock()
-		delete(c.exclusive, name) // another connection may declare it now
-		c.mu.Unlock()
-	}
-	if isCode(err, eventstore.ChannelNotFound) || err == nil && !deleted {
+// restoreAlternate links an existing exchange to its alternate exchange. The link is missing if the alternate exchange
+// was declared without AMQP, or if an earlier release was interrupted between the two steps.
+func (c *connection) restoreAlternate(ctx context.Context, exchange commands.Declared) error {
+	alternate := attributesOf(exchange.AMQP).Fallback
+	if allowed := alternate != "" && c.allow(access.Configure, exchange.Name) == nil && c.allow(access.Configure, alternate) == nil; !allowed {
 		return nil
 	}
-	if err != nil {
-		return err
-	}
-	for _, l := range links {
-		if err := c.endExchange(ctx, l.Source); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// endExchange deletes an exchange that has lost its last binding, if it was declared so.
-func (c *connection) endExchange(ctx context.Context, name string) error {
-	found, err := c.server.Commands.Declared(ctx, name)
-	if isCode(err, eventstore.ChannelNotFound) {
+	_, err := c.server.Commands.Change(ctx, c.actor, commands.DeclareLink{
+		SourceID: exchange.ID, Spec: commands.LinkSpec{Source: exchange.Name, Target: alternate, Match: commands.Match{Type: commands.MatchUnmatched}},
+	})
+	if isCode(err, eventstore.ChannelNotFound) || isCode(err, eventstore.LinkCycle) {
 		return nil
 	}
-	if err != nil || found.Kind != commands.Exchange || !attributesOf(found.AMQP).AutoDelete {
-		return err
-	}
-	if used, err := c.hasBindings(ctx, name); used || err != nil {
-		return err
-	}
-	return c.deleteChannel(ctx, name)
-}
-
-// hasBindings reports whether bindings lead from an exchange. Beside them, one link may lead to its alternate exchange.
-func (c *connection) hasBindings(ctx context.Context, exchange string) (bool, error) {
-	links, _, err := c.server.Queries.Links(ctx, queries.LinksFilter{Source: exchange, Limit: 2})
-	return slices.ContainsFunc(links, func(l queries.Link) bool { return l.Match.Type != commands.MatchUnmatched }), err
+	return err
 }
 
 // binding is a link that a client describes.
 type binding struct {
 	source commands.Declared
+	target eventstore.ChannelID
 	spec   commands.LinkSpec
 }
 
@@ -250,7 +154,7 @@ func (ch *channel) binding(ctx context.Context, from, to string, toExchange bool
 	if err != nil {
 		return b, err
 	}
-	b.spec = commands.LinkSpec{Source: b.source.Name, Target: target.Name}
+	b.target, b.spec = target.ID, commands.LinkSpec{Source: b.source.Name, Target: target.Name}
 	b.spec.Match, err = matchOf(b.source.Type, key, arguments)
 	return b, cmp.Or(err, locked)
 }
@@ -264,7 +168,7 @@ func (ch *channel) bind(from, to string, toExchange bool, key string, arguments 
 	err = c.patiently(func(ctx context.Context) error {
 		b, err := ch.binding(ctx, from, to, toExchange, key, arguments)
 		if err == nil {
-			_, _, err = c.server.Commands.DeclareLink(ctx, c.actor, b.spec)
+			_, err = c.server.Commands.Change(ctx, c.actor, commands.DeclareLink{Spec: b.spec, SourceID: b.source.ID, TargetID: b.target})
 		}
 		return err
 	})
@@ -307,10 +211,11 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 		if err != nil {
 			return err
 		}
-		if err := c.server.Commands.DeleteLink(ctx, c.actor, id); err != nil && !isCode(err, eventstore.LinkNotFound) {
+		err = c.patiently(func(ctx context.Context) error { return c.server.Commands.DeleteLink(ctx, c.actor, id) })
+		if err != nil && !isCode(err, eventstore.LinkNotFound) {
 			return err
 		}
-		return c.endExchange(ctx, b.source.Name)
+		return c.endExchange(b.source)
 	})
 	if err != nil {
 		return err

@@ -34,19 +34,29 @@ func (ch *channel) findQueue(ctx context.Context, name string) (found commands.D
 		return found, refuse(notFound, "no queue '%s' in vhost '%s'", name, c.vhost)
 	}
 	if err == nil && found.Orphan {
-		return found, c.deleteOrphan(ctx, found.Name, name)
+		// Its broker may come back before the deletion, and then the queue stays locked.
+		if err := c.deleteChannel(found.Name, commands.Precondition{ID: found.ID, Idle: true}); err == nil {
+			return ch.findQueue(ctx, name)
+		} else if !isCode(err, eventstore.ChannelInUse) {
+			return found, err
+		}
 	}
-	if err == nil && attributesOf(found.AMQP).Exclusive && !c.owns(found.Name) {
+	if err == nil && attributesOf(found.AMQP).Exclusive && !c.adopt(found) {
 		return found, refuse(resourceLocked, "cannot obtain exclusive access to locked queue '%s' in vhost '%s'", name, c.vhost)
 	}
 	return found, err
 }
 
-// owns reports whether an exclusive queue belongs to this connection.
-func (c *connection) owns(channel string) bool {
+// adopt reports whether this connection declared an exclusive queue, and if so makes the queue end with it. It goes by
+// the stored attributes, because the response to the declaration may have been lost.
+func (c *connection) adopt(queue commands.Declared) bool {
+	if attributesOf(queue.AMQP).Connection != c.id {
+		return false
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.exclusive[channel]
+	c.exclusive[queue.Name] = queue.ID
+	return true
 }
 
 func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
@@ -61,6 +71,10 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 	c := ch.connection
 	answer := &codec.QueueDeclareOK{Queue: name}
 	err := c.patiently(func(ctx context.Context) (err error) {
+		// The use comes first, so that the queue cannot expire between the lookup and the response.
+		if err := c.server.Commands.Touch(ctx, c.prefix+name, 0); err != nil && !isCode(err, eventstore.ChannelNotFound) {
+			return err
+		}
 		if m.Passive {
 			_, err = ch.findQueue(ctx, name)
 		} else {
@@ -69,7 +83,6 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 		if err != nil {
 			return err
 		}
-		_ = c.server.Commands.Touch(ctx, c.prefix+name, 0) // it only delays the end of the queue
 		if answer.MessageCount, err = c.depth(c.prefix + name); err != nil {
 			return err
 		}
@@ -107,16 +120,11 @@ func (ch *channel) makeQueue(ctx context.Context, name string, m *codec.QueueDec
 		return err
 	}
 	if a.Exclusive {
-		a.Owner = c.server.ID
+		a.Owner, a.Connection = c.server.ID, c.id
 	}
 	spec.AMQP = a.json()
 	if a.Fallback != "" {
 		if err := c.allow(access.Configure, a.Fallback); err != nil {
-			return err
-		}
-		if _, err := c.server.Commands.Declared(ctx, a.Fallback); err == nil {
-			spec.Policy.DeadLetterTo = &a.Fallback
-		} else if !isCode(err, eventstore.ChannelNotFound) {
 			return err
 		}
 	}
@@ -126,62 +134,15 @@ func (ch *channel) makeQueue(ctx context.Context, name string, m *codec.QueueDec
 		return err
 	case !created: // by another client, a moment ago
 		return ch.makeQueue(ctx, name, m)
-	case a.Exclusive:
-		c.mu.Lock()
-		c.exclusive[made.Name] = true
-		c.mu.Unlock()
 	}
-	return c.attach(ctx, made.Name)
+	c.adopt(declaredOf(made))
+	return nil
 }
 
 // depth counts the messages that a queue could deliver now.
 func (c *connection) depth(channel string) (uint32, error) {
 	n, err := c.server.Commands.Ready(c.work, channel)
 	return uint32(min(n, math.MaxUint32)), err
-}
-
-func (ch *channel) deleteQueue(m *codec.QueueDelete) error {
-	c := ch.connection
-	name, err := ch.queueOf(m.Queue)
-	if err != nil {
-		return err
-	}
-	answer := &codec.QueueDeleteOK{}
-	err = c.patiently(func(ctx context.Context) error {
-		found, err := ch.findQueue(ctx, name)
-		if isFault(err, notFound) {
-			return nil
-		}
-		if err == nil {
-			err = c.allow(access.Configure, found.Name)
-		}
-		if err != nil {
-			return err
-		}
-		if answer.MessageCount, err = c.depth(found.Name); err != nil {
-			return err
-		}
-		if m.IfEmpty && answer.MessageCount > 0 {
-			return refuse(preconditionFailed, "queue '%s' in vhost '%s' not empty", name, c.vhost)
-		}
-		if m.IfUnused {
-			if consumers, err := c.server.Commands.Consumers(ctx, found.Name); err != nil || consumers > 0 {
-				return orRefuse(err, "queue '%s' in vhost '%s' in use", name, c.vhost)
-			}
-		}
-		return c.deleteChannel(ctx, found.Name)
-	})
-	if err != nil {
-		return err
-	}
-	return ch.reply(m.NoWait, answer)
-}
-
-func orRefuse(err error, format string, args ...any) error {
-	if err != nil {
-		return err
-	}
-	return refuse(preconditionFailed, format, args...)
 }
 
 func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
@@ -228,36 +189,4 @@ func (ch *channel) consumeReplies(m *codec.BasicConsume) error {
 	replies := *m
 	replies.Queue = name
 	return ch.consume(&replies)
-}
-
-// drop deletes a temporary queue that has no consumers left.
-func (c *connection) drop(channel string) {
-	err := c.patiently(func(ctx context.Context) error {
-		return c.deleteBound(ctx, channel, func() (bool, error) { return c.server.Commands.DeleteUnused(ctx, c.actor, channel) })
-	})
-	if err != nil {
-		c.server.Logger.Warn("delete a temporary queue: it goes by itself soon", "queue", channel, "error", err)
-	}
-}
-
-// deleteExclusive deletes the queues that belong to the connection.
-func (c *connection) deleteExclusive() {
-	c.mu.Lock()
-	queues := c.exclusive
-	c.exclusive = map[string]bool{}
-	c.mu.Unlock()
-	for queue := range queues {
-		err := c.patiently(func(ctx context.Context) error { return c.deleteChannel(ctx, queue) })
-		if err != nil {
-			c.server.Logger.Warn("delete an exclusive queue: it goes by itself soon", "queue", queue, "error", err)
-		}
-	}
-}
-
-// deleteOrphan deletes an exclusive queue whose broker was killed. The queue counts as missing then.
-func (c *connection) deleteOrphan(ctx context.Context, channel, queue string) error {
-	if err := c.deleteChannel(ctx, channel); err != nil {
-		return err
-	}
-	return refuse(notFound, "no queue '%s' in vhost '%s'", queue, c.vhost)
 }

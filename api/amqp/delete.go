@@ -1,0 +1,165 @@
+package amqp
+
+import (
+	"context"
+	"strings"
+
+	"leat/api/access"
+	"leat/api/amqp/internal/codec"
+	"leat/commands"
+	"leat/eventstore"
+	"leat/queries"
+)
+
+func (ch *channel) deleteQueue(m *codec.QueueDelete) error {
+	c := ch.connection
+	name, err := ch.queueOf(m.Queue)
+	if err != nil {
+		return err
+	}
+	var ready uint32
+	found, err := c.deletable(func(ctx context.Context) (found commands.Declared, err error) {
+		if found, err = ch.findQueue(ctx, name); err == nil {
+			ready, err = c.depth(found.Name)
+		}
+		return found, err
+	})
+	if err == nil {
+		err = c.deleteChannel(found.Name, commands.Precondition{ID: found.ID, Empty: m.IfEmpty, Unused: m.IfUnused})
+	}
+	if err := c.deleteFault(err, "queue", name); err != nil {
+		return err
+	}
+	return ch.reply(m.NoWait, &codec.QueueDeleteOK{MessageCount: ready})
+}
+
+func (ch *channel) deleteExchange(m *codec.ExchangeDelete) error {
+	c := ch.connection
+	if m.Exchange == "" || strings.HasPrefix(m.Exchange, "amq.") {
+		return refuse(accessRefused, "operation not permitted on the exchange '%s'", m.Exchange)
+	}
+	found, err := c.deletable(func(ctx context.Context) (commands.Declared, error) { return c.exchange(ctx, m.Exchange) })
+	if err == nil {
+		c.forgetExchange(m.Exchange)
+		err = c.deleteChannel(found.Name, commands.Precondition{ID: found.ID, Unlinked: m.IfUnused})
+	}
+	if err := c.deleteFault(err, "exchange", m.Exchange); err != nil {
+		return err
+	}
+	return ch.reply(m.NoWait, &codec.ExchangeDeleteOK{})
+}
+
+// deletable finds a channel, and checks that the client may delete it.
+func (c *connection) deletable(find func(context.Context) (commands.Declared, error)) (found commands.Declared, err error) {
+	err = c.patiently(func(ctx context.Context) error {
+		if found, err = find(ctx); err != nil {
+			return err
+		}
+		return c.allow(access.Configure, found.Name)
+	})
+	return found, err
+}
+
+// deleteFault translates the error of a deletion. As in RabbitMQ, deleting what does not exist succeeds.
+func (c *connection) deleteFault(err error, noun, name string) error {
+	switch {
+	case isFault(err, notFound):
+		return nil
+	case isCode(err, eventstore.ChannelNotEmpty):
+		return refuse(preconditionFailed, "%s '%s' in vhost '%s' not empty", noun, name, c.vhost)
+	case isCode(err, eventstore.ChannelInUse):
+		return refuse(preconditionFailed, "%s '%s' in vhost '%s' in use", noun, name, c.vhost)
+	default:
+		return err
+	}
+}
+
+// deleteChannel deletes a channel, and then the auto-delete exchanges that lost their last binding. The precondition
+// has the channel's id, so a retry never hits a new channel of the same name.
+func (c *connection) deleteChannel(name string, only commands.Precondition) error {
+	var sources []commands.Declared
+	err := c.patiently(func(ctx context.Context) (err error) {
+		sources, err = c.sourcesOf(ctx, name)
+		return err
+	})
+	if err == nil {
+		err = c.patiently(func(ctx context.Context) error {
+			_, err := c.server.Commands.Change(ctx, c.actor, commands.DeleteChannel{Name: name, Force: true, If: only})
+			return err
+		})
+	}
+	if err != nil && !isCode(err, eventstore.ChannelNotFound) {
+		return err
+	}
+	c.mu.Lock()
+	if c.exclusive[name] == only.ID {
+		delete(c.exclusive, name)
+	}
+	c.mu.Unlock()
+	for _, source := range sources {
+		if err := c.endExchange(source); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// sourcesOf returns the channels that are bound to a channel.
+func (c *connection) sourcesOf(ctx context.Context, name string) (sources []commands.Declared, err error) {
+	links, _, err := c.server.Queries.Links(ctx, queries.LinksFilter{Target: name, Limit: queries.MaxLimit})
+	for _, l := range links {
+		if l.Match.Type == commands.MatchUnmatched {
+			continue // an alternate exchange is no binding
+		}
+		if source, err := c.server.Commands.Declared(ctx, l.Source); err == nil {
+			sources = append(sources, source)
+		} else if !isCode(err, eventstore.ChannelNotFound) {
+			return nil, err
+		}
+	}
+	return sources, err
+}
+
+// deleteUnlessUsed is deleteChannel for automatic deletions, where a channel in use is no error.
+func (c *connection) deleteUnlessUsed(name string, only commands.Precondition) error {
+	if err := c.deleteChannel(name, only); !isCode(err, eventstore.ChannelInUse) {
+		return err
+	}
+	return nil
+}
+
+// endExchange deletes an auto-delete exchange that has no bindings left.
+func (c *connection) endExchange(found commands.Declared) error {
+	if found.Kind != commands.Exchange || !attributesOf(found.AMQP).AutoDelete {
+		return nil
+	}
+	return c.deleteUnlessUsed(found.Name, commands.Precondition{ID: found.ID, Unlinked: true})
+}
+
+// drop deletes an auto-delete queue that nobody uses any more.
+func (c *connection) drop(name string, id eventstore.ChannelID) {
+	if err := c.deleteUnlessUsed(name, commands.Precondition{ID: id, Unused: true}); err != nil {
+		c.server.Logger.Warn("delete an auto-delete queue: it will expire instead", "queue", name, "error", err)
+	}
+}
+
+// deleteExclusive deletes the queues that still belong to the connection.
+func (c *connection) deleteExclusive() {
+	c.mu.Lock()
+	queues := c.exclusive
+	c.exclusive = map[string]eventstore.ChannelID{}
+	c.mu.Unlock()
+	for name := range queues {
+		var found commands.Declared
+		err := c.patiently(func(ctx context.Context) (err error) {
+			found, err = c.server.Commands.Declared(ctx, name) // ids can repeat after a point-in-time recovery
+			return err
+		})
+		if err == nil && attributesOf(found.AMQP).Connection == c.id {
+			err = c.deleteChannel(name, commands.Precondition{ID: found.ID})
+		}
+		if err != nil && !isCode(err, eventstore.ChannelNotFound) {
+			c.server.Logger.Warn("delete an exclusive queue: it will expire instead", "queue", name, "error", err)
+		}
+	}
+}
