@@ -22,6 +22,7 @@ type Channel struct {
 	Epoch      eventstore.Position `json:"epoch" doc:"tells this channel from an earlier one of the same name"`
 	Counts     *Counts             `json:"counts,omitempty" doc:"messages of a queue by state; only in answers to GET"`
 	Stream     *StreamStatus       `json:"stream,omitempty" doc:"offsets and size of a stream; only in answers to GET"`
+	Dropped    int64               `json:"dropped,omitempty" doc:"how many messages the new limit or retention removes; only in responses to PATCH"`
 }
 
 // StreamStatus says which messages a stream keeps.

@@ -3,7 +3,7 @@
 -- These functions check, lock and call leat_core.record_catalog; none writes the catalog itself.
 create function leat_core.change_catalog(changes jsonb, actor text) returns table (
     created    boolean,
-    messages   bigint,      -- deleted with a channel
+    messages   bigint,      -- deleted with a channel, or dropped by its new policy
     "position" bigint,      -- of config.applied
     created_at timestamptz, -- of a user or token
     expires_at timestamptz, -- of a token
@@ -36,7 +36,9 @@ begin
             channel := result.channel;
             created := result.created;
         when 'require_channel' then channel := leat_core.hold_channel(name, c -> 'if', false, actor);
-        when 'alter_channel' then channel := leat_core.alter_channel(name, c -> 'policy', actor, c -> 'if');
+        when 'alter_channel' then
+            messages := leat_core.dropped_by(leat_core.live_channel(name), c -> 'policy');
+            channel := leat_core.alter_channel(name, c -> 'policy', actor, c -> 'if');
         when 'delete_channel' then messages := leat_core.delete_channel(name, (c ->> 'force')::boolean, actor, c -> 'if');
         when 'declare_link' then
             result := leat_core.declare_link(c ->> 'source', c ->> 'target', jsonb_populate_record(null::leat.links, c), actor);

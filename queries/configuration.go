@@ -18,11 +18,6 @@ func (*Queries) CatalogTx(ctx context.Context, tx pgx.Tx) (spec.Catalog, error) 
 	return d.Catalog(), err
 }
 
-// OutdatedTx is Outdated.
-func (*Queries) OutdatedTx(ctx context.Context, tx pgx.Tx, channel string) (int64, error) {
-	return Outdated(ctx, tx, channel)
-}
-
 // Catalog returns the declarations in the form of a configuration, without the settings that have their defaults.
 func (d Declared) Catalog() spec.Catalog {
 	c := spec.Catalog{Defaults: map[string]spec.PolicyPatch{}}

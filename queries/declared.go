@@ -129,34 +129,14 @@ func scanDeclared(row pgx.CollectableRow) (c Channel, err error) {
 }
 
 const outdatedSQL = `-- queries.Outdated
-select case
-           when c.dead_letter_retention > '0' then (
-               select coalesce(sum(cardinality(r.ids)), 0)
-               from leat.queue_runs r
-               where r.channel_id = c.id and r.state = 3 and r.died_at < clock_timestamp() - c.dead_letter_retention)
-           else coalesce(greatest(
-               case when c.retention_messages > 0 then h.next_offset - c.retention_messages end,
-               case when c.retention_age > '0'
-                   then leat_core.offset_at(c.id, clock_timestamp() - c.retention_age, s.first_offset, h.next_offset) end,
-               case when c.retention_bytes > 0 and h.bytes - s.first_bytes > c.retention_bytes then s.first_offset + 1 end,
-               s.first_offset) - s.first_offset, 0)
-       end,
-       c.dead_letter_retention = '0' or exists (select from leat.views_alive)
+select leat_core.beyond_retention(c)
 from leat.channels c
-left join leat.streams s on s.channel_id = c.id
-left join lateral (
-    select * from leat.stream_heads h where h.channel_id = c.id order by h.next_offset desc limit 1
-) h on true
 where c.name = $1
   and c.deleted_at is null`
 
 // Outdated returns how many messages or dead letters the retention of a channel will remove at once, as a
-// transaction sees it. If a stream has too many bytes, there may be more.
+// transaction sees it.
 func Outdated(ctx context.Context, tx pgx.Tx, channel string) (messages int64, err error) {
-	known := false
-	err = tx.QueryRow(ctx, outdatedSQL, channel).Scan(&messages, &known)
-	if err == nil && !known {
-		err = rebuilding()
-	}
+	err = tx.QueryRow(ctx, outdatedSQL, channel).Scan(&messages)
 	return messages, wrap(err, "look for messages that are too old in %s", channel)
 }

@@ -135,11 +135,13 @@ func (s *server) alterChannel(c *call) error {
 	if err := s.allowPolicy(c, &patch.Policy); err != nil {
 		return err
 	}
-	channel, err := s.Commands.AlterChannel(c.ctx(), c.actor, c.name(), commands.PolicyPatchOf(patch.Policy))
+	changed, err := s.Commands.Change(c.ctx(), c.actor, commands.AlterChannel{Name: c.name(), Patch: commands.PolicyPatchOf(patch.Policy)})
 	if err != nil {
 		return commands.InPolicy(err)
 	}
-	return c.answer(http.StatusOK, channelOf(channel))
+	channel := channelOf(changed[0].Channel)
+	channel.Dropped = changed[0].Messages
+	return c.answer(http.StatusOK, channel)
 }
 
 var deleteChannelDoc = operation{

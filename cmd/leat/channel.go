@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"strconv"
 	"time"
 
@@ -110,7 +111,12 @@ func channelAlterCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return c.show(channel, func(t *table) { channelTable(t, channel) })
+		return c.show(channel, func(t *table) {
+			channelTable(t, channel)
+			if channel.Dropped > 0 {
+				t.row("dropped", fmt.Sprint(channel.Dropped, " messages"))
+			}
+		})
 	})
 	return cmd
 }

@@ -123,6 +123,9 @@ func changeText(c *api.Change) string {
 		}
 		texts[i] += valueText(s.To)
 	}
+	if c.Dropped > 0 {
+		texts = append(texts, fmt.Sprintf("drops %d messages", c.Dropped))
+	}
 	return strings.Join(texts, ", ")
 }
 

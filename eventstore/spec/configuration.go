@@ -39,6 +39,7 @@ type Change struct {
 	Name     string          `json:"name" doc:"of a link: its channels and its match"`
 	Settings []SettingChange `json:"settings,omitempty" nullable:"false" doc:"settings that change; of a new thing: those that are not the default"`
 	Refused  []ProblemItem   `json:"refused,omitempty" nullable:"false" doc:"why this is impossible; then nothing of the configuration can be applied"`
+	Dropped  int64           `json:"dropped,omitempty" doc:"how many messages the change removes; this needs force"`
 }
 
 // SettingChange is a setting with its values before and after a change.

@@ -83,7 +83,7 @@ func (r request) encode(*check.Faults) request { return r }
 // Changed is the result of a Change.
 type Changed struct {
 	Created  bool    // a declaration made something new
-	Messages int64   // were deleted with the channel
+	Messages int64   // were deleted with the channel, or exceed its new limit or retention
 	Channel  Channel // of DeclareChannel, AlterChannel and RequireChannel
 	Link     Link    // of DeclareLink, AlterLink and DeleteLink
 

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
-
 	"leat/commands/internal/catalog"
 	"leat/commands/internal/policy"
 	"leat/eventstore"
@@ -19,19 +17,17 @@ import (
 // changing carries out the changes of a plan.
 type changing struct {
 	catalog.Declarations
-	tx     pgx.Tx
 	actor  string
 	force  bool // delete channels with their messages
 	to     spec.Configuration
 	now    declared
-	reader Reader
 	links  map[string]spec.LinkSpec     // those of the configuration, by their names in plans
 	linked map[string]eventstore.LinkID // those that exist
 }
 
-func (d declared) changing(tx pgx.Tx, c catalog.Declarations, to spec.Configuration, how Request) *changing {
+func (d declared) changing(c catalog.Declarations, to spec.Configuration, how Request) *changing {
 	work := &changing{
-		Declarations: c, tx: tx, actor: how.Actor, force: how.Force, to: to, now: d, reader: how.Reader,
+		Declarations: c, actor: how.Actor, force: how.Force, to: to, now: d,
 		links: map[string]spec.LinkSpec{}, linked: map[string]eventstore.LinkID{},
 	}
 	for _, s := range to.Links {
@@ -162,7 +158,7 @@ func (c *changing) channel(ctx context.Context, action string, change *spec.Chan
 	s := c.to.Channels[name]
 	switch action {
 	case spec.ActionDelete:
-		return c.DeleteChannel(ctx, c.actor, name, c.force)
+		return c.dropping(ctx, change, catalog.DeleteChannel{Name: name, Force: c.force})
 	case spec.ActionCreate:
 		s.Policy.DeadLetterTo = nil // that channel may come later
 		channel, err := ChannelSpec(name, s)
@@ -175,26 +171,24 @@ func (c *changing) channel(ctx context.Context, action string, change *spec.Chan
 	if _, _, err := c.DeclareChannel(ctx, c.actor, catalog.ChannelSpec{Name: name, Kind: s.Kind, Mode: s.Mode, Type: s.Type}); err != nil {
 		return err
 	}
-	if _, err := c.AlterChannel(ctx, c.actor, name, policy.PatchOf(c.now.complete(s).Policy)); err != nil {
-		return InPolicy(err)
-	}
-	return c.checkRetention(ctx, change)
+	return c.dropping(ctx, change, catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.now.complete(s).Policy)})
 }
 
-// checkRetention refuses a shorter retention that would remove messages at once, unless this is forced.
-func (c *changing) checkRetention(ctx context.Context, change *spec.Change) error {
-	i := slices.IndexFunc(change.Settings, func(s spec.SettingChange) bool {
-		return strings.HasPrefix(s.Setting, "policy.retention.") || s.Setting == "policy.deadLetterRetention"
-	})
-	if c.force || change.Action == spec.ActionCreate || i < 0 {
+// dropping makes a change that may drop messages, and notes how many. Unless forced, dropping any refuses the configuration.
+func (c *changing) dropping(ctx context.Context, change *spec.Change, command catalog.Change) error {
+	changed, err := c.Change(ctx, c.actor, command)
+	if err != nil {
+		return InPolicy(err)
+	}
+	if change.Dropped = changed[0].Messages; change.Dropped == 0 || c.force {
 		return nil
 	}
-	messages, err := c.reader.OutdatedTx(ctx, c.tx, change.Name)
-	if err != nil || messages == 0 {
-		return err
+	refusal := eventstore.NewError(eventstore.ChannelNotEmpty, "would remove %d messages at once, which needs --force.", change.Dropped)
+	for _, s := range slices.Backward(change.Settings) {
+		if strings.HasPrefix(s.Setting, "policy.limit.") || strings.HasPrefix(s.Setting, "policy.retention.") || s.Setting == "policy.deadLetterRetention" {
+			refusal.Field = s.Setting
+		}
 	}
-	refusal := eventstore.NewError(eventstore.ChannelNotEmpty, "would remove messages at once, at least %d. Force it, if you want that.", messages)
-	refusal.Field = change.Settings[i].Setting
 	return refusal
 }
 

@@ -20,8 +20,6 @@ import (
 type Reader interface {
 	// CatalogTx returns everything that is declared.
 	CatalogTx(ctx context.Context, tx pgx.Tx) (spec.Catalog, error)
-	// OutdatedTx counts the messages that the retention of a channel would remove at once.
-	OutdatedTx(ctx context.Context, tx pgx.Tx, channel string) (int64, error)
 }
 
 // Request says what to do with a configuration.
@@ -71,7 +69,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			}
 			return errPlanned
 		}
-		work := now.changing(tx, d, to, how)
+		work := now.changing(d, to, how)
 		if err := work.carryOut(ctx, plan.Changes); err != nil {
 			return err
 		}

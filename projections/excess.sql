@@ -1,0 +1,83 @@
+-- These functions count the messages that a policy removes at once. The channel that they take may
+-- have settings that are not stored yet.
+
+-- Counts the oldest messages that exceed the limit of a dropOldest queue, in the order of
+-- leat_core.drop_oldest.
+create function leat_core.beyond_limit(channel leat.channels) returns bigint
+language plpgsql set search_path = '' as $$
+begin
+    if channel.overflow <> 'dropOldest' or channel.limit_messages + channel.limit_bytes = 0 then
+        return 0;
+    end if;
+    perform leat_core.need_views();
+    return (
+        select count(*)
+        from (
+            select row_number() over newest as messages,
+                sum(case when channel.limit_bytes > 0 then (
+                    select octet_length(e.payload) from leat.events e where e.position = coalesce(i.origin, i.id)) end) over newest as bytes
+            from leat.queue_runs r
+            cross join lateral unnest(r.ids, r.origins) i (id, origin)
+            where r.channel_id = channel.id and r.state <= 1
+            window newest as (order by r.state desc, i.id desc)
+        ) m
+        where m.messages > nullif(channel.limit_messages, 0) or m.bytes > channel.limit_bytes);
+end
+$$;
+
+-- Counts the dead letters of a queue, or the messages of a stream, that exceed their retention.
+create function leat_core.beyond_retention(channel leat.channels) returns bigint
+language plpgsql set search_path = '' as $$
+declare
+    now_   timestamptz := clock_timestamp();
+    stream record;
+    kept   bigint; -- the first offset that fits retention_bytes
+    excess bigint;
+begin
+    if channel.dead_letter_retention > '0' then
+        perform leat_core.need_views();
+        return (
+            select coalesce(sum(cardinality(r.ids)), 0)
+            from leat.queue_runs r
+            where r.channel_id = channel.id and r.state = 3 and r.died_at < now_ - channel.dead_letter_retention);
+    elsif channel.kind <> 'stream' then
+        return 0;
+    end if;
+    select s.first_offset, h.next_offset, h.bytes - s.first_bytes as bytes into stream
+    from leat.streams s
+    join leat.stream_ends h on h.channel_id = s.channel_id
+    where s.channel_id = channel.id;
+    kept := stream.first_offset;
+    excess := stream.bytes - nullif(channel.retention_bytes, 0);
+    while excess > 0 loop
+        select kept + count(*), excess - sum(m.bytes) into kept, excess
+        from (
+            select o.bytes, sum(o.bytes) over (order by m.stream_offset) - o.bytes as before
+            from leat_core.stream_messages(channel.id, kept, 5000) m
+            join leat.payload_sizes o on o.message_id = m.origin_id
+        ) m
+        where m.before < excess;
+    end loop;
+    return greatest(kept, stream.next_offset - nullif(channel.retention_messages, 0), case when channel.retention_age > '0' then
+        leat_core.offset_at(channel.id, now_ - channel.retention_age, stream.first_offset, stream.next_offset) end) - stream.first_offset;
+end
+$$;
+
+-- Counts the messages that a patch of a channel's policy would drop.
+create function leat_core.dropped_by(channel leat.channels, patch jsonb) returns bigint
+language plpgsql set search_path = '' as $$
+declare
+    wanted  leat.channels := jsonb_populate_record(channel, patch - 'dead_letter_to');
+    dropped bigint := 0;
+begin
+    if (wanted.limit_messages, wanted.limit_bytes, wanted.overflow) <> (channel.limit_messages, channel.limit_bytes, channel.overflow) then
+        dropped := leat_core.beyond_limit(wanted);
+    end if;
+    if (wanted.retention_age, wanted.retention_bytes, wanted.retention_messages, wanted.dead_letter_retention)
+        <> (channel.retention_age, channel.retention_bytes, channel.retention_messages, channel.dead_letter_retention)
+    then
+        dropped := dropped + leat_core.beyond_retention(wanted);
+    end if;
+    return dropped;
+end
+$$;
