@@ -3,7 +3,8 @@
 -- is the number of links on the way, and path has the names of the channels on the way.
 create function leat_core.walk_links(start integer, backward boolean default false)
 returns table (channel_id integer, hops integer, path text)
-language plpgsql stable set search_path = '' as $$
+language plpgsql stable set search_path = '' set enable_hashjoin = off set enable_mergejoin = off
+set plan_cache_mode = force_generic_plan as $$
 #variable_conflict use_column
 declare
     seen  integer[];
@@ -38,7 +39,8 @@ $$;
 -- source is null, the check is for a queue whose dead letters go to target. field is the field of
 -- the request, for the error.
 create function leat_core.check_order(source integer, target integer, field text) returns void
-language plpgsql stable set search_path = '' as $$
+language plpgsql stable set search_path = '' set enable_hashjoin = off set enable_mergejoin = off
+set plan_cache_mode = force_generic_plan as $$
 declare
     way  text;
     goal text;

@@ -5,7 +5,7 @@
 -- Lists the tables of the catalog, each after those that it references.
 --   columns  those that events decide, besides the keys; the others are a worker's status, or derived
 --   ends     the columns by which events remove rows
---   kinds    the events that affect the table
+--   kinds    the events that affect the table; the first one makes rows
 create function leat_core.catalog_tables() returns table (name text, keys text[], columns text[], ends text[], kinds text[])
 language sql immutable as $$
     values
@@ -128,7 +128,7 @@ language sql stable as $$
     select prefix || '"' || array_to_string(columns, '", ' || prefix || '"') || '"'
 $$;
 
--- Applies effects of one type to a table of the catalog. Identifiers come from
+-- Applies effects of one type to rows, by their keys. Identifiers come from
 -- leat_core.catalog_tables alone, and values are parameters.
 create function leat_core.write_catalog(subject text, effect text, states jsonb[]) returns void
 language plpgsql set search_path = '' set enable_seqscan = off set enable_hashjoin = off set enable_mergejoin = off as $$
@@ -139,8 +139,8 @@ declare
     written bigint := 0;
 begin
     select * into strict t from leat_core.catalog_tables() c where c.name = subject;
-    if effect = 'remove' and not states[1] ?& t.keys then
-        t.keys := array(select e from unnest(t.ends) e where states[1] ? e);
+    if effect = 'patch' and cardinality(states) = 1 then
+        t.columns := array(select c from unnest(t.columns) c where states[1] ? c);
     end if;
     source := format('unnest($1) s (state), jsonb_populate_record(null::leat.%I, s.state) r', t.name);
     same := format('(%s) = (%s)', leat_core.column_list('t.', t.keys), leat_core.column_list('r.', t.keys));
@@ -157,6 +157,27 @@ begin
         execute format('update leat.%I t set (%s) = (select %s from jsonb_populate_record(t, s.state) n) from %s where %s', t.name,
             leat_core.column_list('', t.columns), leat_core.column_list('n.', t.columns), source, same) using states;
     end if;
+end
+$$;
+
+-- Applies a remove effect. These statements keep their plans, because each temporary queue runs five.
+create function leat_core.remove_catalog(subject text, state jsonb) returns void
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    by_   text := jsonb_object_keys(state);
+    value text := state ->> by_;
+begin
+    case subject || '.' || by_
+    when 'links.id' then delete from leat.links where id = value::integer;
+    when 'links.source_id' then delete from leat.links where source_id = value::integer;
+    when 'links.target_id' then delete from leat.links where target_id = value::integer;
+    when 'stream_producers.channel_id' then delete from leat.stream_producers where channel_id = value::integer;
+    when 'schedules.channel_id' then delete from leat.schedules where channel_id = value::integer;
+    when 'mirrors.channel_id' then delete from leat.mirrors where channel_id = value::integer;
+    when 'permissions.user_name' then delete from leat.permissions where user_name = value;
+    when 'tokens.user_name' then delete from leat.tokens where user_name = value;
+    else perform leat_core.write_catalog(subject, 'remove', array[state]);
+    end case;
 end
 $$;
 
@@ -183,7 +204,11 @@ begin
     for change in
         select x.* from leat_core.catalog_effects(kind, appended, event.at, channel, event.actor, event.data) x order by x.effect <> 'remove'
     loop
-        perform leat_core.write_catalog(change.subject, change.effect, array[change.state]);
+        if change.effect = 'remove' then
+            perform leat_core.remove_catalog(change.subject, change.state);
+        else
+            perform leat_core.write_catalog(change.subject, change.effect, array[change.state]);
+        end if;
     end loop;
 
     if kind = 'channel.declared' and data ->> 'kind' = 'stream' then

@@ -29,6 +29,10 @@ declare
     t        record;
 begin
     select c.keys, c.ends, c.kinds::leat.event_kind[] into strict t from leat_core.catalog_tables() c where c.name = subject;
+    -- Without rows there is nothing to remove, so the many deletions of temporary queues need not be read.
+    if base = 0 and not exists (select from leat.events e where e.kind = t.kinds[1] and leat_core.is_rare(e.kind, e.data)) then
+        return;
+    end if;
     return query
     with effects as materialized (
         select base as position, 'put' as effect, defaults || r.value as state

@@ -3,22 +3,24 @@
 create function leat_core.catalog_differences(subject text) returns table (log jsonb, view jsonb)
 language plpgsql stable set search_path = '' set work_mem = '64MB' as $$
 declare
-    keys text[] := (select c.keys from leat_core.catalog_tables() c where c.name = subject);
+    same text := (
+        select string_agg(format('t.%1$I::text = f.state ->> %1$L', k), ' and ')
+        from leat_core.catalog_tables() c, unnest(c.keys) k
+        where c.name = subject);
 begin
     return query execute format($q$
         select d.log, d.view
         from (
             select case
-                    when t is null then to_jsonb(r)
+                    when t is null then f.state - 'version'
                     when f.state is not null then to_jsonb(jsonb_populate_record(t, f.state - 'next'))
                 end as log, to_jsonb(t) as view
             from leat_core.fold_catalog($1) f
-            cross join lateral jsonb_populate_record(null::leat.%1$I, f.state) r
-            full join leat.%1$I t on (%2$s) = (%3$s)
+            full join leat.%I t on (%s)
             where f.state is null or t is null or jsonb_populate_record(t, f.state - 'next') is distinct from t
         ) d
         where d.log is not null or d.view ->> 'deleted_at' is null $q$,
-        subject, leat_core.column_list('t.', keys), leat_core.column_list('r.', keys))
+        subject, same)
     using subject;
 end
 $$;

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/projections/async"
 )
 
 // defaultWait is for transactions that use the views, before the views are written anew.
@@ -53,12 +54,15 @@ select message_id, channel_id, log, view
 from leat_core.verify_views($1)
 union all
 select * from leat_core.verify_catalog() where not $1
+union all
+select * from leat_core.verify_dedup() where not $1
+union all
+select * from leat_core.verify_lanes()
 order by message_id
 limit $2`
 
-// Verify compares the log with the live views in one snapshot. It answers at most limit
-// messages that differ, by id. It reads the whole log, or with fromCheckpoint only the part
-// after the last checkpoint.
+// Verify compares every read model with the log, and returns at most limit differences. With
+// fromCheckpoint it compares only the queues, and reads the log from the last checkpoint on.
 func (v *Views) Verify(ctx context.Context, fromCheckpoint bool, limit int) ([]Difference, error) {
 	rows, err := v.pool.Query(ctx, verifySQL, fromCheckpoint, limit)
 	if err != nil {
@@ -68,7 +72,14 @@ func (v *Views) Verify(ctx context.Context, fromCheckpoint bool, limit int) ([]D
 	if err != nil {
 		return nil, fmt.Errorf("verify queue views: %w", err)
 	}
-	return differences, nil
+	if fromCheckpoint || len(differences) == limit {
+		return differences, nil
+	}
+	counts, err := async.Verify(ctx, v.pool, limit)
+	for _, d := range counts[:min(len(counts), limit-len(differences))] {
+		differences = append(differences, Difference{ChannelID: d.Channel, Log: d.Log, View: d.View})
+	}
+	return differences, err
 }
 
 const (
@@ -117,6 +128,10 @@ select r.*
 from leat_core.verify_streams() v
 cross join lateral jsonb_populate_record(null::leat.republishes, v.log) r
 where v.log ? 'target_id'`
+	restoreDedupSQL = `-- projections.restoreDedup
+select leat_core.rebuild_dedup()`
+	checkCheckpointSQL = `-- projections.checkCheckpoint
+select leat_core.drop_wrong_checkpoint()`
 	loseSQL = `-- projections.lose
 select leat_core.lose_views()`
 	rebuildSQL = `-- projections.rebuild
@@ -127,7 +142,7 @@ from leat.queue_runs r`
 )
 
 // Rebuild empties the live views and fills them from the log. It returns the number of
-// their messages. It restores the catalog, streams, replication points and republishes if they differ from the log.
+// their messages. It restores the other read models where they differ from the log.
 // Polls and settlements wait meanwhile. If the process is killed, the next broker rebuilds
 // the views, as after a crash.
 //
@@ -144,6 +159,9 @@ func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) 
 		return 0, fmt.Errorf("look at queue views: %w", err)
 	}
 	if alive {
+		if _, err := v.pool.Exec(ctx, checkCheckpointSQL); err != nil {
+			return 0, fmt.Errorf("verify the checkpoint: %w", err)
+		}
 		if err := v.lose(ctx, wait); err != nil {
 			return 0, fmt.Errorf("give up queue views: %w", err)
 		}
@@ -155,7 +173,10 @@ func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) 
 	if err := v.restoreStreams(ctx, wait); err != nil {
 		return 0, fmt.Errorf("restore streams: %w", err)
 	}
-	return messages, nil
+	if _, err := v.pool.Exec(ctx, restoreDedupSQL); err != nil {
+		return 0, fmt.Errorf("restore dedup ids: %w", err)
+	}
+	return messages, async.Repair(ctx, v.pool)
 }
 
 // streamTables are the tables that restoreStreams writes.

@@ -12,8 +12,8 @@ import (
 func verifyCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "verify",
-		Short: "Compare the queue views with the log, or with --chain the log with its seals",
-		Long: "Compare the queue views with the log, message by message. This changes nothing.\nExit code 3: they differ.\n\n" +
+		Short: "Compare the read models with the log, or with --chain the log with its seals",
+		Long: "Compare the catalog, queues, streams, points, dedup ids and statistics with the log. This changes nothing.\nExit code 3: they differ.\n\n" +
 			"With --chain, compare the log with its seals. The digest of each seal covers all events before it. So the\n" +
 			"command finds events that were changed, removed or added since, and says where. An attacker could rewrite\n" +
 			"the whole chain. To find this too, keep the last digest in another system, and give it with --expect later.\n" +
@@ -23,7 +23,7 @@ func verifyCommand(c *cli) *cobra.Command {
   leat verify --chain --expect 5e0c8c…`,
 	}
 	limit := cmd.Flags().Int("limit", 100, "show at most this many differences, 1 to 1000")
-	fromCheckpoint := cmd.Flags().Bool("from-checkpoint", false, "compare only the events after the last checkpoint, and not the whole log")
+	fromCheckpoint := cmd.Flags().Bool("from-checkpoint", false, "compare only the queues, with the events after the last checkpoint")
 	chain := cmd.Flags().Bool("chain", false, "compare the log with its seals")
 	expect := cmd.Flags().String("expect", "", "with --chain: a digest that a seal must have")
 	c.onViews(cmd, func(ctx context.Context, k keeper, p printer) error {

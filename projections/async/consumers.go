@@ -21,7 +21,20 @@ func (Consumers) Version() int { return 1 }
 // circuit dead-letters.
 const consumersSQL = `-- async.consumers
 insert into leat.consumer_activity as c (generation, channel_id, consumer, first_seen, last_seen, delivered, acked, failed, released)
-select $1,
+with e as (
+    select * from unnest($2::integer[], $3::text[], $4::timestamptz[], $5::text[], $6::text[], $7::bigint[]) e (channel, actor, at, kind, reason, messages)
+)` + activitySQL + `
+on conflict (generation, channel_id, consumer) do update
+set first_seen = least(c.first_seen, excluded.first_seen),
+    last_seen = greatest(c.last_seen, excluded.last_seen),
+    delivered = c.delivered + excluded.delivered,
+    acked = c.acked + excluded.acked,
+    failed = c.failed + excluded.failed,
+    released = c.released + excluded.released`
+
+// activitySQL sums the events of a relation e.
+const activitySQL = `
+select $1::integer,
        e.channel,
        e.actor,
        min(e.at),
@@ -30,17 +43,10 @@ select $1,
        coalesce(sum(e.messages) filter (where e.kind = 'message.acked'), 0),
        coalesce(sum(e.messages) filter (where e.kind in ('message.retried', 'message.dead_lettered')), 0),
        coalesce(sum(e.messages) filter (where e.kind = 'message.released'), 0)
-from unnest($2::integer[], $3::text[], $4::timestamptz[], $5::text[], $6::text[], $7::bigint[]) e (channel, actor, at, kind, reason, messages)
+from e
 where e.kind in ('message.delivered', 'message.extended', 'message.acked', 'message.retried', 'message.released', 'message.discarded')
    or (e.kind = 'message.dead_lettered' and e.reason <> 'circuit_open' and e.actor <> 'leat')
-group by e.channel, e.actor
-on conflict (generation, channel_id, consumer) do update
-set first_seen = least(c.first_seen, excluded.first_seen),
-    last_seen = greatest(c.last_seen, excluded.last_seen),
-    delivered = c.delivered + excluded.delivered,
-    acked = c.acked + excluded.acked,
-    failed = c.failed + excluded.failed,
-    released = c.released + excluded.released`
+group by e.channel, e.actor`
 
 // Apply writes the effects in one statement.
 func (Consumers) Apply(ctx context.Context, tx pgx.Tx, r Range) error {

@@ -24,8 +24,16 @@ func (Failures) Version() int { return 1 }
 // event that made the message: a publish, or a copy, whose event is just after the
 // message's id.
 const failuresSQL = `-- async.failures
-insert into leat.failing_keys as k (generation, channel_id, routing_key, reason, failures, dead, first_at, last_at, last_message)
-select $1,
+insert into leat.failing_keys as k (generation, channel_id, routing_key, reason, failures, dead, first_at, last_at, last_message)` + failingKeysSQL + `
+on conflict (generation, channel_id, routing_key, reason) do update
+set failures = k.failures + excluded.failures,
+    dead = k.dead + excluded.dead,
+    first_at = least(k.first_at, excluded.first_at),
+    last_at = greatest(k.last_at, excluded.last_at),
+    last_message = greatest(k.last_message, excluded.last_message)`
+
+const failingKeysSQL = `
+select $1::integer,
        f.channel_id,
        coalesce(
            (
@@ -80,13 +88,7 @@ from (
       and (e.kind in ('message.retried', 'message.lease_expired')
            or (e.kind = 'message.dead_lettered' and e.data ->> 'reason' <> 'circuit_open'))
 ) f
-group by f.channel_id, routing_key, f.reason
-on conflict (generation, channel_id, routing_key, reason) do update
-set failures = k.failures + excluded.failures,
-    dead = k.dead + excluded.dead,
-    first_at = least(k.first_at, excluded.first_at),
-    last_at = greatest(k.last_at, excluded.last_at),
-    last_message = greatest(k.last_message, excluded.last_message)`
+group by f.channel_id, routing_key, f.reason`
 
 // Apply writes the effects in one statement. For a range without failures it does nothing.
 func (Failures) Apply(ctx context.Context, tx pgx.Tx, r Range) error {

@@ -263,6 +263,7 @@ join leat.projections p on p.name = 'statistics' and p.generation = m.generation
 // log.
 func requireEqual(t testing.TB, pool *pgxpool.Pool) {
 	t.Helper()
+	requireVerified(t, pool)
 	m := fold(all[logged](t, pool, loggedSQL))
 	got := map[bucket]map[string]int64{}
 	for _, row := range all[minuteRow](t, pool, minutesSQL) {

@@ -1,0 +1,88 @@
+package commands_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/eventstore"
+)
+
+func TestChangeIsAllOrNothing(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	old := b.declare("q", commands.Standard, commands.PolicyPatch{})
+	results, err := b.Change(ctx, "ann", commands.DeleteChannel{Name: "q"},
+		commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "q"}}, commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "r"}},
+		commands.DeclareLink{Spec: commands.LinkSpec{Source: "q", Target: "r"}})
+	require.NoError(t, err)
+	require.True(t, results[1].Created)
+	require.Equal(t, "r", results[3].Link.Target)
+	b.publishTexts("q", "", "1", "2")
+	b.poll(commands.PollRequest{Queue: "q", Lease: time.Hour})
+
+	stale := commands.Precondition{ID: old.ID}
+	for code, changes := range map[eventstore.Code][]commands.Change{
+		eventstore.ChannelNotFound: {
+			commands.DeleteChannel{Name: "q", Force: true, If: stale},
+			commands.AlterChannel{Name: "q", If: stale},
+			commands.RequireChannel{Name: "q", If: stale},
+			commands.RequireChannel{Name: "\x00"},
+			commands.DeclareLink{Spec: commands.LinkSpec{Source: "q", Target: "r"}, SourceID: old.ID},
+			commands.DeclareLink{Spec: commands.LinkSpec{Source: "new", Target: "q"}, TargetID: old.ID},
+		},
+		eventstore.ChannelNotEmpty: {commands.DeleteChannel{Name: "q", Force: true, If: commands.Precondition{Empty: true}}},
+		eventstore.ChannelInUse: {
+			commands.RequireChannel{Name: "q", If: commands.Precondition{Unused: true}},
+			commands.RequireChannel{Name: "r", If: commands.Precondition{Idle: true}},
+			commands.RequireChannel{Name: "q", If: commands.Precondition{Unlinked: true}},
+		},
+	} {
+		for _, change := range changes {
+			_, err := b.Change(ctx, "bob", commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "new"}}, change)
+			require.Equal(t, code, refusal(t, err).Code, "%#v", change)
+		}
+	}
+	require.Empty(t, texts(t, b.pool, `select kind::text from leat.events where actor = 'bob'`))
+
+	results, err = b.Change(ctx, "ann", commands.DeleteChannel{Name: "q", Force: true, If: commands.Precondition{ID: results[1].Channel.ID}})
+	require.NoError(t, err)
+	require.EqualValues(t, 2, results[0].Messages)
+}
+
+// BenchmarkLargeCatalog reports how much longer commands take beside 10,000 channels and 100,000 deleted
+// queues than in an empty catalog.
+func BenchmarkLargeCatalog(b *testing.B) {
+	brokers := []broker{setup(b), setup(b)}
+	for _, on := range brokers {
+		on.declare("q", commands.Standard, commands.PolicyPatch{})
+	}
+	_, err := brokers[1].pool.Exec(ctx, `
+		insert into leat.channels
+		select r.* from leat.channels c, generate_series(1001, 111000) n,
+			jsonb_populate_record(c, jsonb_build_object('id', n, 'name', 'c' || n, 'deleted_at', case when n > 11000 then now() end)) r;
+		select setval('leat.channels_id_seq', 111000)`)
+	require.NoError(b, err)
+	for name, work := range map[string]func(broker){
+		"publish": func(on broker) { on.publishTexts("q", "", "1") },
+		"declare, link and delete": func(on broker) {
+			_, err := on.Change(ctx, "test", commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "reply"}},
+				commands.DeclareLink{Spec: commands.LinkSpec{Source: "q", Target: "reply"}}, commands.DeleteChannel{Name: "reply"})
+			require.NoError(b, err)
+		},
+	} {
+		b.Run(name, func(b *testing.B) {
+			var took [2]time.Duration
+			for b.Loop() {
+				for i, on := range brokers {
+					began := time.Now()
+					work(on)
+					took[i] += time.Since(began)
+				}
+			}
+			b.ReportMetric(took[1].Seconds()/took[0].Seconds(), "large/empty")
+		})
+	}
+}

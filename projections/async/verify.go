@@ -1,0 +1,153 @@
+package async
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"leat/eventstore"
+)
+
+// Difference is a row of a projection that differs from the log. Either Log or View is nil.
+type Difference struct {
+	Projection string
+	Channel    eventstore.ChannelID
+	Log, View  json.RawMessage
+}
+
+// differencesSQL completes a statement that defines the relations log and view.
+const differencesSQL = `
+select d.channel_id, to_jsonb(d) - '{logged,generation}'::text[] || jsonb_build_object('projection', $5::text), d.logged
+from (
+    select false as logged, v.* from (table view except all table log) v
+    union all
+    select true, l.* from (table log except all table view) l
+) d
+order by d.channel_id
+limit $4`
+
+const verifyFailuresSQL = `-- async.verifyFailures
+with log as (` + failingKeysSQL + `
+), view as (
+    select generation, channel_id, routing_key, reason, failures, dead, first_at, last_at, last_message
+    from leat.failing_keys
+    where generation = $1
+)` + differencesSQL
+
+const verifyConsumersSQL = `-- async.verifyConsumers
+with e (channel, actor, at, kind, reason, messages) as (
+    select coalesce(x.channel_id, 0), left(coalesce(x.actor, ''), 200), x.at, x.kind, coalesce(x.data ->> 'reason', ''), cardinality(x.message_ids)
+    from leat.events x
+    where x.position > $2 and x.position <= $3 and x.message_ids is not null
+), log as (` + activitySQL + `
+), view as (
+    select generation, channel_id, consumer, first_seen, last_seen, delivered, acked, failed, released
+    from leat.consumer_activity
+    where generation = $1
+)` + differencesSQL
+
+// A row is one counter of a minute, or a depth, which is the sum of its changes in all minutes.
+const verifyStatisticsSQL = `-- async.verifyStatistics
+with counted as (
+    select coalesce(e.channel_id, 0) as channel_id, date_bin('1 min', e.at, 'epoch') as minute,
+        case when e.kind = 'message.redriven' then 'message.recovered' else e.kind end as kind,
+        sum(coalesce(cardinality(e.message_ids), 1)
+            + case when e.message_ranges is null then 0 else (select coalesce(sum(upper(r) - lower(r)), 0)::bigint from unnest(e.message_ranges) r) end) as count
+    from leat.events e
+    where e.position > $2 and e.position <= $3
+    group by 1, 2, 3
+), counters (name) as (
+    select unnest('{published,copied,delivered,acked,retried,lease_expired,released,dead_lettered,recovered,expired,purged,discarded}'::text[])
+), minutes as (
+    select m.channel_id, m.minute, p.key as counter, p.value::bigint as count
+    from leat.channel_minutes m
+    cross join lateral jsonb_each(to_jsonb(m)) p
+    where m.generation = $1 and p.value <> '0' and p.key = any (array(table counters) || '{waiting,dead}')
+), live as (
+    select c.id from leat.channels c where c.deleted_at is null
+), log as (
+    select c.channel_id, c.minute, k.name, c.count
+    from counted c
+    join counters k on c.kind::text = 'message.' || k.name and c.count <> 0
+    union all
+    select m.channel_id, null, m.counter, sum(m.count)
+    from minutes m
+    where m.counter in ('waiting', 'dead') and m.channel_id in (table live)
+    group by m.channel_id, m.counter
+    having sum(m.count) <> 0
+), view as (
+    select m.* from minutes m where m.counter not in ('waiting', 'dead')
+    union all
+    select d.channel_id, null, v.counter, v.count
+    from leat.queue_depths d
+    cross join lateral (values ('waiting', d.waiting), ('dead', d.dead)) v (counter, count)
+    where d.generation = $1 and v.count <> 0 and d.channel_id in (table live)
+)` + differencesSQL
+
+var verifiers = map[Projection]string{Statistics{}: verifyStatisticsSQL, Consumers{}: verifyConsumersSQL, Failures{}: verifyFailuresSQL}
+
+const comparableSQL = `-- async.comparable
+select p.generation, p.position
+from leat.projections p
+where p.name = $1 and p.version = $2 and p.state = 'live'
+  and not exists (select from leat.projections b where b.name = $1 and b.state = 'building')
+  and not exists (select from leat.log_begin)
+  and not exists (select from leat.log_gaps)
+  and not exists (select from leat.events e where e.kind = 'projection.skipped' and e.data ->> 'projection' = $1)`
+
+// Verify compares the counts of each projection with the log, up to its checkpoint, and returns at most
+// limit differences of each. It does not compare latencies. It leaves out a projection that is being
+// rebuilt, has skipped an event, or counts events that have left the log.
+func Verify(ctx context.Context, pool *pgxpool.Pool, limit int) (all []Difference, err error) {
+	for _, p := range All() {
+		err := pgx.BeginTxFunc(ctx, pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+			found, err := verify(ctx, tx, p, limit)
+			all = append(all, found...)
+			return err
+		})
+		if err != nil {
+			return nil, fmt.Errorf("verify projection %s: %w", p.Name(), err)
+		}
+	}
+	return all, nil
+}
+
+func verify(ctx context.Context, tx pgx.Tx, p Projection, limit int) ([]Difference, error) {
+	// The lock precedes the snapshot, which would not keep retention from dropping partitions.
+	if _, err := tx.Exec(ctx, "set local jit = off; lock table leat.events in access share mode"); err != nil {
+		return nil, err
+	}
+	var r Range
+	if err := tx.QueryRow(ctx, comparableSQL, p.Name(), p.Version()).Scan(&r.Generation, &r.UpTo); errors.Is(err, pgx.ErrNoRows) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	rows, err := tx.Query(ctx, verifiers[p], r.Generation, r.After, r.UpTo, limit, p.Name())
+	if err != nil {
+		return nil, err
+	}
+	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (Difference, error) {
+		d, logged := Difference{Projection: p.Name()}, false
+		err := row.Scan(&d.Channel, &d.View, &logged)
+		if logged {
+			d.Log, d.View = d.View, nil
+		}
+		return d, err
+	})
+}
+
+// Repair starts a new generation of each projection that differs from the log. Brokers build it in
+// the background.
+func Repair(ctx context.Context, pool *pgxpool.Pool) error {
+	differences, err := Verify(ctx, pool, 1)
+	for _, d := range differences {
+		_, failed := New(Config{Pool: pool}).Rebuild(ctx, d.Projection, "leat", false)
+		err = errors.Join(err, failed)
+	}
+	return err
+}

@@ -1,0 +1,101 @@
+-- Compares leat.dedup with the log. A dedup id lasts for the window that its channel had when the
+-- message was published. A publish that raced with a change of the window may have used the previous one.
+-- Returns the ids that differ: message_id and expires_at as the log has them, and held as the table has it.
+create function leat_core.dedup_differences() returns table (
+    channel_id integer, dedup_id text, message_id bigint, expires_at timestamptz, held leat.dedup, certain boolean)
+language plpgsql stable set search_path = '' set work_mem = '256MB' set plan_cache_mode = force_custom_plan set enable_nestloop = off as $$
+#variable_conflict use_column
+declare
+    now_   timestamptz := clock_timestamp(); -- after the snapshot, so what the sweeper has deleted is expired
+    begins bigint := coalesce((select b.first_position from leat.log_begin b), 1);
+begin
+    return query
+    with changes as (
+        select e.channel_id, e.position, e.at, e.data ->> 'dedup_window' as span
+        from leat.events e
+        where e.kind in ('channel.declared', 'channel.altered') and leat_core.is_rare(e.kind, e.data)
+        union all
+        select (f.state ->> 'id')::integer, 0, '-infinity', f.state ->> 'dedup_window'
+        from leat_core.fold_catalog('channels', begins - 1) f
+        where begins > 1
+    ), windows as materialized (
+        select x.channel_id, int8range(x.position, lead(x.position) over w) as positions, x.at, x.span::interval,
+            lag(x.span::interval) over w as previous
+        from changes x
+        join leat.channels c on c.id = x.channel_id and c.deleted_at is null
+        window w as (partition by x.channel_id order by x.position)
+    ), published as (
+        select distinct on (1, 2) e.channel_id, (e.data ->> 'dedupId') collate "C" as dedup_id, e.position, w.span is not null as known,
+            e.at + coalesce(w.span, c.dedup_window) as expires_at,
+            case when e.at < w.at + interval '1 min' then e.at + w.previous end as otherwise
+        from leat.events e
+        join leat.channels c on c.id = e.channel_id and c.deleted_at is null
+        left join windows w on w.channel_id = e.channel_id and w.positions @> e.position
+        where e.kind = 'message.published' and e.data ? 'dedupId'
+          and (w.span is null or e.at + greatest(w.span, w.previous) > now_)
+        order by 1, 2, e.position desc
+    )
+    select coalesce(p.channel_id, (h.d).channel_id), coalesce(p.dedup_id, (h.d).dedup_id) collate "default", p.position, p.expires_at, h.d,
+        (h.d).message_id is not null or (p.known and (p.otherwise <= now_) is not true)
+    from published p
+    full join (
+        select d from leat.dedup d join leat.channels c on c.id = d.channel_id and c.deleted_at is null where d.expires_at > now_
+    ) h on (h.d).channel_id = p.channel_id and (h.d).dedup_id = p.dedup_id
+    where case
+        when (h.d).message_id is null then p.expires_at > now_
+        when (h.d).message_id = p.position then p.known and ((h.d).expires_at in (p.expires_at, p.otherwise)) is not true
+        else true end;
+end
+$$;
+
+create function leat_core.verify_dedup() returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
+language sql stable set search_path = '' as $$
+    select coalesce(d.message_id, (d.held).message_id), d.channel_id,
+        case when d.message_id is not null then
+            jsonb_build_object('table', 'dedup', 'dedup_id', d.dedup_id, 'message_id', d.message_id, 'expires_at', d.expires_at) end,
+        to_jsonb(d.held) - '{channel_id,answer}'::text[] || '{"table": "dedup"}'
+    from leat_core.dedup_differences() d
+    where d.certain
+$$;
+
+-- Makes leat.dedup equal to the log. Publishes go on meanwhile, and their rows win. The copies that
+-- links made of a message, and their deaths at an open circuit, have the time of its event.
+create function leat_core.rebuild_dedup() returns void
+language sql set search_path = '' set work_mem = '256MB' set enable_nestloop = off as $$
+    with wrong as materialized (
+        select w.* from leat_core.dedup_differences() w
+    ), later as not materialized (
+        select e.* from leat.events e where e.position >= (select min(w.message_id) from wrong w)
+    ), arrivals as (
+        select e.position as origin, e.position as id, e.at, e.channel_id from later e where e.kind = 'message.published'
+        union all
+        select unnest(e.origin_ids), unnest(e.message_ids), e.at, e.channel_id from later e where e.kind = 'message.copied'
+    ), died as (
+        select unnest(e.message_ids) as id, e.at, true as dead
+        from later e
+        where e.kind = 'message.dead_lettered' and e.data ->> 'reason' = 'circuit_open'
+    ), answers as (
+        select w.message_id,
+            jsonb_agg(jsonb_strip_nulls(jsonb_build_object('target', case when a.id <> a.origin then c.name end, 'dead', x.dead)) order by c.id) as answer
+        from wrong w
+        join later e on e.position = w.message_id
+        join arrivals a on a.origin = e.position and a.at = e.at
+        join leat.channels c on c.id = a.channel_id
+        left join died x on x.id = a.id and x.at = a.at
+        where a.id <> a.origin or x.dead
+        group by w.message_id
+    ), unknown as (
+        delete from leat.dedup d
+        using wrong w
+        where w.message_id is null and (d.channel_id, d.dedup_id, d.message_id) = (w.channel_id, w.dedup_id, (w.held).message_id)
+    )
+    insert into leat.dedup as d (channel_id, dedup_id, message_id, expires_at, answer)
+    select w.channel_id, w.dedup_id, w.message_id, w.expires_at, a.answer
+    from wrong w
+    left join answers a using (message_id)
+    where w.message_id is not null
+    order by w.channel_id, w.dedup_id collate "C"
+    on conflict (channel_id, dedup_id) do update
+    set message_id = excluded.message_id, expires_at = excluded.expires_at, answer = excluded.answer
+    where d.message_id <= excluded.message_id or d.message_id in (select (w.held).message_id from wrong w)
+$$;

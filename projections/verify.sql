@@ -1,0 +1,36 @@
+-- Compares the lanes of FIFO queues with their runs: a key without its lane would never be delivered.
+create function leat_core.verify_lanes() returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
+language sql stable set search_path = '' as $$
+    select 0::bigint, channel_id,
+        case when r.in_flight is not null then jsonb_build_object('table', 'lanes', 'routing_key', routing_key, 'in_flight', r.in_flight) end,
+        case when l.in_flight is not null then
+            jsonb_build_object('table', 'lanes', 'routing_key', routing_key, 'in_flight', l.in_flight, 'state', l.state) end
+    from (
+        select r.channel_id, r.routing_key, coalesce(sum(cardinality(r.ids)) filter (where r.state = 2), 0) as in_flight
+        from leat.queue_runs r
+        where r.fifo and r.state <= 2
+        group by 1, 2
+    ) r
+    full join (select l.* from leat.lanes l where l.state <> 3) l using (channel_id, routing_key)
+    where l.in_flight is distinct from coalesce(r.in_flight, 0) or (l.state = 2 and l.in_flight = 0)
+$$;
+
+-- A checkpoint copies the views with their faults, which a rebuild would then bring back. This drops a
+-- checkpoint that differs from the log, unless the log has gaps: then only the checkpoint has some messages.
+create function leat_core.drop_wrong_checkpoint() returns void
+language plpgsql set search_path = '' set work_mem = '256MB' as $$
+begin
+    if not exists (select from leat.checkpoints) or exists (select from leat.log_gaps) then
+        return;
+    end if;
+    perform from unnest('{true,false}'::boolean[]) u (checkpoint)
+    cross join lateral leat_core.fold(u.checkpoint) f
+    group by f.id, f.channel_id, greatest(f.state, 1), f.rank, f.routing_key, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner,
+        f.cause, f.died_at, coalesce(f.origin, f.id), f.headers
+    having sum(case when u.checkpoint then 1 else -1 end) <> 0
+    limit 1;
+    if found then
+        with dropped as (delete from leat.checkpoints) delete from leat.checkpoint_runs;
+    end if;
+end
+$$;
