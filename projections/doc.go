@@ -1,4 +1,4 @@
-// Package projections keeps the queue views, which are derived from the log.
+// Package projections keeps the catalog and the queue views, which are derived from the log.
 //
 // leat.queue_runs has the messages of queues. A run is a row with several messages that have
 // the same state. leat.lanes has the keys of FIFO queues. leat.queue_sizes counts the waiting
@@ -10,6 +10,8 @@
 //     both in one snapshot.
 //   - G1: a fold up to an earlier position equals the views at that position, even for channels
 //     that are deleted now (TestG1G4G5G7Model).
+//   - G1: the catalog equals a fold of the log, and a rebuild restores it from empty tables
+//     (TestG1CatalogModel, TestG1TheLogWins, TestCatalogOutlivesRetention).
 //   - G2: a crash of PostgreSQL empties the unlogged views, but loses nothing. The first broker
 //     that notices it rebuilds them.
 //
@@ -35,6 +37,13 @@
 // Streams, replication points and republishes are logged tables, which commands and replication
 // change. Verify compares them with the log too, and a rebuild by hand restores them
 // (streams.sql; TestG1G4G5G7Model).
+//
+// leat_core.catalog_effects defines what each event does to the catalog (catalog.sql). Commands apply
+// the effects through leat_core.record_catalog. catalog_fold.sql folds them from the latest snapshot,
+// and catalog_rebuild.sql writes the rows that differ.
+//
+// The comment of each table names its class (TestEveryTableHasAClass): a rebuild restores a read model,
+// and leaves the log, its bookkeeping and secrets alone. Ephemeral tables may be emptied.
 //
 // If the beginning of the log was dropped, its log.dropped event has the state of streams and
 // points at that position. Queues need no older events, because retention keeps all events that

@@ -63,8 +63,8 @@ func (m *model) declare(t *rapid.T, queue string) {
 	if queue == "f" {
 		m.exec(t, `select leat.declare_link('f', 't')`)
 	}
-	m.exec(t, `update leat.channels set dead_letter_to = (select id from leat.channels where name = 'd' and deleted_at is null)
-		where name = 's' and deleted_at is null`)
+	m.exec(t, `select leat_core.alter_channel('s', '{"dead_letter_to": "d"}', 'test')
+		from leat.channels where name in ('s', 'd') and deleted_at is null having count(*) = 2`)
 }
 
 func (m *model) exec(t *rapid.T, sql string, args ...any) {

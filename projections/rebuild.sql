@@ -138,23 +138,23 @@ language plpgsql set search_path = '' set work_mem = '256MB' as $$
 begin
     perform leat_core.need_views();
     return query
-    with folded as materialized (
-        select f.id, f.channel_id, jsonb_build_object('state', case when f.state <= 1 then 'waiting' when f.state = 2 then 'in_flight' else 'dead' end,
-            'priority', 9 - f.rank, 'routingKey', f.routing_key, 'attempts', f.deliveries, 'delivery', f.delivery,
-            'dueAt', f.due_at, 'expiresAt', f.expires_at, 'owner', f.owner, 'cause', f.cause, 'diedAt', f.died_at, 'origin', coalesce(f.origin, f.id), 'headers', f.headers) as what
+    with folded as (
+        select f.id, f.channel_id, ('{waiting,waiting,in_flight,dead}'::text[])[f.state + 1] as state, 9 - f.rank as priority,
+            f.routing_key as "routingKey", f.deliveries as attempts, f.delivery, f.due_at as "dueAt", f.expires_at as "expiresAt",
+            f.owner, f.cause, f.died_at as "diedAt", coalesce(f.origin, f.id) as origin, f.headers
         from leat_core.fold(use_checkpoint) f
         where not exists (select from leat.unplaced u where f.id = any (u.ids))
-    ), live as materialized (
-        select i.id, r.channel_id, jsonb_build_object('state', case when r.state <= 1 then 'waiting' when r.state = 2 then 'in_flight' else 'dead' end,
-            'priority', 9 - r.rank, 'routingKey', coalesce(r.routing_key, i.key), 'attempts', r.deliveries, 'delivery', r.delivery,
-            'dueAt', r.due_at, 'expiresAt', r.expires_at, 'owner', r.owner, 'cause', r.cause, 'diedAt', r.died_at, 'origin', coalesce(i.origin, i.id), 'headers', r.headers) as what
+    ), live as (
+        select i.id, r.channel_id, ('{waiting,waiting,in_flight,dead}'::text[])[r.state + 1] as state, 9 - r.rank as priority,
+            coalesce(r.routing_key, i.key) as "routingKey", r.deliveries as attempts, r.delivery, r.due_at as "dueAt", r.expires_at as "expiresAt",
+            r.owner, r.cause, r.died_at as "diedAt", coalesce(i.origin, i.id) as origin, r.headers
         from leat.queue_runs r
         cross join lateral unnest(r.ids, r.origins, r.keys) i (id, origin, key)
     )
-    select coalesce(f.id, l.id), coalesce(f.channel_id, l.channel_id), f.what, l.what
+    select coalesce(f.id, l.id), coalesce(f.channel_id, l.channel_id), to_jsonb(f) - 'id' - 'channel_id', to_jsonb(l) - 'id' - 'channel_id'
     from folded f
     full join live l on l.id = f.id
-    where f.what is distinct from l.what or f.channel_id is distinct from l.channel_id
+    where f is distinct from l
     union all
     select coalesce(f.message_id, c.message_id, 0), coalesce(f.channel_id, c.channel_id),
         case when f.channel_id is not null then

@@ -29,7 +29,10 @@ var (
 	createdFunction = regexp.MustCompile(`create function leat(?:_core)?\.(\w+)`)
 	calledFunction  = regexp.MustCompile(`\bleat(?:_core)?\.(\w+)\(`)
 	changedTable    = regexp.MustCompile(`\b(?:insert into|update|delete from|truncate|alter table) leat\.(\w+)`)
-	bareLock        = regexp.MustCompile(`advisory_\w+\(\d|classid = \d`)
+	// Workers may update the status columns of schedules, relays, mirrors and tokens.
+	changedCatalog = regexp.MustCompile(`\b(?:insert into|update|delete from) leat\.(?:channels|links|stream_producers|users|permissions|configuration)\b` +
+		`|\b(?:insert into|delete from) leat\.(?:schedules|relays|mirrors|tokens)\b`)
+	bareLock = regexp.MustCompile(`advisory_\w+\(\d|classid = \d`)
 )
 
 // The arrows hold for SQL too, in its own files and in Go: a folder calls functions of the
@@ -58,6 +61,9 @@ func TestDependenciesInSQL(t *testing.T) {
 			if from != "projections" && slices.Contains(queueTables, m[1]) && !slices.Contains(sqlExceptions, file+" "+m[1]) {
 				t.Errorf("%s must not change leat.%s: projections does", file, m[1])
 			}
+		}
+		if change := changedCatalog.FindString(text); change != "" && from != "projections" {
+			t.Errorf("%s: %s… must be an event, through leat_core.record_catalog", file, change)
 		}
 		if lock := bareLock.FindString(text); lock != "" {
 			t.Errorf("%s: %s… must name the lock as leat_core.lock_class does", file, lock)

@@ -136,8 +136,8 @@ func (c *cli) keeper(cmd *cobra.Command, url string) (keeper, error) {
 func rebuildCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rebuild",
-		Short: "Rebuild the queue views from the log",
-		Long: "Rebuild the queue views from the log. Polls and settlements wait meanwhile; publishes do not. The rebuild\n" +
+		Short: "Rebuild the read models from the log",
+		Long: "Rebuild the read models from the log. Polls and settlements wait meanwhile; publishes do not. The rebuild\n" +
 			"begins when no open transaction uses the views. Until then, other requests continue.",
 	}
 	wait := cmd.Flags().Duration("wait", 5*time.Second, "how long to wait for open transactions that use the views; then the error names the session")

@@ -27,6 +27,7 @@ func (c Config) MostWait(d time.Duration) Config {
 func Statements() []string {
 	return []string{
 		nextSQL, moveSQL, failSQL, retireSQL, replaceSQL, declareSQL, retiredSQL, forgetSQL, lockSQL, stopSQL, resumeSQL, wholeFromSQL, rebuildSQL,
+		comparableSQL, verifyStatisticsSQL, verifyConsumersSQL, verifyFailuresSQL,
 		publishedSQL, happenedSQL, loadMinutesSQL, loadPendingSQL, loadSpanSQL, saveMinutesSQL, savePendingSQL, emptyPendingSQL,
 		deleteChannelSQL, dropMinutesSQL, dropDepthsSQL, dropPendingSQL, saveDepthsSQL, consumersSQL, dropConsumersSQL, failuresSQL, dropFailuresSQL,
 	}
