@@ -60,6 +60,8 @@ linters:
         - fmt.Fprintln
     forbidigo:
       forbid:
+        - pattern: ^t\.Skip(|f|Now)$
+          msg: use dbtest.Missing, which fails in CI
         - pattern: ^time\.Sleep$
           msg: wait for a condition, or in a select that a context can end
         - pattern: ^(fmt\.Print(|f|ln)|print|println)$
@@ -140,6 +142,10 @@ linters:
         linters:
           - staticcheck
         text: SA1019 # deprecated names are their subject
+      - path: (dbtest/missing|amqp/compare_random_test|pubsub/suite_test|pgserver/owner_test)\.go$
+        linters:
+          - forbidigo
+        text: t.Skip # by make target, operating system or user
       - path: codec/methods\.go$
         linters:
           - revive

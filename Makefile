@@ -8,6 +8,10 @@ VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 # Arguments of leat serve, for example: make run ARGS='--listen 127.0.0.1:9000'
 ARGS ?=
 
+# Where make install puts bin/leat. Not every shell expands the ~ in PREFIX=~/.local.
+PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
+BINDIR := $(DESTDIR)$(patsubst ~/%,$(HOME)/%,$(PREFIX))/bin
+
 # Flags and packages of go test, for example: make test TESTFLAGS=-v PKG=./commands
 TESTFLAGS ?=
 PKG       ?= ./...
@@ -54,6 +58,11 @@ run: postgres build ## start a broker on ./data with a PostgreSQL of its own
 build: ## build bin/leat
 	@go build -ldflags '-X main.version=$(VERSION)' -o bin/leat ./cmd/leat
 
+.PHONY: install
+install: build ## install leat into PREFIX/bin: make install PREFIX=~/.local
+	install -d '$(BINDIR)'
+	install -m 755 bin/leat '$(BINDIR)/leat'
+
 .PHONY: postgres
 postgres: ## install the PostgreSQL server programs if there are none
 	@.ci/postgres
@@ -62,9 +71,17 @@ postgres: ## install the PostgreSQL server programs if there are none
 wal2json: postgres
 	@.ci/wal2json
 
+.PHONY: tools
+tools: ## install the programs that some tests skip without; with CI=true they fail
+	@.ci/tools
+
 .PHONY: test
-test: wal2json ## run all tests, in some minutes, with the race detector
+test: wal2json $(if $(filter true,$(CI)),tools) ## run all tests, in some minutes, with the race detector
 	go test -vet=off $(PARALLEL) $(RACE) $(TESTFLAGS) $(PKG)
+
+.PHONY: compat
+compat: postgres build ## check that programs for each release still work: make compat GATES='go sql'
+	@python=$$(.ci/python) && "$$python" .ci/gates/gates.py $(GATES)
 
 .PHONY: console
 console: build ## build the pages of the console anew and test them (needs Node.js)
@@ -76,7 +93,7 @@ pictures: console ## take the pictures of docs/guides/console.md anew
 	@cd api/console && npm run --silent pictures
 
 .PHONY: release
-release: ## make the archives of a release in bin/release
+release: ## build the archives and client packages in bin/release; CLIENTS=no omits the packages
 	@.ci/release $(VERSION) $(PLATFORMS)
 
 .PHONY: amqp
@@ -103,10 +120,7 @@ bench: postgres ## run the benchmarks
 .PHONY: lint
 lint: ## check the code and its format without running it
 	$(LINTER) run
-
-.PHONY: linter
-linter:
-	@$(LINTER) version
+	cd .ci/gates && $(LINTER) run
 
 .PHONY: fmt
 fmt: ## format the code
@@ -120,8 +134,8 @@ ci: ## run what CI runs
 rename: ## name the module, as in: make rename MODULE=github.com/owner/leat
 	@test -n '$(MODULE)' || { echo 'make rename needs MODULE=github.com/owner/leat' >&2; exit 1; }
 	@old=$$(go list -m) && files=$$(go list -f '{{.Dir}}/*.go' ./...) && \
-	sed -i "s#\"$$old/#\"$(MODULE)/#g" $$files docs/guides/clients.md && \
-	sed -i -E "s#^(require|replace) $$old #\1 $(MODULE) #" docs/guides/clients.md && \
+	sed -i "s#\"$$old/#\"$(MODULE)/#g" $$files .ci/install docs/guides/clients.md && \
+	sed -i "s#-replace $$old=#-replace $(MODULE)=#" docs/guides/clients.md && \
 	sed -i "s#module-path: $$old\$$#module-path: $(MODULE)#" .golangci.yml && \
 	go mod edit -module '$(MODULE)'
 

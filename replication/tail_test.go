@@ -35,7 +35,7 @@ func allowWal2JSON(t *testing.T) {
 	t.Helper()
 	pool := dbtest.New(t)
 	if _, err := pool.Exec(ctx, `load 'wal2json'`); err != nil {
-		t.Skipf("wal2json cannot be loaded, install its package for this server: %v", err)
+		dbtest.MissingModule(t, "wal2json cannot be loaded, install its package for this server: %v", err)
 	}
 	const setting = `select coalesce(current_setting('output_plugin_libraries', true), 'wal2json')`
 	if !strings.Contains(ask[string](t, pool, setting), "wal2json") {

@@ -15,9 +15,9 @@ export default defineConfig({
   testMatch: process.env.PICTURES ? 'shots.ts' : '*.spec.ts',
   fullyParallel: true,
   workers: 2,
-  // On a busy machine a browser may be slow for a while. The report names the tests that needed a second try.
+  // On a busy machine a browser may be slow for a while.
   timeout: 120_000,
-  retries: 1,
+  forbidOnly: process.env.CI === 'true',
   expect: { timeout: 15_000 },
   reporter: [['list']],
   use: {

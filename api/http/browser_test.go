@@ -19,6 +19,7 @@ import (
 
 	httpapi "leat/api/http"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 )
 
 // browserPatience is longer than patience, because a browser starts slowly.
@@ -178,7 +179,7 @@ func findBrowser(t *testing.T) string {
 			return path
 		}
 	}
-	t.Skip("NOT TESTED: a page in a browser, for there is no chromium, chromium-browser or google-chrome")
+	dbtest.Missing(t, "a page in a browser, for there is no chromium, chromium-browser or google-chrome")
 	return ""
 }
 

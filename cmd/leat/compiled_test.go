@@ -19,7 +19,7 @@ func TestNothingIsCompiled(t *testing.T) {
 	require.NoError(t, dbtest.New(t).QueryRow(t.Context(), `select pg_jit_available()
 		and exists (select from pg_available_extensions where name = 'pg_stat_statements')`).Scan(&able))
 	if !able {
-		t.Skip("this PostgreSQL cannot compile, or has no pg_stat_statements")
+		dbtest.MissingModule(t, "this PostgreSQL cannot compile, or has no pg_stat_statements")
 	}
 	url := dbtest.Cluster(t, map[string]string{
 		"fsync":                    "off",

@@ -29,7 +29,7 @@ func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	disk := dbtest.Folder(t)
 	if out, err := exec.CommandContext(t.Context(), "mount", "-t", "tmpfs", "-o", "size=24m,mode=0777", "tmpfs", disk).CombinedOutput(); err != nil {
-		t.Skipf("NOT TESTED: a full disk, for a small one cannot be mounted: %s", out)
+		dbtest.Missing(t, "a full disk, for a small one cannot be mounted: %s", out)
 	}
 	t.Cleanup(func() {
 		require.Eventually(t, func() bool { return exec.Command("umount", disk).Run() == nil }, patience, time.Second,
@@ -171,7 +171,7 @@ func TestDiskLowInTime(t *testing.T) {
 	t.Parallel()
 	disk := dbtest.Folder(t)
 	if out, err := exec.CommandContext(t.Context(), "mount", "-t", "tmpfs", "-o", "size=600m,mode=0777", "tmpfs", disk).CombinedOutput(); err != nil {
-		t.Skipf("NOT TESTED: a small disk cannot be mounted: %s", out)
+		dbtest.Missing(t, "a small disk cannot be mounted: %s", out)
 	}
 	t.Cleanup(func() {
 		require.Eventually(t, func() bool { return exec.Command("umount", disk).Run() == nil }, patience, time.Second,

@@ -110,7 +110,7 @@ func TestKubernetes(t *testing.T) {
 func TestKubernetesFields(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("kubectl"); err != nil {
-		t.Skip("there is no kubectl")
+		dbtest.Missing(t, "there is no kubectl")
 	}
 	require.Contains(t, runIn(t, "../../docs/kubernetes", "kubectl", "kustomize", "."), "image: registry.example/leat:1.0.0")
 	text, err := os.ReadFile("../../docs/kubernetes/leat.yaml")

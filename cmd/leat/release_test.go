@@ -51,7 +51,7 @@ func TestRelease(t *testing.T) {
 		for name, text := range smallProgram {
 			writeBelow(t, dir, name, text)
 		}
-		runIn(t, dir, "sh", "-c", "umask "+mask+" && make release VERSION=v1.2 PLATFORMS="+runtime.GOOS+"/"+runtime.GOARCH+" POSTGRES=")
+		runIn(t, dir, "sh", "-c", "umask "+mask+" && make release VERSION=v1.2 PLATFORMS="+runtime.GOOS+"/"+runtime.GOARCH+" POSTGRES= CLIENTS=no")
 		runIn(t, filepath.Join(dir, "bin/release"), "sha256sum", "--check", "SHA256SUMS")
 		made, err := os.ReadFile(filepath.Join(dir, archive))
 		require.NoError(t, err)

@@ -38,7 +38,7 @@ func toolsOf(t *testing.T, pool *pgxpool.Pool) tools {
 	var bin string
 	require.NoError(t, pool.QueryRow(t.Context(), `select setting from pg_catalog.pg_config where name = 'BINDIR'`).Scan(&bin))
 	if _, err := exec.LookPath(filepath.Join(bin, "pg_dump")); err != nil {
-		t.Skip("this PostgreSQL comes without pg_dump")
+		dbtest.Missing(t, "this PostgreSQL comes without pg_dump")
 	}
 	return tools{t, bin}
 }

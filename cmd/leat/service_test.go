@@ -111,7 +111,7 @@ func TestService(t *testing.T) {
 func TestUnitIsHardened(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("systemd-analyze"); err != nil {
-		t.Skip("there is no systemd")
+		dbtest.Missing(t, "there is no systemd")
 	}
 	text, err := os.ReadFile("../../docs/systemd/leat.service")
 	require.NoError(t, err)

@@ -30,7 +30,7 @@ func PgBouncer(t testing.TB, database, mode string) string {
 	program, err := exec.LookPath("pgbouncer")
 	if err != nil {
 		if program, err = exec.LookPath("/usr/sbin/pgbouncer"); err != nil {
-			t.Skip("pgbouncer is not installed")
+			Missing(t, "pgbouncer is not installed")
 		}
 	}
 	server, err := pgconn.ParseConfig(database)

@@ -66,7 +66,7 @@ func restore(t testing.TB, from *pgxpool.Pool, address, server string) *pgxpool.
 	t.Helper()
 	bin := one[string](t, from, `select setting from pg_catalog.pg_config where name = 'BINDIR'`)
 	if _, err := exec.LookPath(filepath.Join(bin, "pg_dump")); err != nil {
-		t.Skip("this PostgreSQL comes without pg_dump")
+		dbtest.Missing(t, "this PostgreSQL comes without pg_dump")
 	}
 	dump := filepath.Join(t.TempDir(), "dump.sql")
 	tool(t, filepath.Join(bin, "pg_dump"), "--no-owner", "--file", dump, address)

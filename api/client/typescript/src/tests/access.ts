@@ -66,7 +66,10 @@ try {
 await fetch('/got', { method: 'POST', body: JSON.stringify(got) })
 </script>`
 
-test('a page publishes, consumes and subscribes', { skip: !browser && 'there is no browser' }, async () => {
+const skip = !browser && process.env.CI !== 'true' && 'there is no browser'
+
+test('a page publishes, consumes and subscribes', { skip }, async () => {
+  assert(browser, 'there is no browser')
   let done = (_: string) => {}
   const got = new Promise<string>((resolve) => {
     done = resolve

@@ -1,0 +1,78 @@
+// Prints what the entry point NEW no longer offers of the entry point OLD: node exports.js OLD NEW. make compat runs it.
+
+import assert from 'node:assert/strict'
+import ts from 'typescript'
+
+const entries = process.argv.slice(2)
+const program = ts.createProgram(entries, {
+  strict: true,
+  target: ts.ScriptTarget.ESNext,
+  module: ts.ModuleKind.Preserve,
+  types: [],
+})
+const checker = program.getTypeChecker()
+
+/** The exported types by name, and the exported values as "typeof name". */
+function exportsOf(entry: string): Map<string, ts.Type> {
+  const file = program.getSourceFile(entry)
+  const module = file && checker.getSymbolAtLocation(file)
+  assert(module, `${entry} is not a module`)
+  const types = new Map<string, ts.Type>()
+  for (const exported of checker.getExportsOfModule(module)) {
+    const symbol = exported.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(exported) : exported
+    if (symbol.flags & ts.SymbolFlags.Type) types.set(exported.name, checker.getDeclaredTypeOfSymbol(symbol))
+    if (symbol.flags & ts.SymbolFlags.Value) types.set(`typeof ${exported.name}`, checker.getTypeOfSymbol(symbol))
+  }
+  return types
+}
+
+function isPublic(member: ts.Symbol): boolean {
+  const isPrivate = (node: ts.Declaration) => ts.getCombinedModifierFlags(node) & ts.ModifierFlags.Private
+  const isInternal = member.getJsDocTags().some((tag) => tag.name === 'internal')
+  return !/^(#|__|prototype$)/.test(member.name) && !member.declarations?.some(isPrivate) && !isInternal
+}
+
+/** Classes and type parameters of two versions are never assignable, so equal text counts as well. */
+function fits(source: ts.Type, target: ts.Type): boolean {
+  const text = (type: ts.Type) => checker.typeToString(type, undefined, ts.TypeFormatFlags.NoTruncation)
+  return text(source) === text(target) || checker.isTypeAssignableTo(source, target)
+}
+
+function signatures(type: ts.Type): ts.Signature[] {
+  return [...type.getCallSignatures(), ...type.getConstructSignatures()]
+}
+
+function takesSameCalls(before: ts.Signature, after: ts.Signature): boolean {
+  const required = (s: ts.Signature) => s.getDeclaration()?.parameters.filter((p) => !checker.isOptionalParameter(p)).length ?? 0
+  const accepted = before.parameters.every((parameter, i) => {
+    const successor = after.parameters[i]
+    return successor && fits(checker.getTypeOfSymbol(parameter), checker.getTypeOfSymbol(successor))
+  })
+  return accepted && required(after) <= required(before) && fits(after.getReturnType(), before.getReturnType())
+}
+
+function callable(before: ts.Type, after: ts.Type): boolean {
+  return signatures(before).every((old) => signatures(after).some((now) => takesSameCalls(old, now)))
+}
+
+function* breaks(name: string, before: ts.Type, after: ts.Type): Generator<string> {
+  const isInput = name.endsWith('Options') || before.isUnion()
+  if (!callable(before, after) || (isInput && !checker.isTypeAssignableTo(before, after))) yield `${name}: changed`
+  for (const member of before.getProperties().filter(isPublic)) {
+    const successor = after.getProperty(member.name)
+    if (!successor || !isPublic(successor)) {
+      yield `${name}.${member.name}: removed`
+      continue
+    }
+    const [old, now] = [checker.getTypeOfSymbol(member), checker.getTypeOfSymbol(successor)]
+    const compatible = signatures(old).length > 0 ? callable(old, now) : isInput || fits(now, old)
+    if (!compatible) yield `${name}.${member.name}: changed`
+  }
+}
+
+const [released, current] = entries.map(exportsOf)
+assert(released?.size && current, 'usage: exports.js OLD NEW')
+for (const [name, before] of released) {
+  const after = current.get(name)
+  for (const line of after ? breaks(name, before, after) : [`${name}: removed`]) console.log(line)
+}
