@@ -81,7 +81,7 @@ func TestFunctionsOfExtensionsAreKept(t *testing.T) {
 	t.Parallel()
 	pool := setup(t, "")
 	if text(t, pool, "select count(*)::text from pg_available_extensions where name = 'fuzzystrmatch'") == "0" {
-		t.Skip("no contrib extensions installed")
+		dbtest.Missing(t, "no contrib extensions installed")
 	}
 	_, err := pool.Exec(t.Context(), "create extension fuzzystrmatch schema leat")
 	require.NoError(t, err)

@@ -204,7 +204,8 @@ func countsOf(c queries.ChannelStatus) *api.Counts {
 	return &api.Counts{
 		Ready: c.Ready, Delayed: c.Delayed, InFlight: c.InFlight, Dead: c.Dead, OpenCircuits: c.OpenCircuits,
 		OldestReadySeconds: api.SecondsOf(c.OldestReadyAge), OldestInFlightSeconds: api.SecondsOf(c.OldestInFlightAge),
-		Full: c.Full, Consumers: c.Consumers,
+		OldestReadyAge: api.Duration(c.OldestReadyAge),
+		Full:           c.Full, Consumers: c.Consumers,
 	}
 }
 

@@ -50,7 +50,7 @@ func startNATS(t *testing.T, nodes int) *natsNodes {
 	install := exec.CommandContext(t.Context(), "go", "install", "-trimpath", natsServer)
 	install.Env = append(os.Environ(), "GOBIN="+n.dir, "GOFLAGS=")
 	if out, err := install.CombinedOutput(); err != nil {
-		t.Skipf("NOT CHECKED: %s cannot be built: %s", natsServer, out)
+		dbtest.Missing(t, "%s cannot be built: %s", natsServer, out)
 	}
 	for range 2 * nodes {
 		listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")

@@ -23,6 +23,7 @@ import (
 	yaml "go.yaml.in/yaml/v4"
 
 	"leat/api"
+	"leat/migrations/dbtest"
 )
 
 // metric is what GET /metrics tells of a metric.
@@ -176,7 +177,7 @@ func dashboardQueries(t *testing.T) (queries []query) {
 func TestPrometheus(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("prometheus"); err != nil {
-		t.Skip("there is no Prometheus: .ci/prometheus installs it for make test")
+		dbtest.Missing(t, "there is no Prometheus: .ci/prometheus installs it for make test")
 	}
 	for _, args := range [][]string{{"check", "config", "../../docs/monitoring/prometheus.yml"}, {"test", "rules", "testdata/alerts.yml"}} {
 		out, err := exec.CommandContext(t.Context(), "promtool", args...).CombinedOutput()

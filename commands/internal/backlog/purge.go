@@ -42,10 +42,10 @@ func (b *Broker) purge(ctx context.Context, actor, queue string) (purged int64, 
 	if err := f.Err(); err != nil {
 		return 0, err
 	}
-	ch, err := b.env.Channels.FindQueue(ctx, b.env.Pool, queue)
+	ch, err := b.env.Channels.FindQueue(ctx, b.env.DB, queue)
 	if err != nil {
 		return 0, err
 	}
-	err = stmt.QueryRow(ctx, b.env.Pool, purgeSQL, []any{ch.ID, actor}, &purged)
+	err = stmt.QueryRow(ctx, b.env.DB, purgeSQL, []any{ch.ID, actor}, &purged)
 	return purged, err
 }

@@ -2,6 +2,7 @@ package backlog
 
 import (
 	"context"
+	"log/slog"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -26,8 +27,9 @@ const (
 // messages expire, streams are trimmed. Many Sweepers may run on one database. Each Broker
 // has one.
 type Sweeper struct {
-	Pool  *pgxpool.Pool
-	Tasks *eventstore.Tasks
+	Pool   *pgxpool.Pool
+	Tasks  *eventstore.Tasks
+	Logger *slog.Logger // used only if Tasks is nil
 	// Wake gets the channels that have new messages to deliver. It may be nil.
 	Wake func(channels ...eventstore.ChannelID)
 
@@ -37,6 +39,9 @@ type Sweeper struct {
 
 // Run sweeps until the context ends. While the database is unavailable, it tries again.
 func (s *Sweeper) Run(ctx context.Context) error {
+	if s.Tasks == nil {
+		s.Tasks = &eventstore.Tasks{Logger: s.Logger}
+	}
 	var parts errgroup.Group
 	parts.Go(func() error { return s.Tasks.Run(ctx, "sweep", s.sweep) })
 	parts.Go(func() error { return s.Tasks.Run(ctx, "streams", s.trim) })

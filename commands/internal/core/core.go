@@ -32,6 +32,7 @@ type Env struct {
 	Traces   *telemetry.Traces
 	Metrics  *telemetry.Metrics
 
+	DB       stmt.Querier // for commands that have a Tx form: Pool, or the caller's transaction
 	Channels *ChannelCache
 	Workers  *batch.Workers // run batches and dispatchers
 	Stopping chan struct{}  // closed when the shutdown begins
@@ -42,6 +43,7 @@ type Env struct {
 
 // Open completes an Env whose first fields are set.
 func Open(e *Env) *Env {
+	e.DB = e.Pool
 	e.Channels, e.Stopping = NewChannelCache(), make(chan struct{})
 	e.Workers = batch.NewWorkers(e.Stopping)
 	return e

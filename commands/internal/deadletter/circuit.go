@@ -51,14 +51,14 @@ func (b *Broker) setCircuit(ctx context.Context, req CircuitRequest, state strin
 		return CircuitResult{}, err
 	}
 	b.env.Channels.Forget(req.Queue) // another broker may have declared the queue again, in another mode
-	ch, err := b.env.Channels.FindQueue(ctx, b.env.Pool, req.Queue)
+	ch, err := b.env.Channels.FindQueue(ctx, b.env.DB, req.Queue)
 	if err != nil {
 		return CircuitResult{}, err
 	}
 	if !ch.FIFO {
 		return CircuitResult{}, notFIFO(req.Queue)
 	}
-	err = stmt.QueryRow(ctx, b.env.Pool, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor},
+	err = stmt.QueryRow(ctx, b.env.DB, setCircuitSQL, []any{req.Queue, req.RoutingKey, state, recoverDead, req.Actor},
 		&result.Changed, &result.Messages, &result.Remaining)
 	if core.IsGone(err) {
 		b.env.Channels.Forget(req.Queue)

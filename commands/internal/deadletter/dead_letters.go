@@ -85,7 +85,7 @@ type deadCommand struct {
 
 // onDead runs a command on the selected dead letters.
 func (b *Broker) onDead(ctx context.Context, req DeadLetters, cmd deadCommand) (DeadLettersResult, error) {
-	ch, err := b.env.Channels.Find(ctx, b.env.Pool, req.Queue)
+	ch, err := b.env.Channels.Find(ctx, b.env.DB, req.Queue)
 	if err != nil {
 		return DeadLettersResult{}, err
 	}
@@ -93,7 +93,7 @@ func (b *Broker) onDead(ctx context.Context, req DeadLetters, cmd deadCommand) (
 	result, err := work.run(ctx, req)
 	if core.IsGone(err) {
 		b.env.Channels.Forget(req.Queue)
-		if work.ch, err = b.env.Channels.Find(ctx, b.env.Pool, req.Queue); err != nil {
+		if work.ch, err = b.env.Channels.Find(ctx, b.env.DB, req.Queue); err != nil {
 			return result, err
 		}
 		return work.run(ctx, req)
@@ -160,7 +160,7 @@ select clock_timestamp()`
 // other transactions hold some of them.
 func (w *deadWork) pages(ctx context.Context, f *DeadLettersFilter) error {
 	var start time.Time
-	if err := stmt.QueryRow(ctx, w.b.env.Pool, deadStartSQL, nil, &start); err != nil {
+	if err := stmt.QueryRow(ctx, w.b.env.DB, deadStartSQL, nil, &start); err != nil {
 		return err
 	}
 	filter := f.args(start)
@@ -188,7 +188,7 @@ func (w *deadWork) pass(ctx context.Context, filter []any) (busy int64, err erro
 		}
 		var done, open, others, remaining, next int64
 		args := slices.Concat([]any{w.ch.ID}, filter, []any{after, string(w.kind), w.ttl, w.actor, w.page, w.to})
-		if err := stmt.QueryRow(ctx, w.b.env.Pool, settleDeadSQL, args, &done, &open, &others, &remaining, &next, &w.result.Position); err != nil {
+		if err := stmt.QueryRow(ctx, w.b.env.DB, settleDeadSQL, args, &done, &open, &others, &remaining, &next, &w.result.Position); err != nil {
 			return 0, err
 		}
 		w.result.Done += done
@@ -258,7 +258,7 @@ func (w *deadWork) ids(ctx context.Context, named []eventstore.MessageID) error 
 func (w *deadWork) try(ctx context.Context, ids []int64) (busy []int64, err error) {
 	var statuses []int16
 	args := []any{w.ch.ID, ids, string(w.kind), w.ttl, w.actor, w.to}
-	if err := stmt.QueryRow(ctx, w.b.env.Pool, settleDeadIDsSQL, args, &statuses, &w.result.Position); err != nil {
+	if err := stmt.QueryRow(ctx, w.b.env.DB, settleDeadIDsSQL, args, &statuses, &w.result.Position); err != nil {
 		return nil, err
 	}
 	before := w.result.Done

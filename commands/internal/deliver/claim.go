@@ -85,7 +85,7 @@ func (c *claimJob) conclude(ctx context.Context, b *Broker, err error) error {
 		}
 		return eventstore.FromPg(err)
 	}
-	err = errors.Join(c.nameSources(ctx, b), readContents(ctx, b.env.Pool, c.waiters))
+	err = errors.Join(c.nameSources(ctx, b), readContents(ctx, b.env.DB, c.waiters))
 	for _, w := range c.waiters {
 		w.cut(err != nil)
 	}
@@ -111,7 +111,7 @@ func (c *claimJob) nameSources(ctx context.Context, b *Broker) (err error) {
 	for _, w := range c.waiters {
 		for i := range w.deliveries {
 			if d := &w.deliveries[i]; d.source != 0 && err == nil {
-				d.PublishedTo, err = b.env.Channels.NameOf(ctx, b.env.Pool, d.source)
+				d.PublishedTo, err = b.env.Channels.NameOf(ctx, b.env.DB, d.source)
 			}
 		}
 	}

@@ -63,7 +63,7 @@ func (b *Broker) extendSettlement(
 		position eventstore.Position
 	)
 	args := []any{s.channel.ID, deliveries, messages, lease, s.actor}
-	if err := stmt.QueryRow(ctx, b.env.Pool, extendSQL, args, &statuses, &until, &seconds, &position); err != nil {
+	if err := stmt.QueryRow(ctx, b.env.DB, extendSQL, args, &statuses, &until, &seconds, &position); err != nil {
 		return SettleResult{}, time.Time{}, 0, err
 	}
 	result, err = b.settled(ctx, s, statuses, position)

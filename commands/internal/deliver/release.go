@@ -104,5 +104,5 @@ func (b *Broker) releaseMany(
 		statuses []status
 		position eventstore.Position
 	)
-	return stmt.QueryRow(ctx, b.env.Pool, releaseSQL, []any{queue, deliveries, messages, actor}, &statuses, &position)
+	return stmt.QueryRow(ctx, b.env.DB, releaseSQL, []any{queue, deliveries, messages, actor}, &statuses, &position)
 }

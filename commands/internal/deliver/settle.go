@@ -58,7 +58,7 @@ func (b *Broker) prepareSettle(ctx context.Context, req SettleRequest) (settleme
 	if err != nil {
 		return settlement{}, err
 	}
-	s.channel, err = b.env.Channels.FindQueue(ctx, b.env.Pool, req.Queue)
+	s.channel, err = b.env.Channels.FindQueue(ctx, b.env.DB, req.Queue)
 	return s, err
 }
 
@@ -112,7 +112,7 @@ func (b *Broker) oneQueue(
 	result, err := run(s)
 	if core.IsGone(err) {
 		b.env.Channels.Forget(req.Queue)
-		if s.channel, err = b.env.Channels.FindQueue(ctx, b.env.Pool, req.Queue); err != nil {
+		if s.channel, err = b.env.Channels.FindQueue(ctx, b.env.DB, req.Queue); err != nil {
 			return SettleResult{}, err
 		}
 		result, err = run(s)
@@ -131,7 +131,7 @@ func (b *Broker) settle(ctx context.Context, s settlement, same []string, sql st
 		statuses []status
 		position eventstore.Position
 	)
-	if err := stmt.QueryRow(ctx, b.env.Pool, sql, args, &statuses, &position); err != nil {
+	if err := stmt.QueryRow(ctx, b.env.DB, sql, args, &statuses, &position); err != nil {
 		return SettleResult{}, err
 	}
 	return b.settled(ctx, s, statuses, position, same...)
@@ -158,7 +158,7 @@ func (b *Broker) settled(
 		return result, nil
 	}
 	deliveries, messages := columns(lost)
-	rows, err := b.env.Pool.Query(ctx, outcomesSQL, s.channel.ID, deliveries, messages)
+	rows, err := b.env.DB.Query(ctx, outcomesSQL, s.channel.ID, deliveries, messages)
 	if err != nil {
 		return result, stmt.MaybeExecuted(err)
 	}
