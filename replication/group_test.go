@@ -99,10 +99,12 @@ func TestGroupShares(t *testing.T) {
 			for _, m := range members {
 				m.Leases() // the reader gives up the partitions that other members want
 			}
-			if !l.settled() {
+			// A leaver may release its partitions between two queries. So the shares count only if
+			// they are complete, and the same before and after the check.
+			after = l.shares()
+			if len(after) < partitions || !l.settled() || !maps.Equal(after, l.shares()) {
 				return false
 			}
-			after = l.shares()
 			n := counts(after)
 			held := make([]int, 0, len(members))
 			for name := range members {
