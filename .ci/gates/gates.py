@@ -1,6 +1,6 @@
 """Compares this checkout with each release in .ci/releases: gates.py [GATE...]
 
-A gate yields one line for each break. accepted/RELEASE.txt lists those that docs/compatibility.md explains.
+A gate yields one line for each break. accepted/RELEASE.txt lists exceptions, as a gate and a part of such a line.
 """
 
 import json
@@ -179,11 +179,21 @@ def typescript(old: Version, new: Version) -> Iterator[str]:
         yield from run("node", after / "dist/tests/exports.js", f"{work}/index.ts", after / "src/index.ts").splitlines()
 
 
+def migrations(old: Version, new: Version) -> Iterator[str]:
+    if not (old.source / "migrations/rights.sql").exists():
+        return  # format 1 is converted, not migrated
+    for file in old.source.glob("migrations/[0-9]*.sql"):
+        current = new.source / "migrations" / file.name
+        if not current.exists() or current.read_bytes() != file.read_bytes():
+            yield f"{file.name}: changed"
+
+
 GATES: dict[str, Callable[[Version, Version], Iterable[str]]] = {
     "go": go,
     "openapi": openapi,
     "cli": cli,
     "sql": sql,
+    "migrations": migrations,
     "python": python,
     "typescript": typescript,
 }
@@ -195,8 +205,8 @@ def passes(release: str, gate: str) -> bool:
     lines = file.read_text().splitlines() if file.exists() else []
     accepted = tuple(line.removeprefix(f"{gate} ") for line in lines if line.startswith(f"{gate} "))
     found = sorted(set(GATES[gate](Version(source, source / "leat"), Version(ROOT, ROOT / "bin/leat"))))
-    errors = [line for line in found if not line.startswith(accepted)]
-    errors += [f"{one} is accepted, but does not occur" for one in accepted if not any(f.startswith(one) for f in found)]
+    errors = [line for line in found if not any(one in line for one in accepted)]
+    errors += [f"{one} is accepted, but does not occur" for one in accepted if not any(one in line for line in found)]
     print(f"{'FAILED' if errors else 'passed'}: {gate} against {release}", *errors, sep="\n    ", flush=True)
     return not errors
 

@@ -11,6 +11,7 @@ import (
 	"log"
 	"os"
 	"reflect"
+	"regexp"
 	"strings"
 
 	"golang.org/x/exp/apidiff"
@@ -28,13 +29,16 @@ func main() {
 	}
 	for _, change := range apidiff.Changes(before, after).Changes {
 		if !change.Compatible {
-			fmt.Fprintln(os.Stdout, strings.NewReplacer(public, "", private, "").Replace(change.Message))
+			fmt.Fprintln(os.Stdout, strings.Replace(noise.ReplaceAllString(change.Message, ""), ").", ".", 1))
 		}
 	}
 }
 
 // These prefixes make a merged name exported or unexported.
 const public, private = "X·", "x·"
+
+// noise matches what the merge adds to a message.
+var noise = regexp.MustCompile(`^\S*module\.|` + public + "|" + private)
 
 // load returns the module in dir as one package, with names such as X·api/client.New.
 func load(dir string) (*types.Package, error) {
