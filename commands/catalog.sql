@@ -84,3 +84,12 @@ begin
     on conflict (singleton) do update set transaction = excluded.transaction where w.transaction <> excluded.transaction;
 end
 $$;
+
+-- Returns the name of a channel, for the results of leat_core.change_catalog. Being volatile, it also
+-- sees channels that were declared after the calling statement began.
+create function leat_core.current_name(channel integer) returns text
+language plpgsql volatile strict set search_path = '' set enable_seqscan = off as $$
+begin
+    return (select c.name from leat.channels c where c.id = channel);
+end
+$$;

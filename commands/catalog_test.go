@@ -16,8 +16,10 @@ func TestChangeIsAllOrNothing(t *testing.T) {
 	old := b.declare("q", commands.Standard, commands.PolicyPatch{})
 	results, err := b.Change(ctx, "ann", commands.DeleteChannel{Name: "q"},
 		commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "q"}}, commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "r"}},
-		commands.DeclareLink{Spec: commands.LinkSpec{Source: "q", Target: "r"}})
+		commands.DeclareLink{Spec: commands.LinkSpec{Source: "q", Target: "r"}},
+		commands.AlterChannel{Name: "q", Patch: commands.PolicyPatch{DeadLetterTo: new("r")}})
 	require.NoError(t, err)
+	require.Equal(t, "r", results[4].Channel.Policy.DeadLetterTo)
 	require.True(t, results[1].Created)
 	require.Equal(t, "r", results[3].Link.Target)
 	b.publishTexts("q", "", "1", "2")

@@ -56,14 +56,16 @@ type ChannelSpec struct {
 	Durable *eventstore.DurableStream // of a new stream
 }
 
-// channelColumns are the columns that channelFields reads.
+// channelColumns are the columns that channelFields reads. The last one finds a dead-letter channel
+// that the same command has declared, which policy.SelectList cannot see.
 const channelColumns = `c.id, c.name, c.kind,
     case when c.kind = 'queue' then c.mode else '' end, case when c.kind = 'exchange' then c.mode else '' end,
     ` + policy.SelectList + `,
-    c.declared_at, leat_core.epoch_of(c.id, c.epoch), c.amqp`
+    c.declared_at, leat_core.epoch_of(c.id, c.epoch), c.amqp, coalesce(leat_core.current_name(c.dead_letter_to), '')`
 
 func channelFields(c *Channel) []any {
-	return slices.Concat([]any{&c.ID, &c.Name, &c.Kind, &c.Mode, &c.Type}, policy.Targets(&c.Policy), []any{&c.DeclaredAt, &c.Epoch, &c.AMQP})
+	return slices.Concat([]any{&c.ID, &c.Name, &c.Kind, &c.Mode, &c.Type}, policy.Targets(&c.Policy),
+		[]any{&c.DeclaredAt, &c.Epoch, &c.AMQP, &c.Policy.DeadLetterTo})
 }
 
 // DeclareChannel makes a channel, or finds it with the same settings. If the channel exists

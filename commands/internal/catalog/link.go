@@ -61,8 +61,7 @@ type LinkPatch struct {
 }
 
 // linkColumns are the columns of a link l that linkFields reads.
-const linkColumns = `l.id, (select c.name from leat.channels c where c.id = l.source_id),
-    (select c.name from leat.channels c where c.id = l.target_id),
+const linkColumns = `l.id, leat_core.current_name(l.source_id), leat_core.current_name(l.target_id),
     l.match, l.pattern, l.headers, coalesce(l.header_mode, ''), l.rewrite_key, l.enabled, l.declared_at`
 
 func linkFields(l *Link) []any {
