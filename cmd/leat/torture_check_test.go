@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/stretchr/testify/require"
@@ -152,7 +153,9 @@ func (t *torture) check() {
 	l := &logCheck{torture: t, messages: map[int64]*logged{}, lanes: map[string][]int64{}, fates: map[string]fate{}}
 	for event, err := range c.StreamEvents(context.WithoutCancel(t.Context()), client.EventsFilter{}) {
 		require.NoError(t, err)
-		l.take(event)
+		if !strings.HasPrefix(event.Channel, scratchPrefix) {
+			l.take(event)
+		}
 	}
 	l.finish()
 }

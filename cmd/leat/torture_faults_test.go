@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/api"
+	"leat/eventstore"
 	"leat/migrations/dbtest"
 )
 
@@ -29,7 +30,7 @@ type fault struct {
 var tortureFaults = []fault{
 	{"kill a broker", func(t *torture, r *rand.Rand) { t.brokers[r.IntN(len(t.brokers))].end(syscall.SIGKILL) }},
 	{"stop a broker properly", func(t *torture, r *rand.Rand) { t.brokers[r.IntN(len(t.brokers))].end(syscall.SIGTERM) }},
-	{"freeze a broker", (*torture).freezeBroker},
+	{"freeze a broker", func(t *torture, r *rand.Rand) { t.freezeBroker(r, 2*aWhile(r)) }},
 	{"kill PostgreSQL", (*torture).killPostgres},
 	{"freeze sessions of PostgreSQL", (*torture).freezeSessions},
 	{"terminate sessions of PostgreSQL", (*torture).terminateSessions},
@@ -47,14 +48,19 @@ var silentDatabase = fault{"silence the connections to PostgreSQL", func(t *tort
 	t.database.Speak()
 }}
 
+// longFreeze lasts until the other brokers count the frozen one as dead, and PostgreSQL has ended its open transactions.
+var longFreeze = fault{"freeze a broker until it counts as dead", func(t *torture, r *rand.Rand) {
+	t.freezeBroker(r, eventstore.BrokerLife+4*aWhile(r))
+}}
+
 // breakThings does each kind of fault, in random order and two at a time. Long runs do
-// each three times, and silence the database.
+// each three times, and add the slow ones.
 func (t *torture) breakThings() {
 	t.Helper()
 	r := t.random("faults")
 	plan := slices.Clone(tortureFaults)
 	if *tortureTime > 0 {
-		plan = append(slices.Repeat(plan, 3), silentDatabase)
+		plan = append(slices.Repeat(plan, 3), silentDatabase, longFreeze)
 	}
 	r.Shuffle(len(plan), func(i, j int) { plan[i], plan[j] = plan[j], plan[i] })
 	next := make(chan fault)
@@ -67,6 +73,9 @@ func (t *torture) breakThings() {
 				f.do(t, r)
 				t.note(f.name + " is over")
 				pauseFor(t.Context(), rand.N(time.Second))
+				if *tortureTime > 0 && r.IntN(2) == 0 {
+					t.awaitTraffic()
+				}
 			}
 		})
 	}
@@ -76,6 +85,21 @@ func (t *torture) breakThings() {
 	}
 	close(next)
 	breakers.Wait()
+}
+
+// awaitTraffic gives the brokers a limited time to deliver again. On a slow machine, faults would otherwise mostly hit
+// brokers that are still starting.
+func (t *torture) awaitTraffic() {
+	delivered := func() int {
+		t.answers.mu.Lock()
+		defer t.answers.mu.Unlock()
+		return len(t.answers.receipts)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 2*callWithin)
+	defer cancel()
+	for before := delivered(); ctx.Err() == nil && delivered() < before+100; {
+		pauseFor(ctx, 50*time.Millisecond)
+	}
 }
 
 func (t *torture) note(text string) {
@@ -92,13 +116,13 @@ func aWhile(r *rand.Rand) time.Duration {
 	return 200*time.Millisecond + time.Duration(r.Int64N(int64(2*time.Second)))
 }
 
-func (t *torture) freezeBroker(r *rand.Rand) {
+func (t *torture) freezeBroker(r *rand.Rand, d time.Duration) {
 	p := t.brokers[r.IntN(len(t.brokers))].current()
 	if p.ended() {
 		return
 	}
 	_ = p.cmd.Process.Signal(syscall.SIGSTOP) // it may have ended
-	pauseFor(t.Context(), 2*aWhile(r))
+	pauseFor(t.Context(), d)
 	_ = p.cmd.Process.Signal(syscall.SIGCONT)
 }
 
@@ -188,11 +212,12 @@ type node struct {
 }
 
 // newNode starts a broker, and keeps it running until the end of the test.
-func newNode(t *testing.T, database string, projections bool) *node {
+func newNode(t *testing.T, database string, flags ...string) *node {
 	t.Helper()
 	b := &node{way: dbtest.NewProxy(t, "tcp", "127.0.0.1:1"), amqp: dbtest.NewProxy(t, "tcp", "127.0.0.1:1")}
 	ctx, cancel := context.WithCancel(t.Context())
-	args := []string{"serve", "--listen", "127.0.0.1:0", "--amqp", "127.0.0.1:0", "--database-url", database, "--seal", "500ms", fmt.Sprintf("--projections=%v", projections)}
+	args := []string{"serve", "--listen", "127.0.0.1:0", "--amqp", "127.0.0.1:0", "--database-url", database, "--seal", "500ms"}
+	args = append(args, flags...)
 	b.process = startProcess(t, args...)
 	var keeper sync.WaitGroup
 	keeper.Go(func() {

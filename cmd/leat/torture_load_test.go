@@ -384,6 +384,15 @@ func (t *torture) drained() {
 			}
 			counts = fmt.Sprintf("%+v", *c.Counts)
 			return c.Counts.Ready+c.Counts.Delayed+c.Counts.InFlight+c.Counts.Dead == 0
-		}, 2*patience, 100*time.Millisecond, sight(func() string { return queue + " does not become empty: " + counts }))
+		}, 2*patience, 100*time.Millisecond, sight(func() string { return queue + " does not become empty: " + counts + "\n" + t.oldest(queue) }))
 	}
+}
+
+// oldest is the history of the oldest message in a queue.
+func (t *torture) oldest(queue string) string {
+	var id int64
+	if err := t.pool.QueryRow(t.Context(), `select min(message_id) from leat.queue_messages where channel = $1`, queue).Scan(&id); err != nil {
+		return err.Error()
+	}
+	return t.history(id)
 }

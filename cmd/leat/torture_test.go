@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api/client"
+	"leat/eventstore/pgsession"
 	"leat/migrations/dbtest"
 	"leat/migrations/pgserver"
 )
@@ -31,6 +32,7 @@ var (
 //	clients ─▶ a proxy for each broker ─▶ brokers ─▶ a proxy ─▶ PostgreSQL
 //
 // torture_load_test.go publishes and consumes, torture_streams_test.go reads the stream,
+// torture_topology_test.go declares, binds and deletes, torture_log_test.go follows the log,
 // torture_faults_test.go has the faults, and torture_check_test.go holds all answers
 // against the log.
 type torture struct {
@@ -72,8 +74,7 @@ func TestTorture(t *testing.T) {
 		name := fmt.Sprintf("SEED=%d", seed)
 		fmt.Fprintf(t.Output(), "make torture %s\n", name)
 		if !t.Run(name, func(t *testing.T) {
-			// A kill of processes loses nothing that was written.
-			h := newTorture(t, seed, dbtest.Cluster(t, map[string]string{"fsync": "off"}))
+			h := newTorture(t, seed, randomServer(t, seed))
 			h.run(h.breakThings)
 		}) {
 			return
@@ -88,8 +89,9 @@ func newTorture(t *testing.T, seed uint64, servers ...*pgserver.Server) *torture
 	t.Helper()
 	h := &torture{T: t, seed: seed, calm: make(chan struct{}), answers: newAnswers(), postgres: servers[0]}
 	both := eitherOf(t, servers...)
-	var err error
-	h.pool, err = pgxpool.New(t.Context(), both)
+	config, err := pgsession.Parse(both)
+	require.NoError(t, err)
+	h.pool, err = pgxpool.NewWithConfig(t.Context(), config.Pool)
 	require.NoError(t, err)
 	t.Cleanup(h.pool.Close)
 	network, address := addressOf(t, h.postgres)
@@ -101,7 +103,7 @@ func newTorture(t *testing.T, seed uint64, servers ...*pgserver.Server) *torture
 		if len(servers) > 1 && i == 0 {
 			h.standby, url = servers[1], both
 		}
-		b := newNode(t, url, i == 0)
+		b := newNode(t, url, fmt.Sprint("--projections=", i == 0), fmt.Sprint("--durable-views=", seed%3 == 0))
 		h.brokers = append(h.brokers, b)
 		c, err := client.New("http://"+b.way.Addr(), client.Options{Client: fmt.Sprint("client of broker ", i)})
 		require.NoError(t, err)
@@ -128,11 +130,13 @@ func (t *torture) run(faults func()) {
 			t.Logf("the same choices again: make torture SEED=%d\nfaults:\n  %s", t.seed, strings.Join(t.faults, "\n  "))
 		}
 	})
+	churn := t.startChurn(publishing, &publishers)
 	t.publishers(publishing, &publishers)
 	publishers.Go(func() { t.erase(publishing) })
 	t.consumers(reading, &readers)
 	tail := t.startTail(&readers)
 	group := t.startGroup(reading, &readers)
+	log := t.followLog(reading, &readers)
 
 	faults()
 	stopPublishing()
@@ -143,11 +147,14 @@ func (t *torture) run(faults func()) {
 	tail.finish()
 	group.finish()
 	t.drained() // nothing came since
+	log.finish()
 	stopReading()
 	readers.Wait()
 	t.check()
 	tail.check()
 	group.check()
+	log.check()
+	churn.check()
 }
 
 // random is for one worker. It draws the same numbers for the same seed.
