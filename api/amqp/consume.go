@@ -172,7 +172,7 @@ func (c *consumer) push(from *commands.Consumer) error {
 				receipts[i] = unsent[i].receipt.String()
 			}
 			ahead = 0
-			err := c.connection.patiently(func(ctx context.Context) error { _, err := from.Release(ctx, receipts); return err })
+			err := c.connection.retrySettle(func(ctx context.Context) error { _, err := from.Release(ctx, receipts); return err })
 			if err != nil || c.life.Err() != nil {
 				return err
 			}

@@ -203,9 +203,13 @@ func (s *source) settle(all []settling) {
 		by[one.how] = append(by[one.how], one)
 	}
 	for how, list := range by {
+		retry := s.connection.retrySettle
+		if how == acked { // their batch has a deadline of its own
+			retry = s.connection.patiently
+		}
 		for len(list) > 0 {
 			n := min(len(list), mostReceipts)
-			err := s.connection.patiently(func(ctx context.Context) error { return s.apply(ctx, how, list[:n]) })
+			err := retry(func(ctx context.Context) error { return s.apply(ctx, how, list[:n]) })
 			if err != nil && !isCode(err, eventstore.ChannelNotFound) { // a deleted queue has no messages
 				s.connection.server.Logger.Warn("settle deliveries of an AMQP client: they are delivered again when their lease ends",
 					"queue", s.queue, "messages", n, "error", err)
@@ -213,6 +217,16 @@ func (s *source) settle(all []settling) {
 			list = list[n:]
 		}
 	}
+}
+
+// retrySettle is patiently with a deadline for each attempt. A settlement that hung on a silent database connection
+// would keep its messages in flight for ever, because their leases are still being extended.
+func (c *connection) retrySettle(settle func(context.Context) error) error {
+	return c.patiently(func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, workWithin)
+		defer cancel()
+		return settle(ctx)
+	})
 }
 
 func (s *source) apply(ctx context.Context, how how, list []settling) error {

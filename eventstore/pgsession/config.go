@@ -51,6 +51,8 @@ func ParseStandby(url string) (*Config, error) {
 	}
 	// Connections that were opened together must not expire together: each new session has to plan the functions again.
 	pool.MaxConnLifetimeJitter = cmp.Or(pool.MaxConnLifetimeJitter, pool.MaxConnLifetime)
+	// An idle connection that has gone silent must not block a caller without a deadline.
+	pool.PingTimeout = cmp.Or(pool.PingTimeout, connectWithin)
 	pool.BeforeConnect = func(_ context.Context, config *pgx.ConnConfig) error {
 		c.adapt(config)
 		return nil
