@@ -14,7 +14,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	bridge "go.opentelemetry.io/contrib/bridges/prometheus"
 	"go.opentelemetry.io/otel/attribute"
-	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/sdk/metric"
 	"go.opentelemetry.io/otel/sdk/metric/metricdata"
 	"go.opentelemetry.io/otel/sdk/resource"
@@ -31,8 +30,6 @@ type telemetry struct {
 	metrics *prometheus.Registry
 	traces  *commands.Traces // nil if they are not exported
 	stops   []func(context.Context) error
-
-	propagator propagation.TextMapPropagator
 }
 
 func newTelemetry(ctx context.Context, config Config) (*telemetry, error) {
@@ -85,7 +82,7 @@ func (t *telemetry) exportTraces(ctx context.Context, env otelEnv, about *resour
 	provider := trace.NewTracerProvider(options...)
 	t.stops = append(t.stops, provider.Shutdown)
 	t.traces = commands.NewTraces(provider.Tracer("leat"))
-	t.propagator, err = env.propagator()
+	t.traces.Propagator, err = env.propagator()
 	return err
 }
 

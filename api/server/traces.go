@@ -18,7 +18,7 @@ func (t *telemetry) handler(next http.Handler) http.Handler {
 		return next
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		next.ServeHTTP(w, r.WithContext(t.propagator.Extract(r.Context(), propagation.HeaderCarrier(r.Header))))
+		next.ServeHTTP(w, r.WithContext(t.traces.Propagator.Extract(r.Context(), propagation.HeaderCarrier(r.Header))))
 	})
 }
 

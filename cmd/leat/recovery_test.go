@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kfake"
 
 	"leat/api"
 	"leat/api/client"
@@ -100,11 +101,17 @@ func TestRecoveryUnderRunningBroker(t *testing.T) {
 			*list = append(*list, s)
 		}
 	}
+	kafka, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "copy"))
+	require.NoError(t, err)
+	defer kafka.Close()
+	p.leat("mirror", "declare", "copy", "--stream", "flow", "--to", "kafka://"+kafka.ListenAddrs()[0]+"/copy")
+	mirror := mirroring{process: p, end: 2}
 	setBack := snapshot(t, server)
 	publish("flow", "2")
 	for _, s := range ahead {
 		s.await(t, 2)
 	}
+	mirror.caughtUp()
 	last := value[api.Status](p, "status").LastPosition
 
 	setBack(true)
@@ -116,6 +123,7 @@ func TestRecoveryUnderRunningBroker(t *testing.T) {
 	for _, s := range intact {
 		s.await(t, 2)
 	}
+	require.Len(t, mirror.records(kafka), 3, "the mirror has the lost message and its successor")
 	for _, channel := range []string{"", "flow"} {
 		var kinds []string
 		for e, err := range c.StreamEvents(t.Context(), client.EventsFilter{From: last + 1, Channel: channel, Follow: true}) {

@@ -22,6 +22,9 @@ import (
 // and recovered messages keep their headers. So all spans about them have a link to that span. A nil
 // *Traces makes no spans.
 type Traces struct {
+	// Propagator reads and writes the trace context in headers. Default: W3C Trace Context. Set it before the first span.
+	Propagator propagation.TextMapPropagator
+
 	tracer trace.Tracer
 
 	mu         sync.Mutex
@@ -31,7 +34,7 @@ type Traces struct {
 
 // NewTraces makes a Traces.
 func NewTraces(tracer trace.Tracer) *Traces {
-	return &Traces{tracer: tracer, publishers: map[eventstore.Receipt]trace.SpanContext{}}
+	return &Traces{Propagator: propagation.TraceContext{}, tracer: tracer, publishers: map[eventstore.Receipt]trace.SpanContext{}}
 }
 
 // rememberedReceipts is how many messages in flight have their publisher remembered, so that a settlement
@@ -52,7 +55,7 @@ func StartPublish(ctx context.Context, t *Traces, channel string, headers []*jso
 		untraced []*json.RawMessage
 	)
 	for _, h := range headers {
-		if publisher := publisherOf(*h); publisher.IsValid() {
+		if publisher := t.publisherOf(*h); publisher.IsValid() {
 			links = append(links, trace.Link{SpanContext: publisher})
 		} else {
 			untraced = append(untraced, h)
@@ -60,7 +63,7 @@ func StartPublish(ctx context.Context, t *Traces, channel string, headers []*jso
 	}
 	ctx, span := t.start(ctx, "publish", "send", trace.SpanKindProducer, channel, time.Now(), links, len(headers))
 	for _, h := range untraced {
-		*h = withPublisher(ctx, *h)
+		*h = t.withPublisher(ctx, *h)
 	}
 	return ctx, func(err error) { end(span, err) }
 }
@@ -72,7 +75,7 @@ func (t *Traces) Receive(ctx context.Context, channel string, began time.Time, m
 	}
 	links := make([]trace.Link, 0, len(messages))
 	for _, m := range messages {
-		publisher := publisherOf(m.Headers)
+		publisher := t.publisherOf(m.Headers)
 		if !publisher.IsValid() {
 			continue
 		}
@@ -152,24 +155,29 @@ func (t *Traces) forget(receipts []eventstore.Receipt) (links []trace.Link) {
 }
 
 // publisherOf returns the span that the headers of a message name.
-func publisherOf(headers json.RawMessage) trace.SpanContext {
-	if !bytes.Contains(headers, []byte("traceparent")) {
+func (t *Traces) publisherOf(headers json.RawMessage) trace.SpanContext {
+	if _, w3c := t.Propagator.(propagation.TraceContext); len(headers) == 0 || w3c && !bytes.Contains(headers, []byte("traceparent")) {
 		return trace.SpanContext{}
 	}
 	var carrier map[string]any
 	if json.Unmarshal(headers, &carrier) != nil {
 		return trace.SpanContext{}
 	}
-	parent, _ := carrier["traceparent"].(string)
-	state, _ := carrier["tracestate"].(string)
-	remote := propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{"traceparent": parent, "tracestate": state})
-	return trace.SpanContextFromContext(remote)
+	texts := propagation.HeaderCarrier{}
+	for name, value := range carrier {
+		if text, ok := value.(string); ok {
+			texts.Set(name, text)
+		}
+	}
+	return trace.SpanContextFromContext(t.Propagator.Extract(context.Background(), texts))
 }
 
 // withPublisher adds the span of ctx to headers, which are a JSON object, or nothing.
-func withPublisher(ctx context.Context, headers json.RawMessage) json.RawMessage {
+func (t *Traces) withPublisher(ctx context.Context, headers json.RawMessage) json.RawMessage {
 	carrier := propagation.MapCarrier{}
-	propagation.TraceContext{}.Inject(ctx, carrier)
+	if t.Propagator.Inject(ctx, carrier); len(carrier) == 0 {
+		return headers
+	}
 	var all map[string]json.RawMessage
 	if len(headers) > 0 && json.Unmarshal(headers, &all) != nil {
 		return headers
