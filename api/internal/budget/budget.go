@@ -1,0 +1,103 @@
+// Package budget bounds the memory of input that the broker has begun to read and not yet stored.
+//
+// A broker has one Pool. Each HTTP request, WebSocket frame and AMQP connection has an Account, which is charged before
+// memory is allocated. A charge is one atomic operation and never waits, so accounts cannot deadlock.
+//
+// The more an account holds, the earlier it is refused: bulk input may fill three quarters of the pool, medium input
+// all of it, and small input a reserve on top. So ordinary clients continue while large ones are held back.
+package budget
+
+import (
+	"sync/atomic"
+	"time"
+
+	"leat/eventstore"
+)
+
+// Sizes in bytes.
+const (
+	Default = 96 << 20  // of a pool
+	Small   = 256 << 10 // an account up to this size may use the reserve
+	Message = 512       // charge for the structures of a message, in addition to its bytes
+)
+
+// ErrExhausted is the error of a charge that does not fit.
+var ErrExhausted = &eventstore.Error{
+	Code: eventstore.Overloaded, Index: -1, RetryAfter: time.Second,
+	Message: "The broker's input budget is exhausted. Nothing of this request was stored; try again.",
+}
+
+// Pool is the budget of a broker.
+type Pool struct {
+	size int64
+	used atomic.Int64
+}
+
+// New returns a pool of size bytes, or of Default for 0.
+func New(size int64) *Pool {
+	if size == 0 {
+		size = Default
+	}
+	return &Pool{size: size}
+}
+
+// Used returns the sum of all charges.
+func (p *Pool) Used() int64 { return p.used.Load() }
+
+// Share returns the budget of one account. An account is never charged more, so that any valid request fits a quiet
+// broker. A caller whose input has no other limit must refuse what exceeds it.
+func (p *Pool) Share() int64 { return p.size / 2 }
+
+// Account returns an empty account.
+func (p *Pool) Account() Account { return Account{pool: p} }
+
+// Account is what one client holds of a pool. It is not safe for concurrent use.
+type Account struct {
+	pool *Pool
+	held int64
+}
+
+// Held returns the bytes that were taken and not released.
+func (a *Account) Held() int64 { return a.held }
+
+// Take charges n bytes, or returns ErrExhausted.
+func (a *Account) Take(n int64) error { return a.take(n, a.held+n > a.pool.size/16) }
+
+// TakeBulk is Take for input that the client may leave open indefinitely.
+func (a *Account) TakeBulk(n int64) error { return a.take(n, true) }
+
+func (a *Account) take(n int64, bulk bool) error {
+	ceiling := a.pool.size
+	if a.held+n <= Small {
+		ceiling += ceiling / 4
+	} else if bulk {
+		ceiling -= ceiling / 4
+	}
+	for charge := a.charge(n); charge > 0; {
+		used := a.pool.used.Load()
+		if used+charge > ceiling {
+			return ErrExhausted
+		}
+		if a.pool.used.CompareAndSwap(used, used+charge) {
+			break
+		}
+	}
+	a.held += n
+	return nil
+}
+
+// charge returns what a change of n bytes means for the pool.
+func (a *Account) charge(n int64) int64 {
+	return min(a.held+n, a.pool.Share()) - min(a.held, a.pool.Share())
+}
+
+// Release returns n bytes.
+func (a *Account) Release(n int64) {
+	if n > 0 {
+		a.pool.used.Add(a.charge(-n))
+		a.held -= n
+	}
+}
+
+// Close returns everything. The account can be used again.
+func (a *Account) Close() { a.Release(a.held) }

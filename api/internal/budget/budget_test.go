@@ -1,0 +1,52 @@
+package budget_test
+
+import (
+	"bytes"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api/internal/budget"
+)
+
+func TestLargeAccountsLeaveRoomForSmallerOnes(t *testing.T) {
+	t.Parallel()
+	pool := budget.New(64 << 20)
+	fill := func(size int64) (n int) {
+		for new(pool.Account()).Take(size) == nil {
+			n++
+		}
+		return n
+	}
+	require.Equal(t, 6, fill(8<<20))
+	require.ErrorIs(t, new(pool.Account()).TakeBulk(1<<20), budget.ErrExhausted)
+	require.Equal(t, 16, fill(1<<20))
+	require.Equal(t, 64, fill(budget.Small))
+}
+
+func TestAnyRequestFitsAQuietPool(t *testing.T) {
+	t.Parallel()
+	pool, body := budget.New(1<<20), bytes.Repeat([]byte("abc"), 1<<20)
+	first, second := pool.Account(), pool.Account()
+	for _, size := range []int64{-1, int64(len(body))} {
+		got, err := first.ReadAll(bytes.NewReader(body), size)
+		require.NoError(t, err)
+		require.Equal(t, body, got)
+		_, err = second.ReadAll(bytes.NewReader(body), size)
+		require.ErrorIs(t, err, budget.ErrExhausted)
+		first.Release(100)
+		first.Close()
+		second.Close()
+		require.Zero(t, pool.Used())
+	}
+}
+
+func BenchmarkCharge(b *testing.B) {
+	account := budget.New(0).Account()
+	for b.Loop() {
+		if err := account.Take(1000); err != nil {
+			b.Fatal(err)
+		}
+		account.Close()
+	}
+}

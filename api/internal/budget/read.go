@@ -1,0 +1,32 @@
+package budget
+
+import (
+	"io"
+)
+
+// ReadAll reads r to its end, and charges the buffer before it grows. size is the announced length, or -1. The caller
+// limits both.
+func (a *Account) ReadAll(r io.Reader, size int64) ([]byte, error) {
+	if size < 0 {
+		size = 511
+	}
+	if err := a.Take(size); err != nil {
+		return nil, err
+	}
+	data := make([]byte, 0, size+1) // room to see the end
+	for {
+		n, err := r.Read(data[len(data):cap(data)])
+		data = data[:len(data)+n]
+		switch {
+		case err == io.EOF: // a wrapped EOF is a truncated input
+			return data, nil
+		case err != nil:
+			return nil, err
+		case len(data) == cap(data):
+			if err := a.Take(int64(len(data))); err != nil {
+				return nil, err
+			}
+			data = append(make([]byte, 0, 2*len(data)), data...)
+		}
+	}
+}

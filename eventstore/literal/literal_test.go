@@ -1,0 +1,102 @@
+package literal_test
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"time"
+	_ "time/tzdata"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/eventstore/literal"
+)
+
+// check parses each key. Its value is the printed result, or ! and a part of the error.
+func check[T any](t *testing.T, parse func(string) (T, error), cases map[string]string) {
+	t.Helper()
+	for text, want := range cases {
+		got, err := parse(text)
+		if cause, refused := strings.CutPrefix(want, "!"); refused {
+			require.ErrorContains(t, err, cause, text)
+			continue
+		}
+		require.NoError(t, err, text)
+		require.Equal(t, want, fmt.Sprint(got), text)
+	}
+}
+
+func TestQuantities(t *testing.T) {
+	t.Parallel()
+	check(t, literal.Duration, map[string]string{
+		"0": "0s", "7d": "168h0m0s", "1.5D": "36h0m0s", "1w 1d12h": "204h0m0s", " 1 hour 30 min ": "1h30m0s", "010d": "240h0m0s",
+		"-1d": "-24h0m0s", "P1DT5M": "24h5m0s", "30": "!unit is missing", "1h30": "!unit is missing", "1M": "!minutes or months",
+		"1y": "!vary", "P1M": "!duration", "P": "!duration", "": "!duration", "1,5h": "!comma", "999999d": "!range",
+	})
+	check(t, literal.Size, map[string]string{
+		"010": "10", "10MB": "10000000", "1.1 gb": "1100000000", "2Mi": "2097152", "08KiB": "8192", "5 bytes": "5",
+		"1.000": "!fractions", "0.0001kB": "!fractions", "1,5GB": "!comma", "1XB": "!units", "9999999TB": "!range", "1MB2": "!size",
+	})
+	check(t, literal.Int, map[string]string{"010": "10", " 09 ": "9", "-010": "-10", "01_000": "1000", "0x10": "16", "1,000": "!comma", "1.0": "!whole"})
+	check(t, literal.Float, map[string]string{".5": "0.5", "010": "10", "0,5": "!comma", "NaN": "!number", "inf": "!number"})
+}
+
+func TestWords(t *testing.T) {
+	t.Parallel()
+	check(t, literal.Bool, map[string]string{"Yes": "true", "ON": "true", "False ": "false", "0": "false", "maybe": "!true or false"})
+	require.Equal(t, []string{"a", "b c"}, literal.List(" a, b c,"))
+	require.Equal(t, "dropOldest", literal.Keyword("DROP_OLDEST", "reject", "dropOldest"))
+	require.Equal(t, "LIFO", literal.Keyword("LIFO", "fifo"))
+}
+
+func TestTimes(t *testing.T) {
+	t.Parallel()
+	check(t, literal.Zone, map[string]string{
+		"utc": "UTC", "": "UTC", "america/new york": "America/New_York", "EUROPE/ISLE_OF_MAN": "Europe/Isle_of_Man", "local": "!zone", "UTC+2": "!zone",
+	})
+	berlin, err := literal.Zone("Europe/Berlin")
+	require.NoError(t, err)
+	check(t, func(text string) (string, error) {
+		at, err := literal.Time(text, berlin)
+		return at.UTC().Format("01-02 15:04:05.9"), err
+	}, map[string]string{
+		"2030-12-02": "12-01 23:00:00", "2030/7/1 9:05": "07-01 07:05:00", "2030-07-01t10:00:01.5z": "07-01 10:00:01.5",
+		"2030-07-01 10:00 UTC": "07-01 10:00:00", "2030-07-01 10:00:00+03": "07-01 07:00:00", "2030-07-01 10:00 -0330": "07-01 13:30:00",
+		"2030-03-31 03:00": "03-31 01:00:00", "2030-03-31 01:59": "03-31 00:59:00", "2030-03-31 02:30": "!skip", "2030-10-27 02:30": "!+02:00 or +01:00",
+		"01/02/2030": "!day and month", "2030-02-30": "!no such date", "2030-07-01 10:00 CST": "!abbreviations",
+		"2030-07-01T10:00:00 02:00": "!RFC 3339", "2030-07-01-10:00": "!RFC 3339", "2030-07-01 10:00+99": "!offset",
+	})
+}
+
+func TestText(t *testing.T) {
+	t.Parallel()
+	for file, want := range map[string]string{
+		"\ufeffé": "é", "\xff\xfe\xe9\x00": "é", "\xfe\xff\x00\xe9": "é", "a": "a", "": "", "caf\xe9": "caf\xe9", "\ufeffcaf\xe9": "caf\xe9",
+	} {
+		require.Equal(t, want, string(literal.Text([]byte(file))))
+		streamed, err := io.ReadAll(literal.TextReader(strings.NewReader(file)))
+		require.NoError(t, err)
+		require.Equal(t, want, string(streamed))
+	}
+}
+
+// What is accepted means the same when it is printed and parsed again.
+func FuzzLiterals(f *testing.F) {
+	for _, seed := range []string{"1w 2.5d", "PT1H30M", "1.5 GiB", "0_10", "2030-07-01 10:00:01,5 +02:00"} {
+		f.Add(seed)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		if d, err := literal.Duration(text); err == nil {
+			check(t, literal.Duration, map[string]string{d.String(): d.String()})
+		}
+		if n, err := literal.Size(text); err == nil && n >= 0 {
+			check(t, literal.Size, map[string]string{fmt.Sprint(n, "B"): fmt.Sprintf("%d", n)})
+		}
+		if at, err := literal.Time(text, time.UTC); err == nil && at.Year() > 0 && at.Year() < 9999 {
+			again, err := literal.Time(at.UTC().Format("2006-01-02 15:04:05.999999999"), time.UTC)
+			require.NoError(t, err)
+			require.True(t, at.Equal(again))
+		}
+	})
+}

@@ -1,0 +1,49 @@
+package literal
+
+import (
+	"strings"
+)
+
+// Bool parses true, yes, on and 1, their opposites, and the initials t, f, y and n, in any case.
+func Bool(text string) (bool, error) {
+	switch strings.ToLower(strings.TrimSpace(text)) {
+	case "true", "t", "yes", "y", "on", "1":
+		return true, nil
+	case "false", "f", "no", "n", "off", "0":
+		return false, nil
+	default:
+		return false, mismatch("true or false", text, "")
+	}
+}
+
+// Reason parses a setting that is either a switch or the reason why it is on, such as a pause. It returns "" for off.
+func Reason(text string) string {
+	if on, err := Bool(text); err == nil && !on {
+		return ""
+	}
+	return text
+}
+
+// List splits text at commas. It drops the white space around items, and empty items.
+func List(text string) (items []string) {
+	for item := range strings.SplitSeq(text, ",") {
+		if item = strings.TrimSpace(item); item != "" {
+			items = append(items, item)
+		}
+	}
+	return items
+}
+
+var separators = strings.NewReplacer("-", "", "_", "", " ", "")
+
+// Keyword returns the choice that text spells, ignoring case and word separators: FIFO is fifo, and drop-oldest is
+// dropOldest. Other text is returned unchanged, for validation to refuse.
+func Keyword(text string, choices ...string) string {
+	bare := separators.Replace(text)
+	for _, choice := range choices {
+		if strings.EqualFold(bare, separators.Replace(choice)) {
+			return choice
+		}
+	}
+	return text
+}
