@@ -98,6 +98,9 @@ declare
     groups   record;
     statuses smallint[];
 begin
+    if cardinality(receipts) > 1000000 then
+        raise exception 'receipts must hold at most 1,000,000 receipts, not %', cardinality(receipts) using errcode = 'LE003', column = 'receipts';
+    end if;
     select u.receipt, u.n - 1 as index into bad
     from unnest(receipts) with ordinality u (receipt, n)
     where u.receipt is null or u.receipt !~ '^[1-9][0-9]{0,17}:[1-9][0-9]{0,17}$'

@@ -1,5 +1,27 @@
 -- Publishing from SQL, in the caller's transaction. See surface.sql.
 
+-- Reports whether headers exceed 32 KiB as text. A number such as 1e100000 is small in jsonb, so the digits of larger
+-- values are counted before they are written out.
+create function leat_core.headers_too_large(headers jsonb) returns boolean
+language plpgsql stable as $$ -- runs under its callers' settings
+declare
+    number jsonb;
+    digits integer := 0;
+begin
+    if pg_column_size(headers) > 262144 then
+        return true;
+    elsif pg_column_size(headers) > 1024 or pg_column_compression(headers) is not null then
+        for number in select jsonb_path_query(headers, 'strict $.** ? (@.type() == "number")') loop
+            digits := digits + octet_length(number::text);
+            if digits > 32768 then
+                return true;
+            end if;
+        end loop;
+    end if;
+    return octet_length(headers::text) > 32768;
+end
+$$;
+
 -- Returns what is wrong with a message, beginning with the name of the field, or null.
 create function leat_core.message_fault(
     mode text, payload bytea, key text, headers jsonb, content_type text, priority smallint, deliver_at timestamptz, expires_at timestamptz,
@@ -19,7 +41,7 @@ begin
             when jsonb_typeof(headers) <> 'object' then 'headers must be a JSON object, not of type ' || jsonb_typeof(headers)
             when jsonb_path_exists(headers, 'strict $.**{32} ? (@.type() == "object" || @.type() == "array")')
                 then 'headers must not have more than 32 levels'
-            when octet_length(headers::text) > 32768 then 'headers is larger than 32 KiB'
+            when leat_core.headers_too_large(headers) then 'headers is larger than 32 KiB'
             end);
     end if;
     if priority <> 0 or coalesce(deliver_at, expires_at) is not null then

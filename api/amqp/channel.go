@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"leat/api/amqp/internal/codec"
 )
@@ -21,6 +22,8 @@ type channel struct {
 	replies    string       // queue for direct replies, if the client has one
 	content    *publishing  // message whose content is being received
 	last       lastContent
+	charged    int64        // to the budget, for content and tx
+	progress   atomic.Int32 // of content; see stalled
 
 	mu        sync.Mutex
 	closing   bool                 // the client was told why the channel is closed, and has not answered yet
@@ -104,6 +107,9 @@ func (ch *channel) do(m codec.Method) error { //nolint:cyclop // one case for ea
 	case *codec.QueueUnbind:
 		return ch.unbind(m.Exchange, m.Queue, false, m.RoutingKey, m.Arguments, false, &codec.QueueUnbindOK{})
 	case *codec.BasicConsume:
+		if err := ch.connection.admitConsumer(); err != nil {
+			return err
+		}
 		return ch.consume(m)
 	case *codec.BasicCancel:
 		return ch.cancel(m)
@@ -167,6 +173,7 @@ func (ch *channel) sources() (all []*source) {
 
 // fail closes the channel for a reason. The client has to confirm that.
 func (ch *channel) fail(f *fault) {
+	ch.discharge()
 	ch.mu.Lock()
 	closing := ch.closing
 	ch.closing = true
@@ -239,7 +246,8 @@ func (ch *channel) commit() error {
 	if ch.tx == nil {
 		return refuse(preconditionFailed, "channel is not transactional")
 	}
-	done := ch.tx
+	done := *ch.tx
+	defer ch.discharge()
 	ch.connection.pending.published = done.published
 	ch.connection.flush()
 	for _, p := range done.published {
@@ -262,6 +270,7 @@ func (ch *channel) rollback() error {
 	if ch.tx == nil {
 		return refuse(preconditionFailed, "channel is not transactional")
 	}
+	ch.discharge()
 	ch.forgetSettled()
 	return ch.reply(false, &codec.TxRollbackOK{})
 }

@@ -14,6 +14,7 @@ import (
 
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
+	"leat/api/internal/budget"
 	"leat/eventstore"
 	"leat/eventstore/supervise"
 )
@@ -44,6 +45,7 @@ type connection struct {
 	reused   codec.Method
 	channels map[uint16]*channel // changes under mu, because hold reads it
 	pending  pending
+	account  budget.Account // of pending, uncommitted and unfinished messages
 
 	// These are set before the first channel opens.
 	name       string // both addresses, as RabbitMQ writes them
@@ -76,6 +78,7 @@ func newConnection(s *Server, conn net.Conn) *connection {
 		server: s, conn: conn, out: newOutput(conn), channels: map[uint16]*channel{}, targets: map[string]string{}, frameMax: mostFrame,
 		name: fmt.Sprintf("%v -> %v", conn.RemoteAddr(), conn.LocalAddr()), exclusive: map[string]eventstore.ChannelID{}, id: rand.Text(), release: func() {},
 	}
+	c.account = s.Budget.Account()
 	c.reader = codec.Reader{Source: conn, FrameMax: mostFrame}
 	c.life, c.end = context.WithCancelCause(context.Background())
 	c.work, c.endWork = context.WithCancel(context.Background())
@@ -105,6 +108,7 @@ func (c *connection) serve() {
 	c.end(err)
 	patience := time.AfterFunc(workWithin, c.endWork)
 	c.finish()
+	c.account.Close()
 	patience.Stop()
 	c.endWork()
 	c.release()
@@ -309,7 +313,7 @@ func (c *connection) cut() { _ = c.conn.SetDeadline(time.Unix(1, 0)) }
 // pending has publishes that share their transactions with what comes at the same time.
 type pending struct {
 	published []*publishing
-	bytes     int // of their bodies
+	bytes     int64 // charged to the budget
 }
 
 func (p *pending) isLarge() bool { return len(p.published) >= 2000 || p.bytes >= 4<<20 }
@@ -320,6 +324,7 @@ func (c *connection) flush() {
 	if len(published) == 0 {
 		return
 	}
+	defer c.account.Release(c.pending.bytes)
 	c.pending = pending{}
 	c.publish(published)
 	for _, p := range published {
@@ -343,6 +348,9 @@ func (c *connection) check(now time.Time) {
 			c.server.Logger.Info("an AMQP client has missed its heartbeats", "client", c.name, "interval", c.beat)
 			c.cut()
 		}
+	}
+	if c.heard.Load() != 0 && c.stalled() {
+		go c.close(refuse(connectionForced, "no frame of an unfinished message has arrived for %v", bodyStall))
 	}
 	if since(c.held.Load()) > holdEvery {
 		c.held.Store(now.UnixNano())
@@ -414,6 +422,7 @@ func (c *connection) finish() {
 }
 
 func (c *connection) forget(ch *channel) {
+	ch.discharge()
 	c.mu.Lock()
 	delete(c.channels, ch.id)
 	c.mu.Unlock()

@@ -11,6 +11,7 @@ import (
 
 // Reply codes of the specification.
 const (
+	contentTooLarge    = 311
 	noRoute            = 312
 	connectionForced   = 320
 	invalidPath        = 402
@@ -33,6 +34,7 @@ var codeNames = map[uint16]string{
 	notFound: "NOT_FOUND", resourceLocked: "RESOURCE_LOCKED", preconditionFailed: "PRECONDITION_FAILED",
 	frameError: "FRAME_ERROR", syntaxError: "SYNTAX_ERROR", commandInvalid: "COMMAND_INVALID", channelError: "CHANNEL_ERROR",
 	unexpectedFrame: "UNEXPECTED_FRAME", notAllowed: "NOT_ALLOWED", notImplemented: "NOT_IMPLEMENTED", internalError: "INTERNAL_ERROR",
+	contentTooLarge: "CONTENT_TOO_LARGE",
 }
 
 // fault is an error that a client gets. It ends the channel, or the connection.

@@ -39,6 +39,9 @@ type publishing struct {
 	fault    error
 }
 
+// bytes returns what the message counts towards the size of a request.
+func (p *publishing) bytes() int { return p.size + len(p.message.Headers) + len(p.key) }
+
 // lastContent saves work if the next message has the same properties.
 type lastContent struct {
 	properties []byte
@@ -72,17 +75,23 @@ func (ch *channel) receive(frame codec.Frame) error {
 			ch.content = nil
 			return err
 		}
+		if err := ch.admit(p); err != nil || ch.content == nil { // an earlier message may have closed the channel meanwhile
+			ch.discharge()
+			return err
+		}
 	case frame.Type == codec.FrameBody && p.begun && len(p.message.Payload)+len(frame.Payload) <= p.size:
 		if p.message.Payload == nil {
-			p.message.Payload = make([]byte, 0, min(p.size, 8*len(frame.Payload)))
+			p.message.Payload = make([]byte, 0, p.size)
 		}
 		p.message.Payload = append(p.message.Payload, frame.Payload...)
 	default:
 		return refuse(unexpectedFrame, "a frame of type %d came at the wrong place of a message", frame.Type)
 	}
 	if len(p.message.Payload) < p.size {
+		ch.progress.Store(movingBody)
 		return nil
 	}
+	ch.progress.Store(idleBody)
 	ch.content = nil
 	if ch.confirming {
 		ch.published++
@@ -102,7 +111,8 @@ func (ch *channel) receive(frame codec.Frame) error {
 		ch.tx.published = append(ch.tx.published, p)
 	} else {
 		ch.connection.pending.published = append(ch.connection.pending.published, p)
-		ch.connection.pending.bytes += p.size
+		ch.connection.pending.bytes += ch.charged
+		ch.charged = 0
 	}
 	return nil
 }
@@ -133,6 +143,9 @@ func (ch *channel) describe(p *publishing, list []byte) error {
 	}
 	p.message, p.properties, p.copies = ch.last.message, ch.last.properties, ch.last.copies
 	p.message.RoutingKey = p.key
+	if len(list)+len(p.message.Headers) > mostCached {
+		ch.last = lastContent{}
+	}
 	return nil
 }
 
@@ -186,8 +199,8 @@ func (c *connection) publish(batch []*publishing) {
 func (c *connection) store(t target, group []*publishing) {
 	for len(group) > 0 {
 		n, size := 0, 0
-		for n < len(group) && n < mostMessages && (n == 0 || size+len(group[n].message.Payload) <= mostBatch) {
-			size += len(group[n].message.Payload)
+		for n < len(group) && n < mostMessages && (n == 0 || size+group[n].bytes() <= mostBatch) {
+			size += group[n].bytes()
 			n++
 		}
 		part := group[:n]

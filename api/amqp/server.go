@@ -10,17 +10,19 @@ import (
 
 	"leat/api"
 	"leat/api/access"
+	"leat/api/internal/budget"
 	"leat/commands"
 	"leat/queries"
 )
 
-// Config has the parts of a Server. All fields but Logger and Version are required.
+// Config has the parts of a Server. All fields but Logger, Budget and Version are required.
 type Config struct {
 	Commands *commands.Broker
 	Queries  *queries.Queries
 	Access   *access.Guard
 	Streams  api.Streams
 	Logger   *slog.Logger // default: slog.Default()
+	Budget   *budget.Pool // for messages that are not stored yet; default: its own
 	ID       string       // of the broker, as in leat.brokers
 	Version  string       // of the broker
 }
@@ -40,6 +42,9 @@ type Server struct {
 func New(config Config) *Server {
 	if config.Logger == nil {
 		config.Logger = slog.Default()
+	}
+	if config.Budget == nil {
+		config.Budget = budget.New(0)
 	}
 	return &Server{Config: config, connections: map[*connection]struct{}{}}
 }

@@ -5,9 +5,13 @@ import (
 	"encoding/json"
 	"unicode/utf8"
 
+	"github.com/go-json-experiment/json/jsontext"
+
 	"leat/api"
+	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // messagesOf returns the messages of a body. A stream of JSON has one for each element of an array, and all other
@@ -20,10 +24,13 @@ func messagesOf(body []byte, contentType string) ([]commands.Message, error) {
 		return []commands.Message{{Payload: body, ContentType: contentType}}, nil
 	}
 	refusal := refuse("", "The body must be JSON, because the stream has the content type %s.", contentType)
-	body = bytes.Trim(body, " \t\r\n")
+	body = bytes.Trim(literal.Text(body), " \t\r\n")
 	elements := []json.RawMessage{body}
 	if bytes.HasPrefix(body, []byte("[")) {
-		if err := json.Unmarshal(body, &elements); err != nil {
+		var ok bool
+		if elements, ok = elementsOf(body); len(elements) > strict.MaxMessages {
+			return nil, strict.ErrTooManyMessages
+		} else if !ok {
 			return nil, refusal
 		}
 	}
@@ -35,6 +42,23 @@ func messagesOf(body []byte, contentType string) ([]commands.Message, error) {
 		messages[i] = commands.Message{Payload: element, ContentType: contentType}
 	}
 	return messages, nil
+}
+
+// elementsOf splits a JSON array without copying. It stops after the first element beyond the limit.
+func elementsOf(array []byte) (elements []json.RawMessage, ok bool) {
+	from := jsontext.NewDecoder(bytes.NewReader(array), strict.Any)
+	_, err := from.ReadToken()
+	for err == nil && from.PeekKind() != jsontext.KindEndArray && len(elements) <= strict.MaxMessages {
+		var value jsontext.Value
+		if value, err = from.ReadValue(); err == nil {
+			end := int(from.InputOffset())
+			elements = append(elements, array[end-len(value):end])
+		}
+	}
+	if err == nil {
+		_, err = from.ReadToken()
+	}
+	return elements, err == nil && int(from.InputOffset()) == len(array)
 }
 
 // bodyOf returns what a reader gets of messages: an array, or their bytes.

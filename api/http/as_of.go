@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/literal"
 	"leat/queries"
 )
 
@@ -32,9 +33,9 @@ func (s *server) asOf(c *call) (*queries.Moment, error) {
 	if err == nil && p > 0 {
 		m, err = s.Queries.MomentAt(c.ctx(), p)
 	} else {
-		at, bad := time.Parse(time.RFC3339Nano, text)
+		at, bad := literal.Time(text, time.UTC)
 		if bad != nil {
-			return nil, invalid("asOf", "must be a position of the log, or a time as in RFC 3339, such as 2006-01-02T15:04:05Z (write + as %%2B)")
+			return nil, invalid("asOf", "is not a position of the log, so it %v (write + as %%2B)", bad)
 		}
 		m, err = s.Queries.MomentOf(c.ctx(), at)
 	}

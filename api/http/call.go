@@ -1,14 +1,11 @@
 package httpapi
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"io"
 	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -17,6 +14,7 @@ import (
 
 	"leat/api"
 	"leat/api/access"
+	"leat/api/internal/budget"
 	"leat/api/internal/strict"
 	"leat/api/internal/wire"
 	"leat/eventstore"
@@ -29,6 +27,7 @@ type call struct {
 	params   gin.Params
 	op       operation
 	query    values
+	account  budget.Account  // memory of the body, and of what is decoded from it
 	identity access.Identity // the user whose credentials were checked; handlers run only if they are valid
 	need     access.Right    // the right that the request needs, on the channel
 	channel  string          // "" stands for all channels
@@ -80,41 +79,6 @@ func clientOf(r *http.Request) (string, error) {
 	return client, nil
 }
 
-// read reads the whole body, which may have up to limit bytes.
-func (c *call) read(limit int64) ([]byte, error) { return c.readFrom(c.r.Body, limit) }
-
-// believedLength is the most memory that a request gets before its body arrives.
-const believedLength = 64 << 10
-
-// readFrom is read for a body that counts its bytes.
-func (c *call) readFrom(body io.ReadCloser, limit int64) ([]byte, error) {
-	if c.r.Body == http.NoBody {
-		return []byte{}, nil
-	}
-	if encoding := c.r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
-		return nil, eventstore.NewError(api.UnsupportedMediaType, "The body has the Content-Encoding %q; send it without an encoding.", encoding)
-	}
-	// Content-Length may be wrong, so it reserves no more than believedLength.
-	data := bytes.NewBuffer(make([]byte, 0, min(max(c.r.ContentLength, 0), believedLength)+bytes.MinRead))
-	_, err := data.ReadFrom(&bodyReader{from: http.MaxBytesReader(c.w, body, limit), call: c})
-	if err == nil { // net/http reads on, to notice when the client disconnects
-		_ = http.NewResponseController(c.w).SetReadDeadline(time.Time{})
-	}
-	if refusal, ok := errors.AsType[*eventstore.Error](err); ok {
-		return nil, refusal
-	}
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return nil, eventstore.NewError(api.RequestTimeout, "Nothing more of the body came for %v.", c.stuck)
-	}
-	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return nil, eventstore.NewError(eventstore.PayloadTooLarge, "The body is larger than %d bytes.", limit)
-	}
-	if err != nil {
-		return nil, eventstore.NewError(eventstore.InvalidRequest, "The body ended early: %v.", err)
-	}
-	return data.Bytes(), nil
-}
-
 // bodyReader moves the read deadline while the body arrives. So a slow client may take any time,
 // but not stop.
 type bodyReader struct {
@@ -151,6 +115,9 @@ func (c *call) decode(into any) error {
 			return nil
 		}
 		return eventstore.NewError(eventstore.InvalidRequest, "The request needs a JSON body.")
+	}
+	if err := c.account.Take(strict.Cost(data)); err != nil {
+		return err
 	}
 	return strict.Decode(data, into)
 }

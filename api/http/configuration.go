@@ -89,9 +89,15 @@ func (s *server) answerPlan(c *call, apply bool) error {
 	forbidden := s.Access.Check(c.identity, access.Administer, "")
 	how.Users = forbidden == nil
 	if len(data) > 0 || c.r.Header.Get("Content-Type") != "" { // an empty file is no request for the last configuration
+		if err := c.account.Take(strict.YAMLCost(data)); err != nil {
+			return err
+		}
 		file, err := ParseConfiguration(data)
 		if err != nil {
 			return err
+		}
+		if forbidden != nil && !how.Prune { // an empty section changes nothing, so it needs no right
+			file = file.WithoutEmptySections()
 		}
 		if file.Users != nil && forbidden != nil {
 			return forbidden

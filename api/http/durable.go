@@ -1,11 +1,15 @@
 package httpapi
 
 import (
+	"bytes"
 	"net/http"
 	"time"
 
+	"leat/api"
 	"leat/api/access"
 	"leat/api/durable"
+	"leat/api/internal/budget"
+	"leat/api/internal/strict"
 )
 
 // durableRoutes returns the routes for clients of Durable Streams. The protocol describes them. OpenAPI could not, because
@@ -41,13 +45,13 @@ func allowHeaders(c *call) error {
 func (s *server) serveDurable(c *call) error {
 	request := &durable.Request{Request: c.r, Name: c.name(), Actor: c.actor}
 	if c.r.Body != http.NoBody {
-		body := &countedBody{ReadCloser: c.r.Body, held: &s.held, most: s.Publishing}
-		defer body.forget()
-		if err := body.reserve(min(max(c.r.ContentLength, 1), s.PublishBody)); err != nil {
+		var err error
+		if request.Body, err = c.read(s.PublishBody); err != nil {
 			return err
 		}
-		var err error
-		if request.Body, err = c.readFrom(body, s.PublishBody); err != nil {
+	}
+	if api.IsJSON(c.r.Header.Get("Content-Type")) { // each element of an array is a message
+		if err := c.account.Take(budget.Message * int64(min(bytes.Count(request.Body, []byte{','}), strict.MaxMessages))); err != nil {
 			return err
 		}
 	}

@@ -148,7 +148,7 @@ func kinds(q *values) (list []eventstore.Kind) {
 		return nil
 	}
 	for name := range strings.SplitSeq(q.text("kind"), ",") {
-		kind, err := eventstore.ParseKind(name)
+		kind, err := eventstore.ParseKind(strings.ToLower(strings.TrimSpace(name)))
 		if err != nil {
 			q.note("kind", "has the unknown kind %.100q; the kinds are %s", name, kindNames())
 			return nil

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/budget"
 	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
@@ -67,9 +68,7 @@ func (s *server) publish(c *call) error {
 	if c.query.err != nil {
 		return c.query.err
 	}
-	body := &countedBody{ReadCloser: c.r.Body, held: &s.held, most: s.Publishing}
-	defer body.forget()
-	p, err := s.unpack(c, body)
+	p, err := s.unpack(c)
 	if err != nil {
 		return err
 	}
@@ -94,7 +93,7 @@ func (s *server) publish(c *call) error {
 }
 
 // unpack reads the messages of a request, in any of the accepted content types.
-func (s *server) unpack(c *call, body *countedBody) (*publishBody, error) {
+func (s *server) unpack(c *call) (*publishBody, error) {
 	given := c.r.Header.Get("Content-Type")
 	media, _, err := mime.ParseMediaType(given)
 	if given != "" && err != nil {
@@ -107,12 +106,7 @@ func (s *server) unpack(c *call, body *countedBody) (*publishBody, error) {
 		return nil, eventstore.NewError(api.UnsupportedMediaType,
 			"The Content-Type says that the body is a form, as curl -d does by default. Add the header Content-Type: application/json, or the content type of the payload.")
 	}
-	// A body of unknown length counts as one byte before it is read. So if there is no room, the
-	// client gets the refusal before it writes the body.
-	if err := body.reserve(min(max(c.r.ContentLength, 1), s.PublishBody)); err != nil {
-		return nil, err
-	}
-	data, err := c.readFrom(body, s.PublishBody)
+	data, err := c.read(s.PublishBody)
 	if err != nil {
 		return nil, err
 	}
@@ -133,10 +127,14 @@ func (s *server) unpack(c *call, body *countedBody) (*publishBody, error) {
 // wrapped reports whether a body looks like a PublishRequest. Some clients, such as fetch, send JSON
 // as text/plain. The broker would store the whole request as the payload of one message.
 func wrapped(data []byte) bool {
-	var envelope struct {
-		Messages []json.RawMessage `json:"messages"`
-	}
-	return strict.Decode(data, &envelope) == nil && len(envelope.Messages) > 0
+	n := 0
+	err := strict.DecodeMessages(data, func(*json.RawMessage) error {
+		if n++; n > strict.MaxMessages {
+			return strict.ErrTooManyMessages
+		}
+		return nil
+	})
+	return err == nil && n > 0 || n > strict.MaxMessages
 }
 
 // onlyPartial refuses query parameters that are for raw payloads only.
@@ -158,29 +156,43 @@ func unpackJSON(c *call, data []byte) (*publishBody, error) {
 	if len(data) == 0 {
 		return nil, eventstore.NewError(eventstore.InvalidRequest, `The request needs a body, such as {"messages":[{"payload":{"order":1}}]}.`)
 	}
+	p, err := unpackEach(c, data, messageOf)
+	if isMalformed(err) { // each message is read alone, to find the bad ones
+		p, err = unpackEach(c, data, func(item *json.RawMessage) (commands.Message, error) { return messageFrom(*item) })
+	}
+	if isMalformed(err) {
+		err = wrapIt(err)
+	}
+	return p, err
+}
+
+func isMalformed(err error) bool {
+	return err != nil && !errors.Is(err, strict.ErrTooManyMessages) && !errors.Is(err, budget.ErrExhausted)
+}
+
+func unpackEach[T any](c *call, data []byte, convert func(*T) (commands.Message, error)) (*publishBody, error) {
 	p := &publishBody{}
-	var request api.PublishRequest
-	if strict.Decode(data, &request) == nil {
-		for i := range request.Messages {
-			if err := p.add(messageOf(&request.Messages[i])); err != nil {
-				return nil, err
-			}
+	return p, strict.DecodeMessages(data, func(item *T) error {
+		if err := p.admit(c); err != nil {
+			return err
 		}
-		return p, nil
+		return p.add(convert(item))
+	})
+}
+
+// chargeEvery is how many messages are charged to the budget at once. Smaller requests pay for their bytes only.
+const chargeEvery = 64
+
+// admit checks that the request may have one more message.
+func (p *publishBody) admit(c *call) error {
+	switch {
+	case p.size == strict.MaxMessages:
+		return strict.ErrTooManyMessages
+	case (p.size+1)%chargeEvery == 0:
+		return c.account.Take(chargeEvery * budget.Message)
+	default:
+		return nil
 	}
-	// The request has a fault. Each message is read alone, to find the bad ones.
-	var envelope struct {
-		Messages []json.RawMessage `json:"messages"`
-	}
-	if err := strict.Decode(data, &envelope); err != nil {
-		return nil, wrapIt(err)
-	}
-	for _, item := range envelope.Messages {
-		if err := p.add(messageFrom(item)); err != nil {
-			return nil, err
-		}
-	}
-	return p, nil
 }
 
 // wrapIt adds an example of a correct body to the error. New users often send only the payload.
@@ -197,7 +209,7 @@ func wrapIt(err error) error {
 // messageFrom reads one message.
 func messageFrom(item []byte) (commands.Message, error) {
 	var wire api.Message
-	if err := strict.Decode(item, &wire); err != nil {
+	if err := strict.DecodeMessage(item, &wire); err != nil {
 		return commands.Message{}, err
 	}
 	return messageOf(&wire)

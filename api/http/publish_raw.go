@@ -12,6 +12,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // rawFields has the fields of a raw message, with the names of their query parameters and headers.
@@ -50,9 +51,9 @@ var rawFields = []struct {
 }
 
 func setTime(to **time.Time, text string) error {
-	at, err := time.Parse(time.RFC3339Nano, text)
+	at, err := literal.Time(text, time.UTC)
 	if err != nil {
-		return fmt.Errorf("must be a time as in RFC 3339, such as 2006-01-02T15:04:05Z, not %.100q", text)
+		return err
 	}
 	*to = &at
 	return nil
@@ -159,10 +160,13 @@ func unpackLines(c *call, data []byte) (*publishBody, error) {
 		return nil, err
 	}
 	p := &publishBody{}
-	for line := range bytes.Lines(data) {
+	for line := range bytes.Lines(literal.Text(data)) {
 		line = bytes.Trim(line, " \t\r\n")
 		if len(line) == 0 {
 			continue
+		}
+		if err := p.admit(c); err != nil {
+			return nil, err
 		}
 		if err := p.add(messageFrom(line)); err != nil {
 			return nil, err

@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
-	"sync/atomic"
 	"time"
 
 	"github.com/gin-gonic/gin"
@@ -14,6 +13,7 @@ import (
 	"leat/api/access"
 	"leat/api/console"
 	"leat/api/durable"
+	"leat/api/internal/budget"
 	"leat/api/internal/refusals"
 	"leat/api/ws"
 	"leat/commands"
@@ -67,7 +67,8 @@ type Config struct {
 	Version     string                     // version of the broker, for the status and the document; default "dev"
 	DatabaseURL string                     // URL without the password, for the status; default: none
 	PublishBody int64                      // most bytes in a publish request; default 24 MiB, enough for 16 MiB in base64
-	Publishing  int64                      // most bytes of all publish requests without an answer; default 128 MiB
+	Publishing  int64                      // size of the default Budget; default 96 MiB
+	Budget      *budget.Pool               // for the bodies of requests in progress, shared with other transports; default: its own
 }
 
 // otherBody is the greatest size of all bodies except those of publishes. It is enough for 10,000
@@ -82,7 +83,6 @@ type server struct {
 	refusals    *refusals.Log
 	open        openAnswers
 	shared      sharedAnswers
-	held        atomic.Int64 // bytes of publish requests without an answer
 	started     time.Time
 	document    []byte // OpenAPI
 	measured    *metrics
@@ -129,8 +129,8 @@ func New(cfg Config) *Handler {
 	if cfg.PublishBody == 0 {
 		cfg.PublishBody = 24 << 20
 	}
-	if cfg.Publishing == 0 {
-		cfg.Publishing = 128 << 20
+	if cfg.Budget == nil {
+		cfg.Budget = budget.New(cfg.Publishing)
 	}
 	if cfg.Heartbeat == 0 {
 		cfg.Heartbeat = 15 * time.Second
@@ -140,7 +140,7 @@ func New(cfg Config) *Handler {
 	}
 	s := &server{Config: cfg, started: time.Now().UTC(), crossOrigin: http.NewCrossOriginProtection(), refusals: refusals.New(cfg.Logger)}
 	s.sockets = ws.New(ws.Config{
-		Streams: cfg.Streams, Queues: cfg.Commands, Logger: cfg.Logger, Heartbeat: cfg.Heartbeat, Stuck: cfg.Stuck,
+		Streams: cfg.Streams, Queues: cfg.Commands, Logger: cfg.Logger, Heartbeat: cfg.Heartbeat, Stuck: cfg.Stuck, Budget: cfg.Budget,
 	})
 	s.durable = durable.New(durable.Config{
 		Commands: cfg.Commands, Queries: cfg.Queries, Streams: cfg.Streams, Closed: cfg.Closed, Stuck: cfg.Stuck,
@@ -202,7 +202,8 @@ func (s *server) handle(r route) gin.HandlerFunc {
 	return func(c *gin.Context) {
 		info := infoOf(c.Request)
 		info.hot, info.method, info.route = r.op.hot, r.method, r.path
-		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, stuck: s.Stuck}
+		call := &call{w: c.Writer, r: c.Request, params: c.Params, op: r.op, stuck: s.Stuck, account: s.Budget.Account()}
+		defer call.account.Close()
 		call.expectBody()
 		if r.readable() {
 			s.allowOrigin(c.Writer, c.Request)

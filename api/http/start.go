@@ -1,15 +1,17 @@
 package httpapi
 
 import (
+	"strings"
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // startOf reads a place in a stream: earliest, latest, an offset or a time. "" means latest.
 func startOf(from string, epoch eventstore.Position) (eventstore.Start, error) {
 	start := eventstore.Start{Epoch: epoch}
-	switch from {
+	switch strings.ToLower(from) {
 	case "", "latest":
 		return start, nil
 	case "earliest":
@@ -20,9 +22,9 @@ func startOf(from string, epoch eventstore.Position) (eventstore.Start, error) {
 		start.Kind, start.Offset = eventstore.StartOffset, offset
 		return start, nil
 	}
-	at, err := time.Parse(time.RFC3339Nano, from)
+	at, err := literal.Time(from, time.UTC)
 	if err != nil {
-		return start, invalid("from", "must be earliest, latest, an offset, or a time as in RFC 3339 such as 2006-01-02T15:04:05Z (write + as %%2B)")
+		return start, invalid("from", "is neither earliest, latest nor an offset, so it %v (write + as %%2B)", err)
 	}
 	start.Kind, start.Time = eventstore.StartTime, at
 	return start, nil

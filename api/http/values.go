@@ -1,15 +1,16 @@
 package httpapi
 
 import (
+	"cmp"
 	"errors"
 	"net/url"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // values has the query parameters of a request. All of them are known, and only lists are given more
@@ -95,24 +96,21 @@ func (v *values) flag(name string, otherwise bool) bool {
 	if !v.has(name) {
 		return otherwise
 	}
-	switch v.text(name) {
-	case "", "true":
-		return true
-	case "false":
-		return false
-	default:
-		v.note(name, "must be true or false")
+	on, err := literal.Bool(cmp.Or(v.text(name), "true"))
+	if err != nil {
+		v.note(name, "%v", err)
 		return otherwise
 	}
+	return on
 }
 
 func (v *values) number(name string) int64 {
 	if !v.has(name) {
 		return 0
 	}
-	n, err := strconv.ParseInt(v.text(name), 10, 64)
+	n, err := literal.Int(v.text(name))
 	if err != nil {
-		v.note(name, "must be a whole number of 64 bits")
+		v.note(name, "%v", err)
 	}
 	return n
 }
@@ -132,8 +130,10 @@ func (v *values) duration(name string) time.Duration {
 	if !v.has(name) {
 		return 0
 	}
-	d, err := time.ParseDuration(v.text(name))
-	if err != nil || d <= 0 {
+	d, err := literal.Duration(v.text(name))
+	if err != nil {
+		v.note(name, "%v", err)
+	} else if d <= 0 {
 		v.note(name, "must be a duration greater than 0s, such as 250ms, 5s or 1h30m")
 	}
 	return d
@@ -157,9 +157,9 @@ func (v *values) time(name string) time.Time {
 	if !v.has(name) {
 		return time.Time{}
 	}
-	t, err := time.Parse(time.RFC3339Nano, v.text(name))
+	t, err := literal.Time(v.text(name), time.UTC)
 	if err != nil {
-		v.note(name, "must be a time as in RFC 3339, such as 2006-01-02T15:04:05Z (write + as %%2B)")
+		v.note(name, "%v (write + as %%2B)", err)
 	}
 	return t
 }

@@ -17,6 +17,7 @@ import (
 	"leat/api/access"
 	"leat/api/amqp"
 	httpapi "leat/api/http"
+	"leat/api/internal/budget"
 	"leat/api/mirrors"
 	"leat/commands"
 	"leat/eventstore"
@@ -105,8 +106,10 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	b.mirrors = &mirrors.Mirrors{
 		Commands: b.commands, Queries: reader, Streams: subscriptions, Head: b.head, Event: httpapi.EventOf, Broker: id, Logger: logger,
 	}
+	input := budget.New(config.InputBudget)
+	telemetry.metrics.MustRegister(inputGauge(input))
 	b.amqp = amqp.New(amqp.Config{
-		Commands: b.commands, Queries: reader, Access: b.access, Streams: subscriptions, Logger: logger, ID: id, Version: config.Version,
+		Commands: b.commands, Queries: reader, Access: b.access, Streams: subscriptions, Logger: logger, ID: id, Version: config.Version, Budget: input,
 	})
 	b.api = httpapi.New(httpapi.Config{
 		Commands:    b.commands,
@@ -126,6 +129,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		Closed:      b.hub.Closed,
 		RabbitMQ:    b.amqp.Management(),
 		Metrics:     telemetry.metrics,
+		Budget:      input,
 		Hosts:       config.Hosts,
 		Origins:     config.Origins,
 		Logger:      logger,
@@ -142,6 +146,7 @@ func (b *broker) newServer(handler http.Handler) *http.Server {
 	return &http.Server{
 		Handler:           handler,
 		ReadHeaderTimeout: 10 * time.Second,
+		MaxHeaderBytes:    128 << 10,
 		IdleTimeout:       2 * time.Minute,
 		ErrorLog:          slog.NewLogLogger(b.logger.Handler(), slog.LevelDebug),
 	}

@@ -45,6 +45,7 @@ type Config struct {
 	Decoder       string          // output plugin for the write-ahead log; default PostgreSQL's own, pgoutput
 	Retention     time.Duration   // how long the log keeps events at least; default for ever
 	Partition     time.Duration   // how long new events go to the same partition of the log; default a quarter of Retention, from an hour to a week
+	InputBudget   int64           // bytes of input that is being read or stored, over all transports; default 96 MiB
 	DiskBudget    int64           // bytes that the database may have; default: the disk of a private PostgreSQL, no bound for another server
 	DiskReserve   int             // percent of the disk or budget that publishes leave free, see leastReserve and mostReserve; default 5
 	Archived      bool            // with Retention: keep events that are not in an archive

@@ -9,6 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"leat/api/internal/budget"
 )
 
 // collectors returns the metrics of the parts that the HTTP API does not know.
@@ -48,4 +50,10 @@ func (b *broker) serveMetrics(ctx context.Context, address string) error {
 		return fmt.Errorf("serve metrics: %w", err)
 	}
 	return nil
+}
+
+func inputGauge(input *budget.Pool) prometheus.Collector {
+	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "leat_input_bytes", Help: "Input that is being read or stored, as charged to --input-budget.",
+	}, func() float64 { return float64(input.Used()) })
 }

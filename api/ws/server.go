@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/api/internal/budget"
 	"leat/api/internal/refusals"
 	"leat/eventstore"
 )
@@ -22,6 +23,7 @@ type Config struct {
 	Pong      time.Duration // time limit for the answer to a ping; default: 10 s
 	Stuck     time.Duration // time limit for writing a frame; default: 60 s
 	Heartbeat time.Duration // time without messages until the server sends a heartbeat; default: 15 s
+	Budget    *budget.Pool  // for frames that are being read; default: its own
 }
 
 // Server serves WebSocket connections until Shutdown.
@@ -39,6 +41,9 @@ type Server struct {
 func New(config Config) *Server {
 	if config.Logger == nil {
 		config.Logger = slog.Default()
+	}
+	if config.Budget == nil {
+		config.Budget = budget.New(0)
 	}
 	for _, d := range []struct {
 		value     *time.Duration

@@ -16,7 +16,10 @@ import (
 	"github.com/coder/websocket"
 
 	"leat/api"
+	"leat/api/internal/budget"
+	"leat/api/internal/strict"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // handler implements one kind of connection.
@@ -54,6 +57,7 @@ type session struct {
 	writing chan struct{} // the goroutine that writes holds its only place
 	stuck   *time.Timer   // time limit of the present frame; protected by writing
 	pings   pinger
+	account budget.Account // of the frame that is being read
 
 	messages, bytes, received atomic.Int64
 	closed                    api.CloseCode // the close code that close has sent
@@ -75,6 +79,7 @@ func (s *Server) serve(life context.Context, w http.ResponseWriter, r *http.Requ
 		path:    r.URL.EscapedPath(),
 		id:      w.Header().Get("X-Request-Id"),
 		cancel:  cancel,
+		account: s.config.Budget.Account(),
 		writing: make(chan struct{}, 1),
 	}
 	err := session.accept(w, r)
@@ -249,6 +254,7 @@ func (s *session) read(ctx context.Context, h handler) {
 			s.received.Add(1)
 			err = guard(func() error { return h.receive(ctx, s, kind, frame) })
 		}
+		s.account.Close()
 		if err != nil {
 			s.end(err)
 			return
@@ -264,13 +270,20 @@ func (s *session) readFrame(ctx context.Context) (kind string, frame []byte, err
 	if messageType != websocket.MessageText {
 		return "", nil, eventstore.NewError(eventstore.InvalidRequest, "Frames are text, not binary.")
 	}
-	data, err := io.ReadAll(io.LimitReader(reader, api.MaxClientFrame+1))
+	data, err := s.account.ReadAll(io.LimitReader(reader, api.MaxClientFrame+1), -1)
+	if err == nil && len(data) > budget.Small/16 {
+		err = s.account.Take(strict.Cost(data))
+	}
+	if errors.Is(err, budget.ErrExhausted) {
+		return "", nil, err
+	}
 	if err != nil {
 		return "", nil, fmt.Errorf("%w: %w", errGone, err)
 	}
 	if len(data) > api.MaxClientFrame {
 		return "", nil, eventstore.NewError(eventstore.PayloadTooLarge, "A frame may have %d bytes.", api.MaxClientFrame)
 	}
+	data = literal.Text(data)
 	kind, err = typeOf(data)
 	return kind, data, err
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
 	"net/url"
 	"slices"
 	"strconv"
@@ -15,6 +14,7 @@ import (
 
 	httpapi "leat/api/http"
 	"leat/api/server"
+	"leat/eventstore/literal"
 	"leat/replication"
 )
 
@@ -60,6 +60,8 @@ func serveCommand() *cobra.Command {
 		"when nothing needs them any more (see leat log partitions); 0: for ever")
 	flags.Var(parsed(&config.Partition, "0", parseAge), "log-partition-age", "how long new events go to the same partition of the log; "+
 		"0: a quarter of --log-retention, from an hour to a week; retention drops whole partitions, and a partition also ends when it is full")
+	flags.Var(parsed(&config.InputBudget, "96MiB", parseInputBudget), "input-budget", "how much input may be in progress, over all connections; "+
+		"one AMQP connection may use half of it")
 	flags.Var(parsed(&config.DiskBudget, "0", parseBytes), "disk-budget", "how large the database may get, such as 200GB; "+
 		"0: as large as the disk of the private PostgreSQL, or without a bound on another server")
 	flags.Var(parsed(&config.DiskReserve, "5", parsePercent), "disk-reserve", "percent of the disk, but 1 to 4 GiB, or of the budget, that must stay free; "+
@@ -69,7 +71,7 @@ func serveCommand() *cobra.Command {
 	flags.Var(parsed(&level, "info", parseLevel), "log-level", "lowest level that is logged: debug, info, warn or error; debug includes every request")
 	fromEnvironment(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
 		"data", "database-url", "direct-url", "replica-url", "tail", "decoder", "projections", "allow-origin", "allow-host",
-		"seal", "log-retention", "log-partition-age", "disk-budget", "disk-reserve", "log-retention-archived", "log-level")
+		"seal", "log-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "log-level")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		config.Durable = given(cmd, "durable-views", durable)
 		config.Idle = !*projections
@@ -83,7 +85,7 @@ func serveCommand() *cobra.Command {
 // oneOf makes a parser that accepts only these words.
 func oneOf(words ...string) func(string) (string, error) {
 	return func(text string) (string, error) {
-		if !slices.Contains(words, text) {
+		if text = literal.Keyword(text, words...); !slices.Contains(words, text) {
 			return "", fmt.Errorf("must be one of %s", strings.Join(words, ", "))
 		}
 		return text, nil
@@ -98,7 +100,7 @@ func parseIssuer(text string) (string, error) {
 }
 
 func parseLevel(text string) (level slog.Level, err error) {
-	if err = level.UnmarshalText([]byte(text)); err != nil {
+	if err = level.UnmarshalText([]byte(strings.Replace(strings.ToLower(strings.TrimSpace(text)), "warning", "warn", 1))); err != nil {
 		err = errors.New("must be one of debug, info, warn and error")
 	}
 	return level, err
@@ -106,47 +108,33 @@ func parseLevel(text string) (level slog.Level, err error) {
 
 // list makes a parser for values that are separated by commas.
 func list[T any](parse func([]string) (T, error)) func(string) (T, error) {
-	return func(text string) (T, error) { return parse(splitList(text)) }
+	return func(text string) (T, error) { return parse(literal.List(text)) }
 }
 
 // parseAge parses a duration that may be 0.
-func parseAge(text string) (time.Duration, error) {
-	age, err := time.ParseDuration(text)
-	if err != nil || age < 0 {
-		return 0, fmt.Errorf("%q is not a duration such as 1m or 720h", text)
+func parseAge(text string) (time.Duration, error) { return notNegative(literal.Duration(text)) }
+
+func parseBytes(text string) (int64, error) { return notNegative(literal.Size(text)) }
+
+func notNegative[T ~int64](value T, err error) (T, error) {
+	if value < 0 {
+		err = errors.New("must not be negative")
 	}
-	return age, nil
+	return value, err
 }
 
-// parseBytes parses a size such as 200GB. A kB has 1000 bytes.
-func parseBytes(text string) (int64, error) {
-	number, factor := text, int64(1)
-	for i, unit := range []string{"kB", "MB", "GB", "TB"} {
-		if rest, ok := strings.CutSuffix(text, unit); ok {
-			number, factor = rest, int64(math.Pow10(3*(i+1)))
-		}
+func parseInputBudget(text string) (int64, error) {
+	size, err := literal.Size(text)
+	if err == nil && (size < 32<<20 || size > 1<<40) { // half of it must hold the largest message
+		err = errors.New("must be from 32MiB to 1TiB")
 	}
-	size, err := strconv.ParseInt(number, 10, 64)
-	if err != nil || size < 0 || size > math.MaxInt64/factor {
-		return 0, fmt.Errorf("%q is not a size such as 500MB or 2TB", text)
-	}
-	return size * factor, nil
+	return size, err
 }
 
 func parsePercent(text string) (int, error) {
-	percent, err := strconv.Atoi(text)
+	percent, err := strconv.Atoi(strings.Trim(text, "% "))
 	if err != nil || percent < 1 || percent > 99 {
 		return 0, fmt.Errorf("%q is not a number from 1 to 99", text)
 	}
 	return percent, nil
-}
-
-// splitList splits a text at its commas.
-func splitList(text string) (list []string) {
-	for part := range strings.SplitSeq(text, ",") {
-		if part = strings.TrimSpace(part); part != "" {
-			list = append(list, part)
-		}
-	}
-	return list
 }

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"leat/api"
+	"leat/eventstore/literal"
 )
 
 func userCommand(c *cli) *cobra.Command {
@@ -208,7 +209,7 @@ func parseAllow(cmd *cobra.Command, texts []string) ([]api.Permission, error) {
 		if !found || channels == "" {
 			return nil, wrongUsage(cmd, "--allow %q: must be rights and a pattern of channels, such as publish,consume:orders.#", text)
 		}
-		permissions = append(permissions, api.Permission{Channels: channels, Rights: splitList(rights)})
+		permissions = append(permissions, api.Permission{Channels: strings.TrimSpace(channels), Rights: literal.List(rights)})
 	}
 	return permissions, nil
 }
@@ -225,7 +226,7 @@ func readPassword(cmd *cobra.Command) (string, error) {
 		}
 		return string(text), nil
 	}
-	line, err := bufio.NewReader(in).ReadString('\n')
+	line, err := bufio.NewReader(literal.TextReader(in)).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "", fmt.Errorf("read the password: %w", err)
 	}

@@ -1,8 +1,9 @@
 package spec
 
 import (
-	"fmt"
 	"time"
+
+	"leat/eventstore/literal"
 )
 
 // Duration is a time.Duration that is text in JSON, such as "1m30s".
@@ -16,9 +17,9 @@ func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (d *Duration) UnmarshalText(text []byte) error {
-	parsed, err := time.ParseDuration(string(text))
+	parsed, err := literal.Duration(string(text))
 	if err != nil {
-		return fmt.Errorf("must be a duration such as 250ms, 5s or 1h30m, not %.100q", text)
+		return err
 	}
 	*d = Duration(parsed)
 	return nil

@@ -3,36 +3,60 @@ package strict
 import (
 	stdjson "encoding/json"
 	"errors"
+	"reflect"
 	"unicode/utf8"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
-var options = json.JoinOptions(
-	json.RejectUnknownMembers(true),
-	json.WithUnmarshalers(json.JoinUnmarshalers(
-		json.UnmarshalFromFunc(raw),
-		json.UnmarshalFromFunc(notNull[string]),
-		json.UnmarshalFromFunc(notNull[eventstore.MessageID]),
-	)),
+var (
+	options     = optionsWith()
+	longOptions = optionsWith(json.UnmarshalFromFunc(countItems))
+	fileOptions = optionsWith(json.UnmarshalFromFunc(countItems), fileSpellings)
 )
+
+func optionsWith(more ...*json.Unmarshalers) json.Options {
+	return json.JoinOptions(
+		json.RejectUnknownMembers(true),
+		json.WithUnmarshalers(json.JoinUnmarshalers(
+			json.UnmarshalFromFunc(raw),
+			json.UnmarshalFromFunc(notNull[string]),
+			json.UnmarshalFromFunc(notNull[eventstore.MessageID]),
+			spellings,
+			json.JoinUnmarshalers(more...),
+		)),
+	)
+}
 
 // Decode reads a JSON object into the struct that v points to. The error is an
 // *eventstore.Error.
 func Decode(data []byte, v any) error {
-	_, err := decode(data, v)
+	with := options
+	if len(data) > maxItems && commas(data) >= maxItems { // counting slows every value down
+		with = longOptions
+	}
+	_, err := decode(data, v, with)
+	respell(reflect.ValueOf(v), "")
 	return err
 }
 
-// decode is Decode, and returns the place of a fault.
-func decode(data []byte, v any) (at jsontext.Pointer, err error) {
+// DecodeMessage is Decode for a message, which has neither lists nor keywords.
+func DecodeMessage(data []byte, v any) error {
+	_, err := decode(data, v, options)
+	return err
+}
+
+// decode also returns the place of a fault.
+func decode(data []byte, v any, with json.Options) (at jsontext.Pointer, err error) {
+	data = literal.Text(data)
 	if !utf8.Valid(data) {
 		return "", eventstore.NewError(eventstore.InvalidRequest, "This is not UTF-8.")
 	}
-	err = json.Unmarshal(data, v, options)
+	err = json.Unmarshal(data, v, with)
 	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
 		return syntax.JSONPointer, malformed(data, syntax)
 	}

@@ -5,4 +5,7 @@
 // A library parses the JSON, and this package turns its errors into errors of the API. Raw values may be
 // any JSON, and keep their bytes. A field with null means the same as a missing field, except for raw
 // values. Lists must not contain null.
+//
+// Times, durations, sizes and keywords may be spelled as package literal reads them, and files are more lenient about
+// types (spellings.go). Lists are limited while they are read (lists.go).
 package strict

@@ -26,7 +26,7 @@ func fault(code eventstore.Code, at jsontext.Pointer, message string) *eventstor
 			names = append(names, token)
 		}
 	}
-	e.Field = strings.Join(names, ".")
+	e.Field = shorten(strings.Join(names, "."))
 	return e
 }
 
@@ -45,8 +45,14 @@ func malformed(data []byte, syntax *jsontext.SyntacticError) error {
 
 // refused makes the error for JSON that does not fit the Go type.
 func refused(data []byte, err *json.SemanticError) error {
+	if errors.Is(err, errTooManyItems) {
+		return fault(eventstore.BatchTooLarge, err.JSONPointer.Parent(), errTooManyItems.Error())
+	}
+	if broken, ok := errors.AsType[ruleError](err); ok {
+		return fault(eventstore.InvalidField, err.JSONPointer, broken.Error())
+	}
 	if errors.Is(err, json.ErrUnknownName) {
-		name := err.JSONPointer.LastToken()
+		name := shorten(err.JSONPointer.LastToken())
 		e := fault(eventstore.UnknownField, err.JSONPointer.Parent(), "is not a field here"+others(name, err.GoType))
 		e.Field = shorten(strings.TrimPrefix(e.Field+"."+name, "."))
 		return e
@@ -75,7 +81,7 @@ func rule(data []byte, err *json.SemanticError) string {
 		return "must be a string, not " + kind
 	}
 	switch err.GoType.Kind() {
-	case reflect.Struct:
+	case reflect.Struct, reflect.Map:
 		return "must be an object, not " + kind
 	case reflect.String:
 		return "must be a string, not " + kind

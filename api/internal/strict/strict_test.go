@@ -13,6 +13,7 @@ import (
 	"leat/api"
 	"leat/api/internal/strict"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 type inner struct {
@@ -80,7 +81,7 @@ func TestRefuse(t *testing.T) {
 		{`{"bytes":"AA\nE="}`, eventstore.InvalidField, "bytes"},
 		{`{"bytes":[1]}`, eventstore.InvalidField, "bytes"},
 		{`{"wait":"soon"}`, eventstore.InvalidField, "wait"},
-		{`{"at":"2030-01-02"}`, eventstore.InvalidField, "at"},
+		{`{"at":"01/02/2030"}`, eventstore.InvalidField, "at"},
 		{`{"inner":[]}`, eventstore.InvalidField, "inner"},
 		{`{"inner":{"list":{}}}`, eventstore.InvalidField, "inner.list"},
 	} {
@@ -118,7 +119,10 @@ func FuzzDecode(f *testing.F) {
 			}
 			return
 		}
-		if err := json.Unmarshal(data, &want); err != nil {
+		if err := json.Unmarshal(literal.Text(data), &want); err != nil {
+			if got.At != nil {
+				return // a short form of a time
+			}
 			t.Fatalf("encoding/json refuses %q: %v", data, err)
 		}
 		// encoding/json makes null a nil list and keeps a null raw value.

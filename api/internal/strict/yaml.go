@@ -1,7 +1,10 @@
 package strict
 
 import (
+	"bytes"
+	"cmp"
 	"errors"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -10,6 +13,7 @@ import (
 	yaml "go.yaml.in/yaml/v4"
 
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // Bounds of a YAML file. With aliases, a short file can stand for very much.
@@ -17,33 +21,83 @@ const (
 	mostFaults = 100 // that one error lists
 	mostLevels = 100 // of objects and lists
 	mostSteps  = 2_000_000
-	mostText   = 64 << 20 // bytes in JSON
+	mostText   = 16 << 20 // bytes in JSON, with aliases expanded
+	mostMarks  = 300_000  // see marks
+	markCost   = 1 << 10  // memory for the nodes of a mark, and for planning them
 )
+
+// marks counts the punctuation that can begin a value or a comment. It bounds the nodes before the parser allocates them.
+func marks(data []byte) (n int) {
+	for i, c := range data {
+		if strings.IndexByte(",:[{?#", c) >= 0 || c == '-' && (i+1 == len(data) || data[i+1] <= ' ' || data[i+1] > '~') {
+			n++
+		}
+	}
+	return n
+}
+
+// YAMLCost estimates the memory for decoding and using a file.
+func YAMLCost(data []byte) int64 {
+	cost := int64(4*len(data)) + int64(marks(data))*markCost
+	if bytes.ContainsRune(data, '&') && bytes.ContainsRune(data, '*') { // aliases can expand to the limit
+		cost += 3 * mostText
+	}
+	return cost
+}
 
 // DecodeYAML reads a YAML file, which may be JSON, into a struct. The error has all faults, each with
 // its line. If the file is very large, it has only the first ones.
 func DecodeYAML[T any](data []byte) (v T, err error) {
-	if Decode(data, &v) == nil {
-		return v, nil // JSON has some escapes that YAML does not know
+	data = literal.Text(data)
+	defer func() { respell(reflect.ValueOf(&v), "") }()
+	if Valid(data) && commas(data) <= 2*mostMarks { // JSON has some escapes that YAML does not know
+		if _, err = decode(data, &v, fileOptions); err == nil || marks(data) > mostMarks {
+			return v, err
+		}
+	}
+	if marks(data) > mostMarks {
+		return v, eventstore.NewError(eventstore.PayloadTooLarge, "The file has more than %d values.", mostMarks)
 	}
 	var file yaml.Node
 	if err := yaml.Load(data, &file); err != nil {
 		return v, notYAML(err)
 	}
+	fillSections(file.Content[0], reflect.TypeFor[T]())
+	return decodeNodes[T](&file)
+}
+
+// fillSections makes a section without entries, such as one whose last entry is commented out, an empty list.
+// An explicit null still means that the section is absent.
+func fillSections(root *yaml.Node, t reflect.Type) {
+	for field := range t.Fields() {
+		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		for i := 1; root.Kind == yaml.MappingNode && isSection(field.Type) && i < len(root.Content); i += 2 {
+			if n := root.Content[i]; root.Content[i-1].Value == name && n.Value == "" && n.ShortTag() == "!!null" {
+				n.Kind = yaml.SequenceNode
+			}
+		}
+	}
+}
+
+func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 	t := translation{wrong: map[*yaml.Node]bool{}}
 	var faults []eventstore.Error
-	for total := 0; len(faults) < mostFaults && total < mostSteps; total += t.steps {
+	for total := 0; len(faults) < mostFaults && total < mostSteps; total += t.steps + len(t.text)/16 {
 		t.text, t.steps = t.text[:0], 0
 		t.write(file.Content[0], 0)
 		if t.full() {
-			return v, eventstore.NewError(eventstore.InvalidRequest, "The file is too deep or, with its aliases, too large.")
+			return v, eventstore.NewError(eventstore.InvalidRequest,
+				"With its aliases expanded, the file exceeds %d levels, %d nodes or %d MiB.", mostLevels, mostSteps, mostText>>20)
 		}
 		var fresh T
-		at, err := decode(t.text, &fresh)
+		at, err := decode(t.text, &fresh, fileOptions)
 		fault, ok := errors.AsType[*eventstore.Error](err)
 		if !ok {
 			v = fresh
 			break
+		}
+		if fault.Code == eventstore.BatchTooLarge {
+			return v, fault
 		}
 		found := t.find(file.Content[0], at)
 		fault.Index, fault.Line, fault.Field = -1, found.line, shorten(strings.Join(found.names, "."))
@@ -95,7 +149,10 @@ func (t *translation) write(n *yaml.Node, level int) {
 	case yaml.MappingNode:
 		t.text = append(t.text, '{')
 		for _, m := range t.members(nil, n, map[string]bool{}, level) {
-			t.text = append(quoted(t.text, m.key.Value), ':')
+			if t.full() {
+				return
+			}
+			t.text = append(quoted(t.text, keyOf(m.key)), ':')
 			t.write(m.value, level+1)
 			t.text = append(t.text, ',')
 		}
@@ -139,7 +196,7 @@ func (t *translation) find(n *yaml.Node, at jsontext.Pointer) place {
 			continue
 		}
 		for _, m := range t.members(nil, found.value, map[string]bool{}, 0) {
-			if m.key.Value == token {
+			if keyOf(m.key) == token {
 				found.value, found.line = m.value, m.key.Line
 				if depth < len(tokens)-1 {
 					break
@@ -158,6 +215,9 @@ func (t *translation) close(end byte) {
 	}
 	t.text = append(t.text, end)
 }
+
+// keyOf returns the text of a key, which may be an alias.
+func keyOf(key *yaml.Node) string { return cmp.Or(key.Alias, key).Value }
 
 type member struct{ key, value *yaml.Node }
 
@@ -181,14 +241,18 @@ func (t *translation) members(list []member, n *yaml.Node, has map[string]bool, 
 	own := len(list)
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		key, value := n.Content[i], n.Content[i+1]
+		t.steps += len(keyOf(key)) / 256 // looking up a long key takes time too
+		if t.full() {
+			return nil
+		}
 		if key.ShortTag() == "!!merge" && value.Kind != yaml.ScalarNode {
 			merged = append(merged, value)
-		} else if !has[key.Value] && !t.wrong[value] {
+		} else if !has[keyOf(key)] && !t.wrong[value] {
 			list = append(list, member{key, value})
 		}
 	}
 	for _, m := range list[own:] {
-		has[m.key.Value] = true
+		has[keyOf(m.key)] = true
 	}
 	for _, value := range merged {
 		list = t.members(list, value, has, level+1)

@@ -37,25 +37,25 @@ channels:
     policy:
       retenion: {age: 1h}
       lease: soon
-      maxDeliveries: "3"
+      maxDeliveries: [3]
   2024.orders: {polcy: {}}
   orders:
     mode: standard
 links:
   - source: a
     targt: b
-    match: {pattern: 7}
+    match: {pattern: true}
   - nothing
 chanels: {}
 `))
 	require.Equal(t, []string{
 		"6 channels.orders.policy.retenion: is not a field here; did you mean retention?",
 		"7 channels.orders.policy.lease: must be a duration such as 250ms, 5s or 1h30m, not \"soon\"",
-		"8 channels.orders.policy.maxDeliveries: must be a number, not a string",
+		"8 channels.orders.policy.maxDeliveries: must be a number, not an array",
 		"9 channels.2024.orders.polcy: is not a field here; did you mean policy?",
 		"10 channels.orders: is given twice",
 		"14 links.targt: is not a field here; did you mean target?",
-		"15 links.match.pattern: must be a string, not a number",
+		"15 links.match.pattern: must be a string, not a boolean",
 		"16 links: must be an object, not a string",
 		"17 chanels: is not a field here; did you mean channels?",
 	}, faultsOf(t, err))

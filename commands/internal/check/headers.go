@@ -16,10 +16,11 @@ import (
 const maxLevels = 32
 
 var (
-	errHeadersShape  = errors.New("must be a JSON object")
-	errHeadersLevels = errors.New("must not have more than 32 levels")
-	errHeadersNUL    = errors.New("must not contain NUL")
-	errHeadersNumber = errors.New("has a number that is out of the range of a double")
+	errHeadersShape    = errors.New("must be a JSON object")
+	errHeadersLevels   = errors.New("must not have more than 32 levels")
+	errHeadersExpanded = errors.New("must not exceed 32 KiB with their numbers written out in full")
+	errHeadersNUL      = errors.New("must not contain NUL")
+	errHeadersNumber   = errors.New("has a number that is out of the range of a double")
 )
 
 // Headers accepts a JSON object that jsonb stores without loss: its names are unique, and its numbers are in the
@@ -32,13 +33,19 @@ func Headers(raw json.RawMessage) error {
 	if from.PeekKind() != jsontext.KindBeginObject {
 		return errHeadersShape
 	}
-	for {
+	for size := len(raw); ; {
 		token, err := from.ReadToken()
 		if err != nil {
 			return fmt.Errorf("%w: %s", errHeadersShape, strings.TrimPrefix(err.Error(), "jsontext: "))
 		}
 		if err := checkToken(token); err != nil {
 			return err
+		}
+		if token.Kind() == jsontext.KindNumber {
+			more := expansion(token.String())
+			if size += more; more > 0 && size > MaxHeaders {
+				return errHeadersExpanded
+			}
 		}
 		if from.StackDepth() > maxLevels {
 			return errHeadersLevels
@@ -50,6 +57,16 @@ func Headers(raw json.RawMessage) error {
 			return nil
 		}
 	}
+}
+
+// expansion returns about how many bytes a number gains in jsonb, which writes no exponents.
+func expansion(number string) int {
+	at := strings.IndexAny(number, "eE")
+	if at < 0 {
+		return 0
+	}
+	exponent, _ := strconv.Atoi(number[at+1:]) // checkNumber has accepted it
+	return max(exponent, -exponent) - len(number[at:])
 }
 
 // checkToken finds values that jsonb refuses.

@@ -63,6 +63,12 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			return err
 		}
 		plan.Changes = now.plan(before, to, how.Prune)
+		if how.Once && !slices.Contains(before.Files, digest) {
+			// Earlier releases read a blank section as absent. Their files must not be applied a second time.
+			if earlier := digestOf(to.WithoutEmptySections()); slices.Contains(before.Files, earlier) {
+				digest = earlier
+			}
+		}
 		if how.Once && slices.Contains(before.Files, digest) {
 			if digest != before.file() {
 				instead = &stored

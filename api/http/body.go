@@ -1,0 +1,61 @@
+package httpapi
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"leat/api"
+	"leat/api/internal/budget"
+	"leat/eventstore"
+)
+
+// read reads the whole body, which may have up to limit bytes. It counts against the budget until the response is sent.
+func (c *call) read(limit int64) ([]byte, error) {
+	if c.r.Body == http.NoBody {
+		return []byte{}, nil
+	}
+	if encoding := c.r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
+		return nil, eventstore.NewError(api.UnsupportedMediaType, "The body has the Content-Encoding %q; send it without an encoding.", encoding)
+	}
+	var (
+		data []byte
+		err  error
+	)
+	if c.r.ContentLength <= limit {
+		data, err = c.account.ReadAll(&bodyReader{from: http.MaxBytesReader(c.w, c.r.Body, limit), call: c}, c.r.ContentLength)
+	}
+	switch _, tooLarge := errors.AsType[*http.MaxBytesError](err); {
+	case tooLarge, c.r.ContentLength > limit:
+		c.discardBody()
+		return nil, eventstore.NewError(eventstore.PayloadTooLarge, "The body is larger than %d bytes.", limit)
+	case err == nil:
+		// net/http reads on, to notice when the client disconnects.
+		_ = http.NewResponseController(c.w).SetReadDeadline(time.Time{})
+		return data, nil
+	case errors.Is(err, budget.ErrExhausted):
+		c.discardBody()
+		return nil, err
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		return nil, eventstore.NewError(api.RequestTimeout, "Nothing more of the body came for %v.", c.stuck)
+	default:
+		return nil, eventstore.NewError(eventstore.InvalidRequest, "The body ended early: %v.", err)
+	}
+}
+
+// discardWithin bounds how long a refusal waits for the rest of the body.
+const discardWithin = 500 * time.Millisecond
+
+// discardBody skips a refused body. A client that is still writing would otherwise see a connection reset instead of
+// the error, and could not tell that nothing was stored.
+func (c *call) discardBody() {
+	unsent := c.account.Held() == 0 && c.r.Header.Get("Expect") != ""
+	c.account.Close()
+	c.w.Header().Set("Connection", "close") // the deadline may break it
+	if !unsent && http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(discardWithin)) == nil {
+		_, _ = io.Copy(io.Discard, c.r.Body)
+	}
+}

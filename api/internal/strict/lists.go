@@ -1,0 +1,89 @@
+package strict
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
+	"leat/eventstore"
+)
+
+// Limits of lists. They do not apply within raw values, which are not decoded.
+const (
+	MaxMessages = 10_000 // of a publish request
+	maxItems    = 50_000 // of any other array or object
+)
+
+// ErrTooManyMessages is the error for the message after MaxMessages.
+var ErrTooManyMessages = eventstore.NewError(eventstore.BatchTooLarge,
+	"The request holds more than %d messages. Send several requests.", MaxMessages)
+
+var errTooManyItems = fmt.Errorf("has more than %d items", maxItems)
+
+// countItems stops the decoder at the first item beyond the limit.
+func countItems(from *jsontext.Decoder, _ any) error {
+	kind, n := from.StackIndex(from.StackDepth())
+	if kind == jsontext.KindBeginObject {
+		n /= 2 // names count too
+	}
+	if n >= maxItems {
+		return errTooManyItems
+	}
+	return errors.ErrUnsupported
+}
+
+// Cost estimates the memory that Decode needs for the structure of data.
+func Cost(data []byte) int64 { return 32 * int64(commas(data)) }
+
+func commas(data []byte) int { return bytes.Count(data, []byte{','}) }
+
+// DecodeMessages reads {"messages":[...]} and calls each for one message at a time, so that the caller can stop it
+// early. The pointer is valid during the call only.
+func DecodeMessages[T any](data []byte, each func(*T) error) error {
+	var request struct {
+		Messages streamed[T] `json:"messages"`
+	}
+	request.Messages.each = each
+	_, err := decode(data, &request, options)
+	if request.Messages.stopped != nil {
+		return request.Messages.stopped
+	}
+	return err
+}
+
+// streamed is an array that is never held as a whole.
+type streamed[T any] struct {
+	each    func(*T) error
+	item    T
+	stopped error // of each
+}
+
+func (s *streamed[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {
+	if from.PeekKind() != jsontext.KindBeginArray {
+		return json.UnmarshalDecode(from, new([]T)) // null, or the usual error
+	}
+	return eachItem(from, func() error {
+		var zero T
+		s.item = zero
+		if err := json.UnmarshalDecode(from, &s.item); err != nil {
+			return err
+		}
+		s.stopped = s.each(&s.item)
+		return s.stopped
+	})
+}
+
+// eachItem reads an array. read consumes one item.
+func eachItem(from *jsontext.Decoder, read func() error) error {
+	_, err := from.ReadToken()
+	for err == nil && from.PeekKind() != jsontext.KindEndArray {
+		err = read()
+	}
+	if err == nil {
+		_, err = from.ReadToken()
+	}
+	return err
+}

@@ -1,0 +1,131 @@
+package strict
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
+	"leat/eventstore/literal"
+	"leat/eventstore/spec"
+)
+
+// spellings apply to all input. JSON from programs otherwise keeps its types.
+var spellings = json.JoinUnmarshalers(
+	spelled(`"`, "", func(text string) (time.Time, error) { return literal.Time(text, time.UTC) }),
+	spelled(`"`, "bytes", literal.Size),
+	spelled("tf", "paused", reason),
+)
+
+// fileSpellings apply to files, where the field decides the type of a scalar, not its quotes.
+var fileSpellings = json.JoinUnmarshalers(
+	spelled(`"`, "", literal.Int),
+	spelled(`"`, "", func(text string) (int, error) { n, err := literal.Int(text); return int(n), err }),
+	spelled(`"`, "", literal.Float),
+	spelled(`"0`, "", literal.Bool),
+	spelled("0", "", func(text string) (spec.Duration, error) {
+		d, err := literal.Duration(text)
+		return spec.Duration(d), err
+	}),
+	spelled(`"0`, "paused", reason),
+	spelled("0", "", func(text string) (string, error) { return text, nil }),
+	spelled(`"`, "claims", func(text string) ([]string, error) { return []string{text}, nil }), // may contain commas
+	spelled(`"`, "", func(text string) ([]string, error) { return append([]string{}, literal.List(text)...), nil }),
+	json.UnmarshalFromFunc(namedList),
+)
+
+func reason(text string) (string, error) { return literal.Reason(text), nil }
+
+// ruleError is an error whose text is ready for the user.
+type ruleError struct{ error }
+
+// spelled parses a T from scalars of the given JSON kinds: in all fields, or in those with a name.
+func spelled[T any](kinds, field string, parse func(string) (T, error)) *json.Unmarshalers {
+	return json.UnmarshalFromFunc(func(from *jsontext.Decoder, into *T) error {
+		if strings.IndexByte(kinds, byte(from.PeekKind())) < 0 || field != "" && !atField(from, field) {
+			return errors.ErrUnsupported
+		}
+		token, err := from.ReadToken()
+		if err != nil {
+			return err
+		}
+		if *into, err = parse(token.String()); err != nil {
+			return ruleError{err}
+		}
+		return nil
+	})
+}
+
+// atField reports whether the next value is that of a member with this name.
+func atField(from *jsontext.Decoder, name string) bool {
+	kind, n := from.StackIndex(from.StackDepth())
+	return kind == jsontext.KindBeginObject && n%2 == 1 && from.StackPointer().LastToken() == name
+}
+
+// namedList reads a map of structs from a list whose items have their key in the field name.
+func namedList(from *jsontext.Decoder, into any) error {
+	byName := reflect.ValueOf(into).Elem()
+	if byName.Kind() != reflect.Map || !isSection(byName.Type()) || from.PeekKind() != jsontext.KindBeginArray {
+		return errors.ErrUnsupported
+	}
+	fields := slices.Collect(byName.Type().Elem().Fields())
+	named := reflect.StructOf(append(fields, reflect.StructField{Name: "Name", Type: reflect.TypeFor[string](), Tag: `json:"name"`}))
+	byName.Set(reflect.MakeMap(byName.Type()))
+	return eachItem(from, func() error {
+		item, value := reflect.New(named).Elem(), reflect.New(byName.Type().Elem()).Elem()
+		if err := json.UnmarshalDecode(from, item.Addr().Interface()); err != nil {
+			return err
+		}
+		name := item.Field(len(fields))
+		if name.IsZero() {
+			return &json.SemanticError{JSONPointer: from.StackPointer(), Err: ruleError{errors.New("has an item without a name")}}
+		}
+		if byName.MapIndex(name).IsValid() {
+			return &json.SemanticError{JSONPointer: from.StackPointer(), Err: ruleError{fmt.Errorf("has the name %.100q twice", name.String())}}
+		}
+		for i := range fields {
+			value.Field(i).Set(item.Field(i))
+		}
+		byName.SetMapIndex(name, value)
+		return nil
+	})
+}
+
+// isSection reports whether t is a map or list of structs.
+func isSection(t reflect.Type) bool {
+	return (t.Kind() == reflect.Map || t.Kind() == reflect.Slice) && t.Elem().Kind() == reflect.Struct
+}
+
+// respell gives the strings below v that have an enum tag their canonical spelling. tag is that of v.
+func respell(v reflect.Value, tag reflect.StructTag) {
+	switch kind := v.Kind(); {
+	case kind == reflect.Pointer && !v.IsNil():
+		respell(v.Elem(), tag)
+	case kind == reflect.String:
+		if choices := strings.Split(tag.Get("enum"), ","); choices[0] != "" && !slices.Contains(choices, v.String()) {
+			v.SetString(literal.Keyword(v.String(), choices...))
+		}
+	case kind == reflect.Struct:
+		for i := range v.NumField() {
+			if field := v.Field(i); field.CanSet() && !field.IsZero() {
+				respell(field, v.Type().Field(i).Tag)
+			}
+		}
+	case kind == reflect.Slice && (isSection(v.Type()) || tag.Get("enum") != ""):
+		for i := range v.Len() {
+			respell(v.Index(i), tag)
+		}
+	case kind == reflect.Map && isSection(v.Type()):
+		value := reflect.New(v.Type().Elem()).Elem()
+		for entry := v.MapRange(); entry.Next(); {
+			value.SetIterValue(entry)
+			respell(value, "")
+			v.SetMapIndex(entry.Key(), value)
+		}
+	}
+}
