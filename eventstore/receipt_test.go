@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/migrations/fuzztest"
 )
 
 // A receipt has only one spelling: a parsed receipt gives the same text again.
@@ -16,7 +17,7 @@ func FuzzReceipt(f *testing.F) {
 	} {
 		f.Add(seed)
 	}
-	f.Fuzz(func(t *testing.T, text string) {
+	f.Fuzz(fuzztest.Mutating(func(t *testing.T, text string) {
 		receipt, err := eventstore.ParseReceipt(text)
 		if err != nil {
 			require.Zero(t, receipt)
@@ -25,7 +26,7 @@ func FuzzReceipt(f *testing.F) {
 		require.Positive(t, receipt.Delivery)
 		require.Positive(t, receipt.Message)
 		require.Equal(t, text, receipt.String())
-	})
+	}))
 }
 
 func TestReceipt(t *testing.T) {

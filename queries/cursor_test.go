@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/migrations/fuzztest"
 	"leat/queries"
 )
 
@@ -17,12 +18,12 @@ func FuzzCursor(f *testing.F) {
 	} {
 		f.Add(seed)
 	}
-	f.Fuzz(func(t *testing.T, text string) {
+	f.Fuzz(fuzztest.Mutating(func(t *testing.T, text string) {
 		canonical, err := queries.Cursor(text)
 		if err != nil {
 			require.Equal(t, eventstore.InvalidField, code(err))
 			return
 		}
 		require.Equal(t, text, canonical)
-	})
+	}))
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/migrations/fuzztest"
 )
 
 // collector is a receiver that keeps all messages.
@@ -49,7 +50,7 @@ func FuzzPgOutput(f *testing.F) {
 		require.NoError(f, err)
 		f.Add(data)
 	}
-	f.Fuzz(func(t *testing.T, data []byte) {
+	f.Fuzz(fuzztest.Mutating(func(t *testing.T, data []byte) {
 		p := pgoutput{relations: map[uint32][]column{0x4000: {columnChannel, columnOffset, columnPayload}}}
 		var c collector
 		if p.decode(data, &c) == nil {
@@ -61,7 +62,7 @@ func FuzzPgOutput(f *testing.F) {
 			require.NoError(t, err)
 			_ = p.decode(insert, &c) // an error is valid, too
 		}
-	})
+	}))
 }
 
 func FuzzWal2JSON(f *testing.F) {
@@ -76,10 +77,10 @@ func FuzzWal2JSON(f *testing.F) {
 	} {
 		f.Add([]byte(text))
 	}
-	f.Fuzz(func(t *testing.T, data []byte) {
+	f.Fuzz(fuzztest.Mutating(func(t *testing.T, data []byte) {
 		var c collector
 		if (wal2json{}).decode(data, &c) == nil {
 			require.LessOrEqual(t, c.bytes+c.copies, 4*len(data)) // an invalid byte becomes U+FFFD, which has three bytes
 		}
-	})
+	}))
 }

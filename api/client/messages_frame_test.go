@@ -12,6 +12,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/migrations/fuzztest"
 )
 
 // decodeMessages reads the server's form without encoding/json, with the same result.
@@ -63,7 +64,7 @@ func requireSame(t *testing.T, data []byte) {
 
 func FuzzDecodeMessages(f *testing.F) {
 	f.Add([]byte(`{"type":"messages","messages":[{"offset":1,"messageId":2,"originMessageId":2,"routingKey":"k","payload":{"a":1},"contentType":"a/b","headers":{},"publishedAt":"2026-01-02T03:04:05Z"}],"next":2}`))
-	f.Fuzz(func(t *testing.T, data []byte) {
+	f.Fuzz(fuzztest.Mutating(func(t *testing.T, data []byte) {
 		if json.Valid(data) {
 			var want api.MessagesFrame
 			if json.Unmarshal(data, &want) == nil {
@@ -72,7 +73,7 @@ func FuzzDecodeMessages(f *testing.F) {
 			return
 		}
 		_, _ = client.DecodeMessages(data) // must not panic
-	})
+	}))
 }
 
 func BenchmarkDecodeMessages(b *testing.B) {

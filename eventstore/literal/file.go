@@ -2,7 +2,10 @@ package literal
 
 import (
 	"bytes"
+	"cmp"
+	"crypto/tls"
 	"io"
+	"os"
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
@@ -22,4 +25,14 @@ func Text(data []byte) []byte {
 // TextReader is Text for a stream.
 func TextReader(r io.Reader) io.Reader {
 	return transform.NewReader(r, unicode.BOMOverride(transform.Nop))
+}
+
+// KeyPair is tls.LoadX509KeyPair for files that may have a byte order mark.
+func KeyPair(certFile, keyFile string) (tls.Certificate, error) {
+	cert, certErr := os.ReadFile(certFile)
+	key, keyErr := os.ReadFile(keyFile)
+	if err := cmp.Or(certErr, keyErr); err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(Text(cert), Text(key))
 }

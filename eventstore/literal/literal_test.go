@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore/literal"
+	"leat/migrations/fuzztest"
 )
 
 // check parses each key. Its value is the printed result, or ! and a part of the error.
@@ -86,7 +87,7 @@ func FuzzLiterals(f *testing.F) {
 	for _, seed := range []string{"1w 2.5d", "PT1H30M", "1.5 GiB", "0_10", "2030-07-01 10:00:01,5 +02:00"} {
 		f.Add(seed)
 	}
-	f.Fuzz(func(t *testing.T, text string) {
+	f.Fuzz(fuzztest.Mutating(func(t *testing.T, text string) {
 		if d, err := literal.Duration(text); err == nil {
 			check(t, literal.Duration, map[string]string{d.String(): d.String()})
 		}
@@ -98,5 +99,5 @@ func FuzzLiterals(f *testing.F) {
 			require.NoError(t, err)
 			require.True(t, at.Equal(again))
 		}
-	})
+	}))
 }

@@ -14,6 +14,7 @@ import (
 	"leat/api/internal/strict"
 	"leat/eventstore"
 	"leat/eventstore/literal"
+	"leat/migrations/fuzztest"
 )
 
 type inner struct {
@@ -111,7 +112,7 @@ func FuzzDecode(f *testing.F) {
 	} {
 		f.Add([]byte(seed))
 	}
-	f.Fuzz(func(t *testing.T, data []byte) {
+	f.Fuzz(fuzztest.Mutating(func(t *testing.T, data []byte) {
 		var got, want outer
 		if err := strict.Decode(data, &got); err != nil {
 			if _, ok := errors.AsType[*eventstore.Error](err); !ok {
@@ -129,5 +130,5 @@ func FuzzDecode(f *testing.F) {
 		if !reflect.DeepEqual(got, want) {
 			t.Fatalf("%q: got %+v, want %+v", data, got, want)
 		}
-	})
+	}))
 }

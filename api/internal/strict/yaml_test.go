@@ -11,6 +11,7 @@ import (
 	"leat/api"
 	"leat/api/internal/strict"
 	"leat/eventstore"
+	"leat/migrations/fuzztest"
 )
 
 func faultsOf(t *testing.T, err error) (list []string) {
@@ -103,13 +104,14 @@ func FuzzYAML(f *testing.F) {
 	for _, seed := range []string{
 		"channels:\n  orders: &o\n    mode: fifo\n    policy: {lease: 30s, retry: {jitter: 0.1}}\n  copies: {<<: *o, mode: standard}\n",
 		"links:\n- {source: a, target: b, match: {type: headers, headers: {x: 1, y: null}}}\nusers: {ann: {role: admin}}\n",
+		"channels:\n- &a {name: a, mode: FIFO, policy: {limit: {bytes: 1MB}, paused: no, producers: a}}\n- {<<: *a, name: 7}\nlinks:\n",
 		`{"relays":{"r":{"topic":"t","channel":"c","every":"1s"}}}`,
 		"channels:\n  a: {polcy: 1}\n  b: [\n",
 		"%YAML 1.2\n--- !!map\n? channels\n: !!null\n...\n",
 	} {
 		f.Add([]byte(seed))
 	}
-	f.Fuzz(func(t *testing.T, data []byte) {
+	f.Fuzz(fuzztest.Mutating(func(t *testing.T, data []byte) {
 		v, err := strict.DecodeYAML[api.Configuration](data)
 		if err != nil {
 			if _, ok := errors.AsType[*eventstore.Error](err); !ok {
@@ -124,5 +126,5 @@ func FuzzYAML(f *testing.F) {
 		if _, err := strict.DecodeYAML[api.Configuration](text); err != nil {
 			t.Fatalf("%q was read, and %s was not: %v", data, text, err)
 		}
-	})
+	}))
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api/amqp/internal/codec"
+	"leat/migrations/fuzztest"
 )
 
 var everything = codec.Table{
@@ -121,7 +122,7 @@ func FuzzRead(f *testing.F) {
 		f.Add(b)
 	}
 	f.Add(codec.AppendContent(nil, 1, []byte{0x80, 0, 1, 'x'}, []byte("body"), 4096))
-	f.Fuzz(func(t *testing.T, data []byte) {
+	f.Fuzz(fuzztest.Mutating(func(t *testing.T, data []byte) {
 		reader := codec.Reader{Source: iotest.HalfReader(bytes.NewReader(data)), FrameMax: 1 << 16}
 		for {
 			frame, err := reader.Next()
@@ -146,5 +147,5 @@ func FuzzRead(f *testing.F) {
 				require.Equal(t, reflect.TypeOf(m), reflect.TypeOf(again))
 			}
 		}
-	})
+	}))
 }
