@@ -2,14 +2,13 @@
 package schedule
 
 import (
-	"errors"
-	"strings"
 	"time"
 	_ "time/tzdata" // for machines without time zones
 
 	"github.com/netresearch/go-cron"
 
 	"leat/commands/internal/check"
+	"leat/eventstore/literal"
 )
 
 // Timetable is a cron expression in a time zone.
@@ -18,28 +17,31 @@ type Timetable struct {
 	zone *time.Location
 }
 
-// parser reads expressions as Vixie cron does: if day of month and day of week are both given, one of them is
-// enough. It also takes seconds as the first of six fields, and L, W and #.
-var parser = cron.MustNewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow |
-	cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.Extended)
+// Check parses the cron expression and time zone of a declaration. The result is valid only if it adds no fault.
+func Check(f *check.Faults, expression, zone string) Timetable {
+	if endsWithYear(expression) {
+		f.Invalid(-1, "cron", "seems to end with a year, but six fields begin with the second: leave out the year")
+		return Timetable{}
+	}
+	return parse(f, expression, zone)
+}
 
-// Check parses a cron expression and a time zone. The result is valid only if it adds no fault.
-func Check(f *check.Faults, expression, zone string) (t Timetable) {
+// Parse parses the cron expression and time zone of a stored schedule.
+func Parse(expression, zone string) (Timetable, error) {
+	var f check.Faults
+	t := parse(&f, expression, zone)
+	return t, f.Err()
+}
+
+func parse(f *check.Faults, expression, zone string) (t Timetable) {
 	var err error
 	if t.of, err = parseCron(expression); err != nil {
 		f.Invalid(-1, "cron", "%v", err)
 	}
-	if t.zone, err = parseZone(zone); err != nil {
+	if t.zone, err = literal.Zone(zone); err != nil {
 		f.Invalid(-1, "zone", "%v", err)
 	}
 	return t
-}
-
-// Parse parses a cron expression and a time zone.
-func Parse(expression, zone string) (Timetable, error) {
-	var f check.Faults
-	t := Check(&f, expression, zone)
-	return t, f.Err()
 }
 
 // Runs returns n runs, from the first one on.
@@ -50,48 +52,63 @@ func (t Timetable) Runs(first time.Time, n int) (runs []time.Time) {
 	return runs
 }
 
-func parseCron(text string) (cron.Schedule, error) {
-	if strings.Contains(text, "=") {
-		return nil, errors.New("has a time zone: give it as zone")
-	}
-	return parser.Parse(text)
-}
-
-// parseZone accepts the name of a time zone, such as Europe/Berlin. "" is UTC.
-func parseZone(name string) (*time.Location, error) {
-	if name == "Local" {
-		return nil, errors.New("must be the name of a time zone, such as Europe/Berlin")
-	}
-	return time.LoadLocation(name)
-}
-
 // Next returns the first run after a time, or zero if there is none for years.
 //
 // When the clock goes forward, a run in the hour that it skips comes an hour later. When the clock goes back, a run
 // in the hour that it repeats comes once. But a timetable with a run each hour goes on in both hours.
 func (t Timetable) Next(after time.Time) time.Time {
-	next := t.of.Next(after.In(t.zone))
-	for t.repeats(next) {
-		next = t.of.Next(next)
+	for from := after.Truncate(time.Second).Add(time.Second); ; {
+		from = from.In(t.zone)
+		_, end := from.ZoneBounds()
+		if !end.IsZero() && !end.After(from) { // ZoneBounds omits the last day of distant leap years
+			end = from.Add(24 * time.Hour)
+		}
+		if run := t.untilChange(from); run.IsZero() || end.IsZero() || run.Before(end) {
+			return run
+		}
+		from = end
 	}
-	return next
 }
 
-// repeats reports whether the clock shows a time for the second time, and the first time was enough.
-func (t Timetable) repeats(at time.Time) bool {
-	changed, _ := at.ZoneBounds()
-	if changed.IsZero() {
-		return false
+// untilChange returns the first run at or after from, assuming that the clock does not change again.
+func (t Timetable) untilChange(from time.Time) time.Time {
+	changed, _ := from.ZoneBounds()
+	offset, before := offsetAt(from), offsetAt(changed.Add(-time.Second))
+	run, settled := t.first(from, offset), changed.Add((offset - before).Abs())
+	switch {
+	case changed.IsZero() || run.IsZero() || !from.Before(settled):
+	case offset > before:
+		if skipped := t.first(from, before); skipped.Before(settled) && skipped.Before(run) {
+			return skipped
+		}
+	case run.Before(settled) && !t.hourly(run.UTC().Add(offset)):
+		return t.first(settled, offset)
 	}
-	_, offset := at.Zone()
-	_, before := changed.Add(-time.Second).Zone()
-	back := time.Duration(before-offset) * time.Second
-	if at.Sub(changed) >= back {
-		return false
+	return run
+}
+
+func offsetAt(at time.Time) time.Duration {
+	_, seconds := at.Zone()
+	return time.Duration(seconds) * time.Second
+}
+
+// first returns the first run at or after from on a clock with a fixed offset.
+func (t Timetable) first(from time.Time, offset time.Duration) time.Time {
+	wall := t.of.Next(from.UTC().Add(offset - time.Second))
+	if wall.IsZero() {
+		return wall
 	}
-	shown := time.Date(at.Year(), at.Month(), at.Day(), at.Hour(), at.Minute(), at.Second(), 0, time.UTC)
-	runs := func(at time.Time) bool { return t.of.Next(at.Add(-time.Second)).Equal(at) }
-	return !runs(shown.Add(-back)) && !runs(shown.Add(back))
+	return wall.Add(-offset).In(t.zone)
+}
+
+// hourly reports whether a run, given as wall time in UTC, recurs in every hour of its day.
+func (t Timetable) hourly(wall time.Time) bool {
+	for hour := range 24 {
+		if at := wall.Add(time.Duration(hour-wall.Hour()) * time.Hour); !t.first(at, 0).Equal(at) {
+			return false
+		}
+	}
+	return true
 }
 
 // Last returns the last run up to now. The run at first is not after now.

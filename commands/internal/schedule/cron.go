@@ -1,0 +1,54 @@
+package schedule
+
+import (
+	"cmp"
+	"errors"
+	"strings"
+
+	"github.com/netresearch/go-cron"
+)
+
+// parser reads expressions as Vixie cron does: if day of month and day of week are both given, one of them is
+// enough. It also takes seconds as the first of six fields, and L, W and #.
+var parser = cron.MustNewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow |
+	cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.Extended)
+
+var macros = map[string]string{
+	"@yearly": "0 0 1 1 *", "@annually": "0 0 1 1 *", "@monthly": "0 0 1 * *", "@weekly": "0 0 * * 0",
+	"@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@hourly": "0 * * * *",
+}
+
+// fullSteps has, for each of six fields, the step that spans its whole range and the value that it selects.
+var fullSteps = []struct{ step, value string }{{"60", "0"}, {"60", "0"}, {"24", "0"}, {}, {"12", "1"}, {}}
+
+// fieldsOf splits an expression. A space after a comma does not begin a field.
+func fieldsOf(text string) []string {
+	text = strings.Join(strings.Fields(text), " ")
+	return strings.Fields(cmp.Or(macros[strings.ToLower(text)], strings.ReplaceAll(text, ", ", ",")))
+}
+
+func parseCron(text string) (cron.Schedule, error) {
+	fields := fieldsOf(text)
+	switch {
+	case strings.Contains(text, "="):
+		return nil, errors.New("has a time zone: give it as zone")
+	case len(fields) > 0 && fields[0][0] == '@':
+		return nil, errors.New("must be @hourly, @daily, @weekly, @monthly, @yearly, or fields such as */5 * * * *")
+	case len(fields) > len(fullSteps):
+		return nil, errors.New("has more than six fields: leave out the year or command")
+	case len(fields) < len(fullSteps)-1:
+		return parser.Parse(text) // its commas may end fields
+	}
+	for i, full := range fullSteps[len(fullSteps)-len(fields):] {
+		if full.step != "" && (fields[i] == "*/"+full.step || fields[i] == full.value+"/"+full.step) {
+			fields[i] = full.value
+		}
+	}
+	return parser.Parse(strings.Join(fields, " "))
+}
+
+// endsWithYear recognizes the dialect of AWS, whose ? is not in a day field if the first field is read as seconds.
+func endsWithYear(text string) bool {
+	fields := fieldsOf(text)
+	return len(fields) == 6 && (fields[2] == "?" || fields[4] == "?")
+}
