@@ -108,7 +108,7 @@ func (d *dispatcher) pause() time.Duration {
 	case d.failed:
 		return retryEvery
 	case d.room <= 0:
-		return max(d.rate.Wait(time.Now()), time.Millisecond)
+		return min(max(d.rate.Wait(time.Now()), time.Millisecond), retryEvery) // the rate may be raised
 	case d.short:
 		at, _ := d.full.Due(time.Now())
 		return min(fallbackEvery, time.Until(at))

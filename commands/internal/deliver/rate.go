@@ -1,6 +1,8 @@
 package deliver
 
-import "time"
+import (
+	"time"
+)
 
 // bound asks how many messages the queue may deliver now.
 func (d *dispatcher) bound() {
@@ -10,7 +12,8 @@ func (d *dispatcher) bound() {
 	ch, err := d.broker.env.Channels.Find(ctx, d.broker.env.Pool, d.channel.Name)
 	if d.room = unlimited; err == nil && ch.DeliveryRate > 0 {
 		d.perSecond = d.broker.env.Share(ch.DeliveryRate)
-		d.room = d.rate.Room(time.Now(), d.perSecond)
+		d.rate.Set(time.Now(), d.perSecond)
+		d.room = d.rate.Room()
 	} else {
 		d.perSecond = 0
 	}
@@ -19,7 +22,7 @@ func (d *dispatcher) bound() {
 // delivered counts messages that consumers got.
 func (d *dispatcher) delivered(messages int) {
 	if d.perSecond > 0 && messages > 0 {
-		d.rate.Pass(time.Now(), d.perSecond, messages)
+		d.rate.Pass(messages)
 		d.room -= messages
 	}
 }

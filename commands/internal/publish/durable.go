@@ -196,6 +196,7 @@ func (b *Broker) publishHeld(ctx context.Context, tx pgx.Tx, stream eventstore.C
 	if job.submission, err = b.preparePublish(ctx, tx, req); err != nil {
 		return job, err
 	}
+	defer b.refund(job.submission, req.Actor)(nil)
 	if err := stmt.Run(ctx, tx, publishAll([]*publishJob{&job}, publishWay{})); err != nil {
 		return job, err
 	}

@@ -69,7 +69,9 @@ func (b *Broker) Publish(ctx context.Context, req PublishRequest) (PublishResult
 		return PublishResult{}, stmt.NotExecuted(err)
 	}
 	ctx, end := p.trace(ctx, b.env.Traces)
+	refund := b.refund(p, req.Actor)
 	result, err := b.publish(ctx, p)
+	refund(err)
 	end(err)
 	b.env.Metrics.Received.Add(float64(p.stored))
 	return result, err
@@ -84,6 +86,7 @@ func (b *Broker) PublishTx(ctx context.Context, tx pgx.Tx, req PublishRequest) (
 	if err != nil {
 		return PublishResult{}, err
 	}
+	defer b.refund(p, req.Actor)(nil)
 	if len(p.pending) > 0 {
 		job := &publishJob{submission: p}
 		if err := stmt.Run(ctx, tx, publishAll([]*publishJob{job}, publishWay{wait: true})); err != nil {

@@ -1,6 +1,7 @@
 package publish
 
 import (
+	"errors"
 	"strings"
 	"sync"
 	"time"
@@ -38,7 +39,7 @@ func (p *producerRates) pass(who producer, perSecond float64, messages int) time
 	now := time.Now()
 	if len(p.rates) >= maxRates {
 		for other, r := range p.rates {
-			if now.Sub(r.Free) > time.Second { // a new rate is the same
+			if r.Idle(now) {
 				delete(p.rates, other)
 			}
 		}
@@ -51,9 +52,10 @@ func (p *producerRates) pass(who producer, perSecond float64, messages int) time
 		r = &core.Rate{}
 		p.rates[who] = r
 	}
+	r.Set(now, perSecond)
 	wait := r.Wait(now)
 	if wait == 0 {
-		r.Pass(now, perSecond, messages)
+		r.Pass(messages)
 	}
 	return wait
 }
@@ -71,4 +73,23 @@ func (b *Broker) checkRate(ch core.Channel, actor string, messages int) error {
 		producerOf(actor), ch.PublishRate, ch.Name)
 	e.RetryAfter = wait
 	return e
+}
+
+// refund returns a function for the end of a publish, which gives the producer back what was charged and not stored.
+// Messages with an unknown outcome stay charged.
+func (b *Broker) refund(p *submission, actor string) func(error) {
+	if p.channel.PublishRate == 0 {
+		return func(error) {}
+	}
+	who, charged := producer{p.channel.ID, producerOf(actor)}, len(p.pending)
+	return func(err error) {
+		if e, ok := errors.AsType[*eventstore.Error](err); err != nil && (!ok || e.Uncertain) {
+			return
+		}
+		b.producers.mu.Lock()
+		defer b.producers.mu.Unlock()
+		if r := b.producers.rates[who]; r != nil {
+			r.Pass(p.stored - charged)
+		}
+	}
 }
