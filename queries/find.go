@@ -98,12 +98,14 @@ from (
     where e.position between $1 and $2
       and e.kind = 'message.published'` + findInSQL + `
     union all
-    select e.position, i.id, e.channel_id, coalesce(e.routing_key, i.key), coalesce(o.headers, '{}') || coalesce(e.headers, '{}'), o.data, o.payload
+    select e.position, i.id, e.channel_id, coalesce(e.routing_key, i.key), coalesce(o.headers, '{}') || coalesce(e.headers, '{}'),
+           case when $5::integer[] is null or o.channel_id = any ($5) then o.data end, -- the dedupId belongs to the origin's channel
+           o.payload
     from leat.events e
     cross join lateral rows from (
         unnest(e.message_ids), unnest(e.origin_ids), jsonb_array_elements_text(e.data -> 'keys')) i (id, origin, key)
     cross join lateral ( -- the limit keeps PostgreSQL from joining the whole log
-        select o.headers, o.data, o.payload from leat.events o where o.position = i.origin limit 1
+        select o.channel_id, o.headers, o.data, o.payload from leat.events o where o.position = i.origin limit 1
     ) o
     where e.position between $1 and $2
       and e.kind = 'message.copied'

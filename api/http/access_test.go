@@ -230,11 +230,11 @@ func TestChannelsInBodies(t *testing.T) {
 	other := read[api.Link](admin.must(201, "PUT", "/v1/links", `{"source":"orders.new","target":"secret"}`)).ID.String()
 	shop.must(204, "DELETE", "/v1/links/"+link, "")
 	copied := admin.publish("orders.new", `{"payload":3}`).String() // to secret, too
+	require.NotContains(t, string(shop.must(200, "GET", "/v1/messages/"+copied+"/lineage", "").body), "secret")
 	for _, c := range []struct{ method, path, body string }{
 		{"GET", "/v1/messages/" + theirs, ""},
 		{"GET", "/v1/messages/" + theirs + "/history", ""},
 		{"GET", "/v1/messages/" + theirs + "/lineage", ""},
-		{"GET", "/v1/messages/" + copied + "/lineage", ""},
 		{"PATCH", "/v1/links/" + other, `{"enabled":false}`},
 		{"DELETE", "/v1/links/" + other, ""},
 		{"GET", "/v1/schedules/theirs", ""},

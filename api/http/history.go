@@ -28,6 +28,9 @@ func (s *server) getHistory(c *call) error {
 	if err != nil {
 		return err
 	}
+	if visible := s.visibleEvents(c, history.Events); len(visible) > 0 { // otherwise the message is foreign, and refused below
+		history.Events = visible
+	}
 	answer := api.History{MessageID: id, OriginMessageID: history.OriginID, Events: eventsOf(history.Events), NextCursor: next}
 	var channels []string
 	for i := range history.Events {
@@ -38,6 +41,7 @@ func (s *server) getHistory(c *call) error {
 		if err != nil {
 			return err
 		}
+		s.hideForeignMembers(c, &family)
 		channels = append(channels, channelsOf(&family)...)
 		lineage := lineageOf(&family)
 		answer.Lineage = &lineage
@@ -70,6 +74,7 @@ func (s *server) getLineage(c *call) error {
 	if err != nil {
 		return err
 	}
+	s.hideForeignMembers(c, &family)
 	if err := s.allowRead(c, id, channelsOf(&family)...); err != nil {
 		return err
 	}

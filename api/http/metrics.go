@@ -9,6 +9,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	dto "github.com/prometheus/client_model/go"
+
+	"leat/api/access"
 )
 
 var metricsDoc = operation{
@@ -38,7 +41,15 @@ func (s *server) newMetrics() *metrics {
 }
 
 func (s *server) getMetrics(c *call) error {
-	s.measured.handler.ServeHTTP(c.w, c.r)
+	handler := s.measured.handler
+	// A user without any permission is the account of a scraper, and gets everything.
+	if user, _ := s.Access.User(c.identity); len(user.Permissions) > 0 && !s.may(c, access.OnChannel, "") {
+		handler = promhttp.HandlerFor(prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
+			families, err := s.Metrics.Gather()
+			return s.visibleMetrics(c, families), err
+		}), promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError})
+	}
+	handler.ServeHTTP(c.w, c.r)
 	return nil
 }
 

@@ -1,0 +1,41 @@
+package httpapi_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+)
+
+func TestLimitedUserSeesNothingForeign(t *testing.T) {
+	t.Parallel()
+	admin := setupUsers(t)
+	shop := admin.user("shop", "application", may("orders", "read"))
+	for _, name := range []string{"secret.in", "orders", "secret.out"} {
+		admin.declare(name, `{}`)
+	}
+	admin.must(201, "PUT", "/v1/links", `{"source":"secret.in","target":"orders"}`)
+	admin.must(201, "PUT", "/v1/links", `{"source":"orders","target":"secret.out"}`)
+	admin.must(201, "PUT", "/v1/schedules/secret", `{"cron":"0 0 29 2 *","payload":1,"channel":"secret.out"}`)
+	origin := "/v1/messages/" + admin.publish("secret.in", `{"payload":1,"dedupId":"secret-bonus"}`).String()
+	d := admin.poll("orders", 1)[0]
+	admin.must(200, "POST", "/v1/queues/orders/nack", `{"receipts":["`+d.Receipt+`"],"action":"dead-letter"}`)
+	admin.must(200, "POST", "/v1/queues/orders/dead-letters/recover", `{"all":true,"to":"secret.out"}`)
+
+	mine := "/v1/messages/" + d.MessageID.String()
+	for _, path := range []string{mine + "/lineage", mine + "/history", "/metrics"} {
+		require.Contains(t, string(admin.must(200, "GET", path, "").body), "secret")
+		seen := string(shop.must(200, "GET", path, "").body)
+		require.Contains(t, seen, "orders")
+		require.NotContains(t, seen, "secret")
+	}
+	for _, path := range []string{"/lineage", "/history", "/history?lineage=false"} {
+		shop.must(403, "GET", origin+path, "")
+	}
+	for _, search := range []string{`{"text":"bonus"}`, `{"dedupId":"secret-bonus"}`} {
+		require.NotEmpty(t, read[api.Found](admin.must(200, "POST", "/v1/find", search)).Messages)
+		require.Empty(t, read[api.Found](shop.must(200, "POST", "/v1/find", search)).Messages)
+	}
+	require.Contains(t, string(admin.user("prometheus", "application").must(200, "GET", "/metrics", "").body), "secret")
+}
