@@ -10,7 +10,7 @@ import (
 type DeadLettersFilter struct {
 	RoutingKey *string              `json:"routingKey,omitempty" maxLength:"255"`
 	Reason     *string              `json:"reason,omitempty" enum:"rejected,non_retryable,retries_exhausted,expired,circuit_open,queue_full"`
-	Detail     *string              `json:"detail,omitempty" maxLength:"1024" doc:"reason that the last consumer gave; \"\": it gave none"`
+	Detail     *string              `json:"detail,omitempty" maxLength:"1024" doc:"reason that the last consumer gave, or the detail of a group; \"\": it gave none"`
 	ErrorClass *string              `json:"errorClass,omitempty" maxLength:"1024" doc:"error class that the last consumer gave; \"\": it gave none"`
 	DiedAfter  *time.Time           `json:"diedAfter,omitempty" doc:"dead letters that died at this time or later"`
 	DiedBefore *time.Time           `json:"diedBefore,omitempty" doc:"dead letters that died before this time; messages that die while the request runs are never included"`
@@ -30,7 +30,7 @@ type DeadLetterGroup struct {
 	Channel       string               `json:"channel"`
 	Reason        string               `json:"reason" enum:"rejected,non_retryable,retries_exhausted,expired,circuit_open,queue_full"`
 	ErrorClass    string               `json:"errorClass,omitempty" doc:"error class that the last consumer gave"`
-	Detail        string               `json:"detail,omitempty" doc:"reason that the last consumer gave"`
+	Detail        string               `json:"detail,omitempty" doc:"reason that the last consumer gave; if the reasons differ in their ids, each id is a *"`
 	RoutingKey    *string              `json:"routingKey,omitempty" doc:"only with by=routingKey"`
 	Messages      int64                `json:"messages"`
 	FirstAt       time.Time            `json:"firstAt" doc:"when the first of them died"`

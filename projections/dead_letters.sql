@@ -202,13 +202,26 @@ begin
 end
 $$;
 
+-- Returns a consumer's reason with * in place of each id: a UUID, or a word with a digit.
+create function leat_core.without_ids(detail text) returns text
+language sql immutable parallel safe as $$
+    select regexp_replace(detail collate "C", '[0-9A-Fa-f]{8}(?:-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}|[A-Za-z]*[0-9][A-Za-z0-9]*', '*', 'g')
+$$;
+
+-- Returns whether a dead letter has a reason, or belongs to the group that has this reason without its ids.
+create function leat_core.has_detail(cause jsonb, detail text) returns boolean
+language sql immutable parallel safe as $$
+    select coalesce(cause ->> 'detail', '') = detail
+        or strpos(detail, '*') > 0 and leat_core.without_ids(coalesce(cause ->> 'detail', '')) = detail
+$$;
+
 -- Returns whether a run may have messages that the filter chooses. If the filter has ids, the run
 -- may have other messages too.
 create function leat_core.is_chosen(run leat.queue_runs, filter leat.dead_filter) returns boolean
 language sql immutable as $$
     select (filter.routing_key is null or run.routing_key = filter.routing_key)
        and (filter.reason is null or run.cause ->> 'reason' = filter.reason)
-       and (filter.detail is null or coalesce(run.cause ->> 'detail', '') = filter.detail)
+       and (filter.detail is null or leat_core.has_detail(run.cause, filter.detail))
        and (filter.error_class is null or coalesce(run.cause ->> 'errorClass', '') = filter.error_class)
        and (filter.died_after is null or run.died_at >= filter.died_after)
        and (filter.died_before is null or run.died_at < filter.died_before)

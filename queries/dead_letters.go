@@ -43,7 +43,7 @@ func (f *DeadLettersFilter) messages() MessagesFilter {
 type DeadLetterGroup struct {
 	Channel     string
 	Reason      string
-	Detail      string  // reason that the last consumer gave; "" for none
+	Detail      string  // reason that the last consumer gave, with * for ids if they differ; "" for none
 	ErrorClass  string  // error class that the last consumer gave; "" for none
 	RoutingKey  *string // nil unless the groups are divided by routing key
 	Messages    int64
@@ -87,28 +87,41 @@ select c.name,
        g.all_runs
 from (
     select r.channel_id,
-           coalesce(r.cause ->> 'reason', '') as reason,
-           coalesce(r.cause ->> 'detail', '') as detail,
-           coalesce(r.cause ->> 'errorClass', '') as error_class,
-           case when $2 then r.routing_key end as routing_key,
-           sum(cardinality(r.ids)) as messages,
-           min(r.died_at) as first_at,
-           max(r.died_at) as last_at,
-           max(r.ids[cardinality(r.ids)]) as last_message,
-           sum(sum(cardinality(r.ids))) over () as all_messages,
-           sum(count(*)) over () as all_runs
-    from (
-        select r.*
-        from leat.queue_runs r
-        where r.state = 3
-          and ($1::integer[] is null or r.channel_id = any ($1))
-          and ($3::text is null or r.routing_key = $3)
-          and ` + causeSQL + `
-          and ($4::timestamptz is null or r.died_at >= $4)
-          and ($5::timestamptz is null or r.died_at < $5)
-        limit $6
+           r.reason,
+           case when count(*) = 1 then min(r.detail) else leat_core.without_ids(r.detail) end as detail,
+           r.error_class,
+           r.routing_key,
+           sum(r.messages) as messages,
+           min(r.first_at) as first_at,
+           max(r.last_at) as last_at,
+           max(r.last_message) as last_message,
+           sum(sum(r.messages)) over () as all_messages,
+           sum(sum(r.runs)) over () as all_runs
+    from ( -- equal reasons first, because removing ids is slow
+        select r.channel_id,
+               coalesce(r.cause ->> 'reason', '') as reason,
+               coalesce(r.cause ->> 'detail', '') as detail,
+               coalesce(r.cause ->> 'errorClass', '') as error_class,
+               case when $2 then r.routing_key end as routing_key,
+               sum(cardinality(r.ids)) as messages,
+               min(r.died_at) as first_at,
+               max(r.died_at) as last_at,
+               max(r.ids[cardinality(r.ids)]) as last_message,
+               count(*) as runs
+        from (
+            select r.*
+            from leat.queue_runs r
+            where r.state = 3
+              and ($1::integer[] is null or r.channel_id = any ($1))
+              and ($3::text is null or r.routing_key = $3)
+              and ` + causeSQL + `
+              and ($4::timestamptz is null or r.died_at >= $4)
+              and ($5::timestamptz is null or r.died_at < $5)
+            limit $6
+        ) r
+        group by 1, 2, 3, 4, 5
     ) r
-    group by 1, 2, 3, 4, 5
+    group by r.channel_id, r.reason, leat_core.without_ids(r.detail), r.error_class, r.routing_key
     order by messages desc,
              last_message desc,
              r.channel_id

@@ -164,7 +164,7 @@ const (
 // causeSQL selects dead letters by the reason, the detail and the error class in $7. Without one of the last two, a
 // dead letter has the text "" there.
 const causeSQL = `(($7::text[])[1] is null or cause ->> 'reason' = ($7::text[])[1])
-      and (($7::text[])[2] is null or coalesce(cause ->> 'detail', '') = ($7::text[])[2])
+      and (($7::text[])[2] is null or leat_core.has_detail(cause, ($7::text[])[2]))
       and (($7::text[])[3] is null or coalesce(cause ->> 'errorClass', '') = ($7::text[])[3])`
 
 // A due message is ready, even if the sweeper has not moved it yet.
