@@ -1,22 +1,34 @@
 package spec
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
+	"math/big"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
+	jsonv2 "github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
+	jsonv1 "github.com/go-json-experiment/json/v1"
 )
 
 // Settings are the values of a declaration in JSON, by their paths, such as policy.retry.jitter.
 type Settings map[string]string
 
+// asStored writes durations with the precision of the database.
+var asStored = jsonv2.JoinOptions(jsonv1.DefaultOptionsV1(), jsonv2.WithMarshalers(jsonv2.MarshalToFunc(func(to *jsontext.Encoder, d Duration) error {
+	return to.WriteToken(jsontext.String(time.Duration(d).Round(time.Microsecond).String()))
+})))
+
 // SettingsOf flattens a declaration. It panics if v has no JSON form.
 func SettingsOf(v any) Settings {
-	text, err := json.Marshal(v)
+	text, err := jsonv2.Marshal(v, asStored)
 	if err != nil {
 		panic(fmt.Errorf("read the settings of %T: %w", v, err))
 	}
@@ -55,14 +67,44 @@ func (s Settings) Until(to Settings) (changes []SettingChange) {
 func canonical(value []byte) string {
 	v := jsontext.Value(value).Clone()
 	_ = v.Canonicalize(jsontext.CanonicalizeRawInts(false), jsontext.CanonicalizeRawFloats(false)) // other text stays as it is
-	return string(v)
+	if !bytes.ContainsAny(v, "eE-") || len(v) > maxExpanded {
+		return string(v)
+	}
+	return stringOrNumber.ReplaceAllStringFunc(string(v), storedNumber)
+}
+
+// maxExpanded is the size of the largest headers. Longer JSON keeps its exponents, which could multiply its size.
+const maxExpanded = 32 << 10
+
+var stringOrNumber = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|-?[\d.]+(?:[eE][+-]?\d+)?`)
+
+// storedNumber writes a number as jsonb returns it: without an exponent, and without the sign of a zero.
+func storedNumber(token string) string {
+	const most = 400 // digits, and places that an exponent shifts
+	if token[0] == '"' || len(token) > most {
+		return token
+	}
+	digits, exponent, _ := strings.Cut(strings.ToLower(token), "e")
+	_, fraction, _ := strings.Cut(digits, ".")
+	if shift, err := strconv.Atoi(cmp.Or(exponent, "0")); err == nil && shift >= -most && shift <= most {
+		if n, ok := new(big.Rat).SetString(token); ok {
+			return n.FloatString(max(0, len(fraction)-shift))
+		}
+	}
+	return token
 }
 
 // Settings returns all settings of the schedule. JSON that differs only in its formatting is equal.
 func (s ScheduleSpec) Settings() Settings {
-	payload, headers := canonical(s.Payload), strings.TrimPrefix(canonical(s.Headers), "null")
 	if s.PayloadBase64 != nil {
 		s.ContentType = cmp.Or(s.ContentType, ContentBytes)
+	}
+	if s.Payload == nil && Embeddable(s.PayloadBase64, ContentJSON) { // the database does not know which field had the bytes
+		s.Payload, s.PayloadBase64 = s.PayloadBase64, nil
+	}
+	payload, headers := canonical(s.Payload), canonical(s.Headers)
+	if headers == "null" || headers == "{}" {
+		headers = ""
 	}
 	s.Zone, s.ContentType, s.Payload, s.Headers = cmp.Or(s.Zone, "UTC"), cmp.Or(s.ContentType, ContentJSON), nil, nil
 	all := SettingsOf(s)
