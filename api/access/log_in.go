@@ -16,6 +16,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // LogIn has the secrets of a browser that logs in with the issuer.
@@ -95,7 +96,7 @@ func (g *Guard) client(back string) (*oauth2.Config, error) {
 		}
 	}
 	return &oauth2.Config{
-		ClientID: g.issuer.Client, ClientSecret: strings.TrimSpace(string(secret)),
+		ClientID: g.issuer.Client, ClientSecret: strings.TrimSpace(string(literal.Text(secret))),
 		Endpoint: told.endpoint, RedirectURL: back, Scopes: told.scopes,
 	}, nil
 }

@@ -21,6 +21,7 @@ import (
 
 	"leat/api"
 	"leat/api/internal/strict"
+	"leat/eventstore/literal"
 )
 
 // Options configures a client. The zero value is valid.
@@ -205,7 +206,7 @@ func (c *Client) sign(header http.Header) error {
 		if err != nil {
 			return fmt.Errorf("read the token: %w", err)
 		}
-		if token = strings.TrimSpace(string(text)); token == "" {
+		if token = strings.TrimSpace(string(literal.Text(text))); token == "" {
 			return fmt.Errorf("read the token: %s is empty", c.options.TokenFile)
 		}
 	}

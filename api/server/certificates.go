@@ -10,6 +10,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"leat/eventstore/literal"
 )
 
 // certificates has the certificate of the broker. It reads the files again when they have changed.
@@ -77,7 +79,7 @@ func (c *certificates) versions() (list [3]version) {
 }
 
 func (c *certificates) read() (*tls.Config, error) {
-	own, err := tls.LoadX509KeyPair(c.files[0], c.files[1])
+	own, err := literal.KeyPair(c.files[0], c.files[1])
 	if err != nil {
 		return nil, fmt.Errorf("read the certificate: %w", err)
 	}
@@ -91,7 +93,7 @@ func (c *certificates) read() (*tls.Config, error) {
 		return nil, fmt.Errorf("read the authorities of clients: %w", err)
 	}
 	config.ClientCAs, config.ClientAuth = x509.NewCertPool(), tls.VerifyClientCertIfGiven
-	if !config.ClientCAs.AppendCertsFromPEM(text) {
+	if !config.ClientCAs.AppendCertsFromPEM(literal.Text(text)) {
 		return nil, fmt.Errorf("read the authorities of clients: %s has no certificate in PEM", c.files[2])
 	}
 	return config, nil

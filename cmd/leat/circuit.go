@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"strconv"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -97,21 +96,9 @@ func circuitCloseCommand(c *cli) *cobra.Command {
 		}
 		if result.Remaining > 0 {
 			text += fmt.Sprintf("\n%d dead letters of the key remain, and newer messages overtake them. Recover them with:\n"+
-				"  leat dead-letters recover %s --key %s", result.Remaining, c.args[0], shellWord(c.args[1]))
+				"  %s", result.Remaining, suggest("leat dead-letters recover", c.args[0], "--key", c.args[1]))
 		}
 		return c.say(result, "%s", text)
 	})
 	return cmd
-}
-
-// shellWord quotes a text for a shell, if necessary.
-func shellWord(text string) string {
-	switch {
-	case text == "":
-		return "''"
-	case strings.Trim(text, "-_.:/0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ") == "":
-		return text
-	default:
-		return "'" + strings.ReplaceAll(plain(text), "'", `'\''`) + "'"
-	}
 }

@@ -15,7 +15,9 @@ import (
 	"leat/api"
 	"leat/api/client"
 	httpapi "leat/api/http"
+	"leat/cmd/leat/internal/sintropy"
 	"leat/commands/rabbitmq"
+	"leat/eventstore/literal"
 )
 
 func configCommand(c *cli) *cobra.Command {
@@ -85,6 +87,9 @@ func (c *call) configure(send func(context.Context, []byte, client.Configuration
 		if file, err = readInput(c.cmd, c.args[0]); err != nil {
 			return api.Plan{}, err
 		}
+	}
+	if sintropy.Is(file) {
+		return api.Plan{}, wrongUsage(c.cmd, "this is a file of Sintropy Engine; convert it with: %s", suggest("leat config import", c.args[0]))
 	}
 	plan, err := send(c.ctx(), file, options)
 	if err != nil {
@@ -174,6 +179,9 @@ func (p printer) configuration(all api.Configuration) error {
 // plainStyle makes YAML for people of JSON.
 func plainStyle(n *yaml.Node) {
 	n.Style = 0
+	if strings.ContainsFunc(n.Value, unicode.IsControl) {
+		n.Style = yaml.DoubleQuotedStyle
+	}
 	for _, below := range n.Content {
 		plainStyle(below)
 	}
@@ -182,15 +190,19 @@ func plainStyle(n *yaml.Node) {
 func configImportCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "import <definitions.json>",
-		Short: "Turn the definitions that RabbitMQ exports into a file for Leat",
-		Long: "Turn the definitions that RabbitMQ exports into a file for Leat, and print it. What has no equivalent is told\n" +
-			"on standard error. The broker is not asked, and nothing changes.",
+		Short: "Convert the definitions of RabbitMQ, or the init.json of Sintropy Engine, into a configuration",
+		Long: "Convert the definitions that RabbitMQ exports, or the init.json of Sintropy Engine, and print the configuration.\n" +
+			"What has no equivalent is reported on standard error. The broker is not asked, and nothing changes.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			data, err := readInput(cmd, args[0])
 			if err != nil {
 				return err
 			}
-			made, notes, err := rabbitmq.Convert(data)
+			convert := rabbitmq.Convert
+			if sintropy.Is(data) {
+				convert = sintropy.Convert
+			}
+			made, notes, err := convert(data)
 			if err != nil {
 				return err
 			}
@@ -216,7 +228,8 @@ func configSchemaCommand() *cobra.Command {
 // readInput reads a file, or standard input for "-".
 func readInput(cmd *cobra.Command, name string) ([]byte, error) {
 	if name == "-" {
-		return io.ReadAll(cmd.InOrStdin())
+		return io.ReadAll(literal.TextReader(cmd.InOrStdin()))
 	}
-	return os.ReadFile(name)
+	data, err := os.ReadFile(name)
+	return literal.Text(data), err
 }

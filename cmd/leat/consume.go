@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -15,6 +17,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/eventstore/supervise"
 )
 
 // consumeFlags say what to do with the messages.
@@ -70,6 +73,8 @@ func (f *consumeFlags) check(cmd *cobra.Command) error {
 		return wrongUsage(cmd, "--prefetch must be from 1 to 1000")
 	case changed("count") && f.count < 1:
 		return wrongUsage(cmd, "--count must be at least 1")
+	case f.noAck && f.count > cmp.Or(f.Prefetch, 1000):
+		return wrongUsage(cmd, "--no-ack holds every message, so --count must not exceed the prefetch of %d", cmp.Or(f.Prefetch, 1000))
 	case changed("lease") && f.Lease <= 0:
 		return wrongUsage(cmd, "--lease must be more than 0")
 	}
@@ -87,6 +92,8 @@ type consumer struct {
 	*call
 	consumeFlags
 	enough context.CancelFunc
+	fifo   atomic.Bool
+	stuck  atomic.Bool // --no-ack cannot reach its count
 
 	mu           sync.Mutex
 	begun, ended int
@@ -96,10 +103,13 @@ func consume(c *call, f consumeFlags) error {
 	n := &notes{to: c.cmd.ErrOrStderr()}
 	f.FailFast = true
 	f.OnLost = n.lost
-	f.OnConsuming = func(api.ConsumingFrame) { n.connected("at " + c.args[0]) }
 	ctx, enough := context.WithCancel(c.ctx())
 	defer enough()
 	e := &consumer{call: c, consumeFlags: f, enough: enough}
+	f.OnConsuming = func(frame api.ConsumingFrame) {
+		n.connected("at " + c.args[0])
+		e.fifo.Store(frame.Mode == "fifo")
+	}
 	handle := e.print
 	switch {
 	case f.noAck:
@@ -126,6 +136,9 @@ func consume(c *call, f consumeFlags) error {
 		e.finish()
 		return err
 	})
+	if e.stuck.Load() {
+		return fmt.Errorf("a FIFO queue delivers the next message of a key only after an ack; to see all messages, run: %s", suggest("leat peek", c.args[0]))
+	}
 	if failed != nil {
 		err = failed
 	}
@@ -179,8 +192,27 @@ func (e *consumer) look(ctx context.Context, d api.Delivery) error {
 		return err
 	}
 	e.finish()
+	if e.fifo.Load() && e.count > 0 {
+		e.awaitNext(ctx)
+	}
 	<-ctx.Done()
 	return client.ErrRelease
+}
+
+// fifoPatience is how long --no-ack --count waits for a message of another key.
+const fifoPatience = 1500 * time.Millisecond
+
+// awaitNext ends the command if no further message arrives, because the held ones block their keys.
+func (e *consumer) awaitNext(ctx context.Context) {
+	begun := func() int {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		return e.begun
+	}
+	if before := begun(); supervise.Sleep(ctx, fifoPatience) && begun() == before && before < e.count {
+		e.stuck.Store(true)
+		e.enough()
+	}
 }
 
 // messageEnvironment returns the environment variables that describe a message to the command.
@@ -204,7 +236,7 @@ func (e *consumer) execute(ctx context.Context, d api.Delivery) error {
 	if err != nil {
 		return fmt.Errorf("run command: %w", err)
 	}
-	cmd.Stdout, cmd.Stderr = e.out, e.cmd.ErrOrStderr()
+	cmd.Stdout, cmd.Stderr = unescaped(e.out), unescaped(e.cmd.ErrOrStderr())
 	// Ctrl-C in a terminal must only reach leat, so that the command can finish.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }

@@ -5,6 +5,8 @@ import (
 	"crypto/x509"
 	"fmt"
 	"os"
+
+	"leat/eventstore/literal"
 )
 
 // tokenVariable has the token. There is no such flag, because other users of the machine can see flags.
@@ -33,12 +35,12 @@ func tlsConfig() (*tls.Config, error) {
 		if config.RootCAs, err = x509.SystemCertPool(); err != nil {
 			config.RootCAs = x509.NewCertPool()
 		}
-		if !config.RootCAs.AppendCertsFromPEM(text) {
+		if !config.RootCAs.AppendCertsFromPEM(literal.Text(text)) {
 			return nil, fmt.Errorf("read %s: %s has no certificate in PEM", authorityVariable, authorities)
 		}
 	}
 	if cert != "" || key != "" {
-		own, err := tls.LoadX509KeyPair(cert, key)
+		own, err := literal.KeyPair(cert, key)
 		if err != nil {
 			return nil, fmt.Errorf("read %s and %s: %w", certVariable, keyVariable, err)
 		}

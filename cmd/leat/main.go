@@ -26,6 +26,8 @@ func main() {
 func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) int {
 	c := &cli{}
 	cmd := root(c)
+	acceptSpellings(cmd, args)
+	out, errs = &escaper{to: out}, &escaper{to: errs}
 	cmd.SetArgs(args)
 	cmd.SetIn(in)
 	cmd.SetOut(out)

@@ -2,12 +2,15 @@ package main
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
+
+	"leat/eventstore/literal"
 )
 
-// moment is a flag for a time, in the format of RFC 3339 or as an age.
+// moment is a flag for a time or an age.
 type moment struct {
 	time.Time
 
@@ -59,13 +62,17 @@ func (m *moment) String() string {
 
 // Set parses the value.
 func (m *moment) Set(text string) error {
-	if ago, err := time.ParseDuration(text); err == nil {
+	ago, noAge := literal.Duration(strings.TrimSuffix(text, " ago"))
+	if noAge == nil {
 		m.Time, m.ago = time.Now().Add(-ago), ago
 		return nil
 	}
-	t, err := time.Parse(time.RFC3339Nano, text)
+	t, err := literal.Time(text, time.Local)
 	if err != nil {
-		return fmt.Errorf("neither a time such as 2006-01-02T15:04:05Z nor an age such as 90s or 1h30m")
+		if !strings.ContainsAny(text, "-/:") && strings.Count(text, ".") < 2 {
+			err = noAge
+		}
+		return fmt.Errorf("neither a time nor an age: %w", err)
 	}
 	m.Time, m.ago = t, 0
 	return nil
@@ -74,7 +81,7 @@ func (m *moment) Set(text string) error {
 // Type is the name of the value in --help.
 func (m *moment) Type() string { return "time|age" }
 
-// instant is a flag for a time in the format of RFC 3339.
+// instant is a flag for a time. Without an offset, it is local.
 type instant struct{ time.Time }
 
 // String is the time, or "" without a value.
@@ -82,9 +89,9 @@ func (i *instant) String() string { return (&moment{Time: i.Time}).String() }
 
 // Set parses the value.
 func (i *instant) Set(text string) error {
-	t, err := time.Parse(time.RFC3339Nano, text)
+	t, err := literal.Time(text, time.Local)
 	if err != nil {
-		return fmt.Errorf("not a time such as 2006-01-02T15:04:05Z")
+		return err
 	}
 	i.Time = t
 	return nil

@@ -29,7 +29,7 @@ func (f *outputFormat) String() string { return string(*f) }
 
 // Set accepts table or json.
 func (f *outputFormat) Set(text string) error {
-	switch format := outputFormat(text); format {
+	switch format := outputFormat(strings.ToLower(text)); format {
 	case tableOutput, jsonOutput:
 		*f = format
 		return nil

@@ -16,6 +16,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/eventstore/literal"
 )
 
 // publishFlags are the fields of a message, and the source of its payload.
@@ -174,6 +175,9 @@ func (f *publishFlags) message(payload []byte) (api.Message, error) {
 		return api.Message{}, err
 	}
 	contentType := f.contentType
+	if text := literal.Text(payload); api.IsJSON(contentType) && json.Valid(text) {
+		payload = text // JSON has no byte order mark
+	}
 	if contentType == "" {
 		contentType = typeOf(payload)
 	}

@@ -14,6 +14,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // A batch of --ndjson ends after this number of lines or bytes.
@@ -36,7 +37,7 @@ type total struct {
 
 // publishLines publishes the lines of in, batch by batch.
 func publishLines(c *call, in io.Reader, partial bool) error {
-	reader := bufio.NewReaderSize(in, 1<<16)
+	reader := bufio.NewReaderSize(literal.TextReader(in), 1<<16)
 	began := time.Now()
 	add, done := count("publishing", progressbar.OptionShowCount(), progressbar.OptionShowIts())
 	defer done()

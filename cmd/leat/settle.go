@@ -10,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 const receiptsHelp = `
@@ -116,7 +117,7 @@ func (c *call) receipts() ([]string, error) {
 		return receipts, nil
 	}
 	receipts = slices.Delete(receipts, at, at+1)
-	words := bufio.NewScanner(c.cmd.InOrStdin())
+	words := bufio.NewScanner(literal.TextReader(c.cmd.InOrStdin()))
 	words.Split(bufio.ScanWords)
 	for words.Scan() {
 		receipts = append(receipts, words.Text())

@@ -14,6 +14,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/eventstore/literal"
 )
 
 func tailCommand(c *cli) *cobra.Command {
@@ -42,7 +43,7 @@ func tailCommand(c *cli) *cobra.Command {
 		if err := checkTailFlags(cmd, &config, *count); err != nil {
 			return err
 		}
-		if age, err := time.ParseDuration(config.From); err == nil && age > 0 {
+		if age, err := literal.Duration(config.From); err == nil && age > 0 {
 			now, err := c.now()
 			if err != nil {
 				return err

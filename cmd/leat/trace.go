@@ -109,7 +109,7 @@ func happened(m api.LineageMessage, e api.Event) string {
 	case eventstore.MessageRedriven:
 		data, _ := dataOf(e)
 		to, _ := data.To.(string)
-		return "redriven to " + plain(to) + times(e)
+		return "redriven to " + plain(cmp.Or(to, "another channel")) + times(e)
 	case eventstore.ChannelAltered:
 		if data, _ := dataOf(e); data.Paused == "" {
 			return "queue resumed"

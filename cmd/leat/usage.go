@@ -90,6 +90,9 @@ func positional(cmd *cobra.Command, args []string) error {
 	}
 	more := len(names) > 0 && strings.HasSuffix(names[len(names)-1], "...")
 	if len(args) > len(names) && !more {
+		if extra := args[len(names)]; extra == "true" || extra == "false" {
+			return wrongUsage(cmd, "%s does not take %q: the value of a switch follows an equals sign, as in --flag=%[2]s", cmd.CommandPath(), extra)
+		}
 		return wrongUsage(cmd, "%s does not take %q", cmd.CommandPath(), args[len(names)])
 	}
 	return nil

@@ -1,0 +1,75 @@
+// Package sintropy converts the init.json of Sintropy Engine into a configuration.
+package sintropy
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"leat/eventstore/spec"
+)
+
+type file struct {
+	Channels []struct {
+		Name, ChannelType, ConsumptionType string
+		RoutingKeys                        json.RawMessage // a list, or one string
+	}
+	Producers    []struct{ Name, ChannelName string }
+	ChannelLinks []struct {
+		SourceChannelName, TargetChannelName string
+		SourceRoutingKey, TargetRoutingKey   *string
+		Enabled                              *bool
+	}
+}
+
+// Is reports whether data is an init.json.
+func Is(data []byte) bool {
+	var f struct {
+		Channels []struct{ ChannelType string }
+	}
+	return json.Unmarshal(data, &f) == nil && len(f.Channels) > 0 && f.Channels[0].ChannelType != ""
+}
+
+// Convert returns the configuration, and notes on what has no equivalent.
+func Convert(data []byte) (c spec.Configuration, notes []string, err error) {
+	var f file
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&f); err != nil {
+		return c, nil, fmt.Errorf("read the init file: %w", err)
+	}
+	c.Channels = map[string]spec.ChannelSpec{}
+	for _, ch := range f.Channels {
+		if _, twice := c.Channels[ch.Name]; twice {
+			return c, nil, fmt.Errorf("read the init file: channel %q is listed twice", ch.Name)
+		}
+		s := spec.ChannelSpec{Kind: strings.ToLower(ch.ChannelType)}
+		if s.Kind != "stream" {
+			s.Mode = strings.ToLower(ch.ConsumptionType)
+		}
+		c.Channels[ch.Name] = s
+		if ch.RoutingKeys != nil && notes == nil {
+			notes = []string{"routingKeys are left out: a channel accepts any routing key"}
+		}
+	}
+	producers := map[string][]string{}
+	for _, p := range f.Producers {
+		s, ok := c.Channels[p.ChannelName]
+		if !ok {
+			notes = append(notes, fmt.Sprintf("producer %q is left out: it names no channel of the file", p.Name))
+			continue
+		}
+		producers[p.ChannelName] = append(producers[p.ChannelName], p.Name)
+		s.Policy.Producers = new(producers[p.ChannelName])
+		c.Channels[p.ChannelName] = s
+	}
+	for _, l := range f.ChannelLinks {
+		link := spec.LinkSpec{Source: l.SourceChannelName, Target: l.TargetChannelName, RewriteKey: l.TargetRoutingKey, Enabled: l.Enabled}
+		if l.SourceRoutingKey != nil {
+			link.Match = spec.Match{Type: "exact", Pattern: l.SourceRoutingKey}
+		}
+		c.Links = append(c.Links, link)
+	}
+	return c, notes, nil
+}
