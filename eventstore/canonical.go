@@ -41,6 +41,7 @@ const canonicalColumns = `e.position,
 // Columns of canonicalColumns that Go code reads.
 const (
 	positionColumn = 0
+	channelColumn  = 6
 	kindColumn     = 7
 	headersColumn  = 12
 	dataColumn     = 15

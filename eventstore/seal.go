@@ -119,11 +119,27 @@ func (s *Seal) read(ctx context.Context, tx pgx.Tx, high Position) error {
 	if err != nil {
 		return err
 	}
+	return s.cover(logRows(ctx, tx), erased, false, high)
+}
+
+// rowSource visits events as readRange does.
+type rowSource func(after, to Position, limit int, visit func(row [][]byte) error) error
+
+func logRows(ctx context.Context, tx pgx.Tx) rowSource {
+	return func(after, to Position, limit int, visit func([][]byte) error) error {
+		return readRange(ctx, tx, after, to, limit, visit)
+	}
+}
+
+// cover is read for any source of events, and either digest form.
+func (s *Seal) cover(rows rowSource, erased erasures, format1 bool, high Position) error {
 	var b blockHasher
 	for to := s.From - 1; to < high; {
 		last := to
-		err := readRange(ctx, tx, to, high, blockEvents, func(row [][]byte) (err error) {
-			if last, err = positionOf(row); err == nil {
+		err := rows(to, high, blockEvents, func(row [][]byte) (err error) {
+			if last, err = positionOf(row); format1 {
+				b.addFormat1(row)
+			} else {
 				c, _ := erased.contentsOf(last, row) // a verification tells the fault
 				b.add(row, c)
 			}

@@ -229,6 +229,7 @@ func TestG1CatalogModel(t *testing.T) {
 				w.play(40)
 				require.Equal(t, links, w.texts(`select l::text from leat_core.catalog_at(null::leat.links, $1) l order by id`, position))
 				w.requireRebuildable()
+				w.requireRestorable()
 			}
 		})
 	}

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"leat/eventstore"
+	"leat/eventstore/archive"
 	"leat/migrations/pgserver"
 )
 
@@ -85,10 +86,7 @@ func Run(ctx context.Context, config Config) error {
 			config.AMQPListener = tls.NewListener(config.AMQPListener, secure.config())
 		}
 	}
-	if config.DatabaseURL != "" {
-		return runWithin(ctx, config, nil)
-	}
-	return runPrivate(ctx, config)
+	return withDatabase(ctx, config, runWithin)
 }
 
 // listen opens the address that a flag of leat serve names.
@@ -142,8 +140,11 @@ func isLocal(address net.Addr) bool {
 	return !ok || tcp.IP.IsLoopback()
 }
 
-// runPrivate runs the broker with a private PostgreSQL.
-func runPrivate(ctx context.Context, config Config) error {
+// withDatabase calls run with the configured database, or with a private PostgreSQL if there is none.
+func withDatabase(ctx context.Context, config Config, run func(context.Context, Config, *pgserver.Server) error) error {
+	if config.DatabaseURL != "" {
+		return run(ctx, config, nil)
+	}
 	data, err := filepath.Abs(config.Data)
 	if err != nil {
 		return fmt.Errorf("resolve data folder: %w", err)
@@ -165,7 +166,7 @@ func runPrivate(ctx context.Context, config Config) error {
 	var group errgroup.Group
 	group.Go(func() error { return database.Run(watching) })
 	config.DatabaseURL, config.DirectURL = database.URL(), database.URL()
-	err = runWithin(ctx, config, database)
+	err = run(ctx, config, database)
 	stopWatching()
 	return errors.Join(err, group.Wait())
 }
@@ -198,6 +199,9 @@ func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
 		return err
 	}
 	defer pool.Close()
+	if err := archive.CheckFinished(ctx, pool); err != nil {
+		return err
+	}
 	var replica *eventstore.Replica
 	if config.ReplicaURL != "" {
 		if replica, err = openReplica(ctx, pool, config); err != nil {

@@ -104,4 +104,6 @@ func TestEraseOnlyInArchive(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, broker.leat("log", "--kind", "log.archived"), m.Files[0].SHA256.String())
 	require.NotContains(t, broker.leat("erase", "--key", "c1", "--archive", dir, "--yes"), "only in the archive")
+	_, notes := restoreArchive(t, dir)
+	require.Contains(t, notes, "erased only in the archive")
 }

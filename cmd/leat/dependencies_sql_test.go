@@ -22,6 +22,7 @@ var sqlExceptions = []string{
 	"eventstore/retention.go log_base",
 	"eventstore/retention.go log_pins",
 	"eventstore/retention.go snapshot_catalog",
+	"eventstore/archive/restore_finish.go purge_erased",
 	"queries/relays.go relay_rows",
 }
 

@@ -150,6 +150,9 @@ func (r releasedBroker) fill() releaseData {
 	r.cli("channel", "delete", "jobs", "--force")
 	for _, queue := range []string{"jobs", "parked", "relayed"} {
 		r.sendf("PUT /v1/channels/"+queue, `{}`)
+		if queue != "relayed" {
+			r.sql(`select nextval('leat.channels_id_seq')`) // as a declaration that was rolled back
+		}
 	}
 	r.sendf("PUT /v1/channels/orders", `{"mode":"fifo"}`)
 	r.sendf("PUT /v1/channels/prices", `{"kind":"stream"}`)
@@ -185,6 +188,7 @@ func (r releasedBroker) fill() releaseData {
 	r.sql(outboxSQL + fmt.Sprintf(outboxRowSQL, 1))
 	r.cli("relay", "declare", "out", "--table", "outbox", "--to", "relayed", "--every", "100ms")
 	r.leaseOne("relayed")
+	r.sendf("POST /v1/projections/failures/stop", `{}`)
 
 	r.cli("archive", "--to", d.archive, "--format", "parquet")
 	d.digest = jsonAs[chainResult](t, []byte(r.cli("verify", "--chain", "-o", "json"))).Digest

@@ -3,7 +3,6 @@ package main
 import (
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -20,7 +19,14 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 		old := serveRelease(t, program, "--data", folder)
 		data := old.fill()
 		killEverything(t, old.process, folder)
+
+		restored, notes := restoreArchive(t, data.archive)
+		require.Contains(t, notes, "These relays start again at the first row")
+		data.checkState(serveProcess(t, "--database-url", restored), "epoch")
+
 		data.check(serveProcess(t, "--data", folder))
+		restored, _ = restoreArchive(t, data.archive) // now with files of both releases, and an erasure
+		verifyRestored(t, restored, "--expect", data.digest)
 	})
 }
 
@@ -32,7 +38,7 @@ grant usage on schema leat to pg_monitor;
 grant select, insert, update, delete on all tables in schema leat to pg_monitor;
 do $$ begin if to_regnamespace('leat_core') is not null then grant execute on function leat.publish, leat.poll to pg_monitor; end if; end $$;
 create view public.failures as select * from leat.dead_letters;
-create materialized view public.backlog as select count(*) from leat.queue_messages join leat.channels on name = channel;
+create materialized view public.backlog as select count(*) from leat.queue_messages join leat.channels on name = channel and deleted_at is null;
 create function public.enqueue(body bytea) returns bigint begin atomic select leat.publish('new', body); end;
 create function leat.dequeue() returns text begin atomic select convert_from(payload, 'UTF8') from leat.poll('new', 1); end;`
 
@@ -134,18 +140,35 @@ func TestUpgradeStopsRunningBrokers(t *testing.T) {
 	require.Contains(t, broker.text(), "schema version 9999")
 }
 
-// Listing a release freezes its migrations. Format 1 had others, which the migrator converts.
-func TestUpgradeKeepsReleasedMigrations(t *testing.T) {
+func TestUpgradeKeepsUsersAndSchedules(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, program string) {
-		paths, err := filepath.Glob(filepath.Join(filepath.Dir(program), "migrations", "[0-9]*.sql"))
-		require.NoError(t, err)
-		require.NotEmpty(t, paths)
-		if strings.HasSuffix(paths[len(paths)-1], "00026_restores.sql") {
+		url, dir, file := dbtest.URL(dbtest.NewEmpty(t)), t.TempDir(), filepath.Join(t.TempDir(), "token")
+		old := serveRelease(t, program, "--database-url", url+"&application_name=custom", "--durable-views")
+		old.sendf("PUT /v1/channels/jobs", `{}`)
+		old.publishf("jobs", `{"payload":1}`)
+		status, _ := old.try("PUT /v1/schedules/yearly", `{"cron":"0 0 1 1 *","channel":"jobs","payload":"report"}`)
+		hasUsers := status != 404 // format 1 has neither
+		if hasUsers {
+			require.NoError(t, os.WriteFile(file, []byte(old.cli("user", "create", "ann", "--role", "admin", "--token")), 0o600))
+			old.try("GET /v1/channels", "") // an access.denied event
+			old.cli("archive", "--to", dir, "--token-file", file)
+		}
+		broker := serveProcess(t, "--database-url", url)
+		require.Equal(t, "p", inDatabase(t, url, `select string_agg(distinct relpersistence::text, '') from pg_class
+			where relname in ('views_alive', 'queue_runs', 'lanes', 'queue_sizes')`))
+		if !hasUsers {
 			return
 		}
-		for _, path := range paths {
-			outputOf(t, "cmp", path, filepath.Join("../../migrations", filepath.Base(path)))
+		// The old broker is not known by its name. Whatever it does must be refused, or be right.
+		command(t.Context(), "", "user", "create", "bob", "--token", "--url", old.url, "--token-file", file)
+		broker.leat("verify", "--token-file", file)
+		broker.leat("rebuild", "--token-file", file)
+		require.Contains(t, broker.leat("schedule", "list", "-o", "json", "--token-file", file), "report")
+		restored, notes := restoreArchive(t, dir, "--new-token-file", file)
+		if inDatabase(t, restored, `select name from leat.schedules`) == "" {
+			require.Contains(t, notes, "did not log the message: yearly.")
 		}
+		require.Contains(t, notes, "A new token of the administrator ann")
 	})
 }

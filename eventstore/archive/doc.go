@@ -1,4 +1,4 @@
-// Package archive writes ranges of the log to files, and reads them back.
+// Package archive writes ranges of the log to files, reads them back, and restores a log from them.
 //
 // # Guarantees
 //
@@ -37,6 +37,16 @@
 // its name, and must give the same lines. Memory holds one row group, of some tens of megabytes, and
 // one event, however large the archive is.
 //
+// # Restore
+//
+//	survey ─▶ load (COPY, in chunks) ─▶ verify, cut ─▶ rebuild ─▶ new epoch
+//
+// Lines name channels and fill in defaults. The survey finds the channel ids, the load undoes the
+// defaults, and the original seals then prove that the rows are the original ones. Each step
+// commits, and leat.archive_restore keeps brokers away until the last one (TestRestoreResumes in
+// cmd/leat). Memory holds two chunks, and an entry for each channel that ever existed.
+//
 // Reading order: manifest.go, write.go, read.go, lock.go, format.go, ndjson.go,
-// parquet.go, parquet_file.go, parquet_footer.go, erase.go, find.go.
+// parquet.go, parquet_file.go, parquet_footer.go, erase.go, find.go; then restore.go,
+// survey.go, load.go, copy.go, restore_verify.go, restore_cut.go, restore_finish.go.
 package archive

@@ -135,7 +135,7 @@ func (d Declarations) change(ctx context.Context, f *check.Faults, actor string,
 	if err != nil {
 		return nil, fmt.Errorf("encode catalog changes: %w", err)
 	}
-	if _, inTx := d.db.(stmt.Savepoints); !inTx {
+	if _, inTx := d.db.(pgx.Tx); !inTx {
 		leave, err := d.host.Enter()
 		if err != nil {
 			return nil, err
@@ -236,6 +236,9 @@ func document(raw []byte) json.RawMessage {
 // NoteConfiguration notes that a configuration was applied. data is the configuration, with what is
 // needed to compare later ones with it.
 func (d Declarations) NoteConfiguration(ctx context.Context, actor string, data []byte) (at eventstore.Position, err error) {
+	if tx, ok := d.db.(stmt.Savepoints); ok {
+		d.db = tx.Tx // outside a savepoint, the event tells eventstore.Store.Transactions which changes belong to it
+	}
 	r, err := first(d.Change(ctx, actor, request{"op": "note_configuration", "data": document(data)}))
 	return r.position, err
 }

@@ -1,0 +1,88 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"leat/commands"
+	"leat/eventstore/archive"
+	"leat/migrations/pgserver"
+	"leat/projections"
+)
+
+// Restore fills an empty database from an archive: that of config.DatabaseURL, or else a private
+// one in config.Data. Archives hold no credentials, so an administrator gets a new token in
+// config.TokenFile.
+func Restore(ctx context.Context, config Config, from archive.RestoreConfig) (result archive.Restored, err error) {
+	config = config.withDefaults()
+	restore, err := archive.NewRestore(ctx, from)
+	if err != nil {
+		return result, err
+	}
+	err = withDatabase(ctx, config, func(ctx context.Context, config Config, _ *pgserver.Server) error {
+		pool, err := Connect(ctx, config.DatabaseURL)
+		if err != nil {
+			return err
+		}
+		defer pool.Close()
+		if err := archive.CheckEmpty(ctx, pool); err != nil {
+			return err
+		}
+		if _, err := Migrate(ctx, pool, config.Logger); err != nil {
+			return err
+		}
+		var admin string
+		result, err = restore.Run(ctx, pool, func(ctx context.Context) (err error) {
+			// A rebuild warns of every read model that differs from the log, and here all do.
+			if _, err = projections.New(pool, slog.New(slog.DiscardHandler)).Rebuild(ctx, time.Hour); err == nil {
+				admin, err = admitAdmin(ctx, pool, config)
+			}
+			return err
+		})
+		if admin != "" {
+			result.Notes = append(result.Notes, fmt.Sprintf("A new token of the administrator %s is in %s.", admin, config.TokenFile))
+		}
+		return err
+	})
+	return result, err
+}
+
+const oldestAdminSQL = `-- server.oldestAdmin
+select u.name from leat.users u where u.role = 'admin' and not u.disabled order by u.created_at limit 1`
+
+// admitAdmin gives the oldest administrator a token, and returns the name; "" if there are no users.
+func admitAdmin(ctx context.Context, pool *pgxpool.Pool, config Config) (name string, err error) {
+	if err := pool.QueryRow(ctx, oldestAdminSQL).Scan(&name); errors.Is(err, pgx.ErrNoRows) {
+		return "", nil
+	} else if err != nil {
+		return "", err
+	}
+	secret := commands.NewSecret()
+	if err := writeNewToken(config.TokenFile, secret); err != nil {
+		return "", fmt.Errorf("write the administrator's token; choose another file with --new-token-file: %w", err)
+	}
+	broker := commands.New(commands.Config{Pool: pool, Logger: config.Logger})
+	_, _, err = broker.CreateToken(ctx, "leat", commands.TokenSpec{User: name, Secret: secret, Label: "restore"})
+	return name, err
+}
+
+// writeNewToken keeps an existing file under another name: it may be the token of another broker.
+func writeNewToken(file string, secret commands.Secret) error {
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return err
+	}
+	if info, err := os.Lstat(file); err == nil && info.Mode().IsRegular() {
+		if err := os.Rename(file, file+".before-"+secret.ID); err != nil {
+			return err
+		}
+	}
+	return os.WriteFile(file, []byte(secret.Reveal()+"\n"), 0o600)
+}

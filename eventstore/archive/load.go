@@ -1,0 +1,168 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/sync/errgroup"
+
+	"leat/eventstore"
+	"leat/eventstore/wire"
+)
+
+const (
+	chunkBytes    = 4 << 20 // of the rows of one transaction
+	partitionSize = 1 << 23 // positions; the default of leat_core.make_partitions
+)
+
+const targetSQL = `-- archive.target
+select (select r.archive from leat.archive_restore r),
+       exists (select from leat.events) or exists (select from leat.channels),
+       exists (select from leat.brokers b where b.until > clock_timestamp())`
+
+const beginRestoreSQL = `-- archive.beginRestore
+insert into leat.archive_restore (archive) values ($1)`
+
+// begin reserves an empty database for this archive, or finds that it is reserved already.
+func (r *Restore) begin(ctx context.Context, tx pgx.Tx) error {
+	var (
+		reserved       *string
+		filled, served bool
+	)
+	switch err := tx.QueryRow(ctx, targetSQL).Scan(&reserved, &filled, &served); {
+	case err != nil:
+		return err
+	case reserved != nil && *reserved == r.manifest.digest():
+		return nil
+	case reserved != nil:
+		return errors.New("the database holds an unfinished restore of other archive files: finish that one, or use a new database")
+	case filled:
+		return errNotEmpty
+	case served:
+		return errors.New("a broker is running on the database: stop it first")
+	}
+	if _, err := tx.Exec(ctx, beginRestoreSQL, r.manifest.digest()); err != nil {
+		return err
+	}
+	return r.partition(ctx, tx)
+}
+
+const dropPartitionsSQL = `-- archive.dropPartitions
+do $$
+begin
+    execute (select 'drop table ' || string_agg(p.oid::regclass::text, ', ') from leat.partitions p);
+end
+$$`
+
+// The sequence is at the end of the last partition, so this makes exactly one.
+const addPartitionSQL = `-- archive.addPartition
+select leat_core.make_partitions($2 - setval('leat.position_seq', $1), 1)`
+
+const setSequenceSQL = `-- archive.setSequence
+select setval('leat.position_seq', $1)`
+
+// partition divides the log at the ends of files, because retention can only drop whole seals.
+func (r *Restore) partition(ctx context.Context, tx pgx.Tx) error {
+	batch := &pgx.Batch{}
+	batch.Queue(dropPartitionsSQL)
+	files := r.manifest.Files
+	end := files[0].From - 1
+	if end > 0 {
+		batch.Queue(addPartitionSQL, 0, end)
+	}
+	for _, f := range files {
+		if f.To-end >= partitionSize {
+			batch.Queue(addPartitionSQL, end, f.To)
+			end = f.To
+		}
+	}
+	last := r.manifest.end().Seal
+	batch.Queue(addPartitionSQL, end, last+partitionSize)
+	batch.Queue(setSequenceSQL, last)
+	if files[0].From > 1 {
+		batch.Queue(`drop table leat.events_1`)
+	}
+	return tx.SendBatch(ctx, batch).Close()
+}
+
+// A log that has been cut lacks nothing.
+const loadedSQL = `-- archive.loaded
+select case when r.last_position is null then (select coalesce(max(e.position), 0) from leat.events e) else $1 end
+from leat.archive_restore r`
+
+// chunk is the input of one COPY.
+type chunk struct {
+	rows []byte
+	done int64 // events of the archive up to its end
+}
+
+// load copies the events that the log lacks. Decoding and writing overlap.
+func (r *Restore) load(ctx context.Context) error {
+	var loaded eventstore.Position
+	err := r.step(ctx, func(ctx context.Context, tx pgx.Tx) error {
+		return tx.QueryRow(ctx, loadedSQL, r.manifest.last()).Scan(&loaded)
+	})
+	if err != nil {
+		return err
+	}
+	group, ctx := errgroup.WithContext(ctx)
+	chunks := make(chan chunk)
+	group.Go(func() error {
+		defer close(chunks)
+		return r.encode(ctx, loaded, chunks)
+	})
+	group.Go(func() error {
+		for c := range chunks {
+			err := r.step(ctx, func(ctx context.Context, tx pgx.Tx) error {
+				_, err := tx.Conn().PgConn().CopyFrom(ctx, bytes.NewReader(c.rows), copyEvents)
+				return err
+			})
+			if err != nil {
+				return err
+			}
+			r.config.Progress("loading", c.done, r.events)
+		}
+		return nil
+	})
+	return group.Wait()
+}
+
+func (r *Restore) encode(ctx context.Context, loaded eventstore.Position, chunks chan<- chunk) error {
+	rows, done := copyRows{[]byte(copyHeader)}, int64(0)
+	flush := func() error {
+		select {
+		case chunks <- chunk{append(rows.b, copyTrailer...), done}:
+			rows.b = append(make([]byte, 0, min(cap(rows.b), 2*chunkBytes)), copyHeader...)
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	for _, f := range r.manifest.Files {
+		if f.To <= loaded {
+			done += f.Events
+			continue
+		}
+		last := f.From - 1
+		err := f.each(r.config.Dir, func(e *wire.Event, _ []byte) error {
+			if e.Position <= last || e.Position > f.To {
+				return fmt.Errorf("%s has position %d out of order", f.Name, e.Position)
+			}
+			if last, done = e.Position, done+1; e.Position <= loaded {
+				return nil
+			}
+			e.Kind = currentKind(e)
+			if rows.add(e, orZero(r.survey.channelOf(e)).id); len(rows.b) < chunkBytes {
+				return nil
+			}
+			return flush()
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return flush()
+}

@@ -1,0 +1,189 @@
+package archive
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"leat/eventstore"
+)
+
+// RestoreConfig says what to restore.
+type RestoreConfig struct {
+	Dir string // folder of the archive
+	// Until is the last position to restore, and UntilTime the last moment. The restore ends
+	// earlier if that would divide a command. Default: the whole archive.
+	Until     eventstore.Position
+	UntilTime time.Time
+	// Reseal accepts events that do not match their seals. The seals from there on are dropped.
+	Reseal bool
+	// Progress gets the current step, and how much of it is done. Default: none.
+	Progress func(step string, done, total int64)
+}
+
+// Restored describes a finished restore.
+type Restored struct {
+	From  eventstore.Position `json:"from"`
+	To    eventstore.Position `json:"to"`
+	At    time.Time           `json:"at"`    // of the last restored event
+	Epoch eventstore.Position `json:"epoch"` // the new one of all streams
+	Notes []string            `json:"notes"` // what is missing, or has to be set again
+}
+
+// Restore fills the log of an empty database from an archive.
+type Restore struct {
+	config   RestoreConfig
+	manifest Manifest
+	events   int64
+	survey   *survey
+	guessed  []eventstore.GuessedChannel
+
+	pool   *pgxpool.Pool
+	result Restored
+}
+
+// NewRestore checks the files of an archive. It needs no database.
+func NewRestore(ctx context.Context, config RestoreConfig) (r *Restore, err error) {
+	if config.Progress == nil {
+		config.Progress = func(string, int64, int64) {}
+	}
+	r = &Restore{config: config}
+	if r.manifest, err = openFilled(config.Dir); err != nil {
+		return nil, err
+	}
+	r.result.From = r.manifest.Files[0].From
+	if config.Until > 0 && config.Until < r.result.From {
+		return nil, fmt.Errorf("the archive begins at position %d", r.result.From)
+	}
+	for _, f := range r.manifest.Files {
+		if f.From < 1 || f.To < f.From || f.Seal <= f.To {
+			return nil, fmt.Errorf("the manifest has wrong positions for %s", f.Name)
+		}
+		r.events += f.Events
+	}
+	r.survey, err = surveyOf(ctx, config.Dir, &r.manifest, func(done int64) { config.Progress("checking files", done, r.events) })
+	if err != nil {
+		return nil, err
+	}
+	r.guessed = r.survey.guess()
+	return r, nil
+}
+
+// Run restores the log into a migrated database, as its owner, and calls rebuild for the read
+// models. After an error or a kill, another Run continues; it may call rebuild again.
+func (r *Restore) Run(ctx context.Context, pool *pgxpool.Pool, rebuild func(context.Context) error) (Restored, error) {
+	r.pool = pool
+	if err := r.step(ctx, r.begin); err != nil {
+		return Restored{}, err
+	}
+	if err := r.load(ctx); err != nil {
+		return Restored{}, fmt.Errorf("load the events: %w", err)
+	}
+	if err := r.step(ctx, r.settle); err != nil {
+		return Restored{}, err
+	}
+	r.config.Progress("rebuilding", 0, 1)
+	if err := rebuild(ctx); err != nil {
+		return Restored{}, err
+	}
+	if err := r.step(ctx, r.finish); err != nil {
+		return Restored{}, fmt.Errorf("finish the restore: %w", err)
+	}
+	return r.result, nil
+}
+
+// The lock waits for the last transaction of a run that was killed. Nobody else uses the database.
+const beginStep = `set local idle_in_transaction_session_timeout = 0; set local lock_timeout = 0; lock table leat.archive_restore in exclusive mode`
+
+func (r *Restore) step(ctx context.Context, do func(context.Context, pgx.Tx) error) error {
+	return pgx.BeginFunc(ctx, r.pool, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, beginStep); err != nil {
+			return err
+		}
+		return do(ctx, tx)
+	})
+}
+
+func (r *Restore) notef(format string, args ...any) {
+	r.result.Notes = append(r.result.Notes, fmt.Sprintf(format, args...))
+}
+
+const restoreStateSQL = `-- archive.restoreState
+select coalesce(r.until, $1), coalesce(r.last_position, 0), r.notes from leat.archive_restore r`
+
+const saveRestoreSQL = `-- archive.saveRestore
+update leat.archive_restore set until = $1, last_position = $2, notes = $3`
+
+// settle turns the loaded events into the final log, unless an earlier run has done so.
+func (r *Restore) settle(ctx context.Context, tx pgx.Tx) error {
+	until, earlier := "the end", ""
+	if r.config.Until > 0 {
+		until = r.config.Until.String()
+	} else if !r.config.UntilTime.IsZero() {
+		until = r.config.UntilTime.UTC().Format(time.RFC3339Nano)
+	}
+	switch err := tx.QueryRow(ctx, restoreStateSQL, until).Scan(&earlier, &r.result.To, &r.result.Notes); {
+	case err != nil:
+		return err
+	case earlier != until:
+		return fmt.Errorf("the unfinished restore in this database goes until %s: ask for the same, or use a new database", earlier)
+	case r.result.To > 0:
+		return nil
+	}
+	if _, err := tx.Exec(ctx, `alter table leat.events disable trigger append_only; analyze leat.events`); err != nil {
+		return err
+	}
+	for _, part := range []func(context.Context, pgx.Tx) error{r.verify, r.cut, r.anchor} {
+		if err := part(ctx, tx); err != nil {
+			return err
+		}
+	}
+	if _, err := tx.Exec(ctx, `alter table leat.events enable trigger append_only`); err != nil {
+		return err
+	}
+	_, err := tx.Exec(ctx, saveRestoreSQL, until, r.result.To, r.result.Notes)
+	return err
+}
+
+// digest identifies the files of an archive.
+func (m *Manifest) digest() string {
+	sum := sha256.New()
+	for _, f := range m.Files {
+		sum.Write(f.SHA256[:])
+	}
+	return eventstore.Digest(sum.Sum(nil)).String()
+}
+
+var errNotEmpty = errors.New("the database is not empty: restore into a new database or data folder")
+
+// CheckEmpty returns an error if a database of any release has events, except those of an
+// unfinished restore. Call it before migrating, so that a mistaken restore upgrades nothing.
+func CheckEmpty(ctx context.Context, pool *pgxpool.Pool) error {
+	if filled, err := hasRows(ctx, pool, "leat.events"); err != nil || !filled {
+		return err
+	}
+	if unfinished, err := hasRows(ctx, pool, "leat.archive_restore"); err != nil || unfinished {
+		return err
+	}
+	return errNotEmpty
+}
+
+// CheckFinished returns an error if the database holds an unfinished restore.
+func CheckFinished(ctx context.Context, pool *pgxpool.Pool) error {
+	if unfinished, err := hasRows(ctx, pool, "leat.archive_restore"); err != nil || !unfinished {
+		return err
+	}
+	return errors.New("the database holds an unfinished restore: run leat restore again, which continues it")
+}
+
+func hasRows(ctx context.Context, pool *pgxpool.Pool, table string) (found bool, err error) {
+	if err = pool.QueryRow(ctx, `select to_regclass($1) is not null`, table).Scan(&found); err == nil && found {
+		err = pool.QueryRow(ctx, `select exists (select from `+table+`)`).Scan(&found)
+	}
+	return found, err
+}

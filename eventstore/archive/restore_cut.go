@@ -1,0 +1,191 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+const beforeTimeSQL = `-- archive.beforeTime
+select least(min(e.position) - 1, $2) from leat.events e where e.at > $1`
+
+// boundarySQL moves the position $1 before the commands that continue after it. A span [a,b) says
+// that one command has the events a and b. $2 has the spans of the manifest. With $3, or before a
+// restore, the manifest lacks them, and the last three rules infer them from the events.
+const boundarySQL = `-- archive.boundary
+with near as materialized (
+    select e.position, e.at, e.kind, e.channel_id, e.actor, e.data ->> 'cause' as cause,
+           case when e.kind = 'message.routed' then (e.data -> 'to' ->> -1)::bigint end as last_copy
+    from (
+        (select * from leat.events e where e.position <= $1 order by e.position desc limit 30000)
+        union all
+        (select * from leat.events e where e.position > $1 order by e.position limit 30000)
+    ) e
+    where e.kind <> 'log.sealed'
+), inferred as materialized (
+    select n.*, lag(n.position) over w as previous, n.at - lag(n.at) over w as pause, lag(n.kind) over w as previous_kind
+    from near n
+    where $3 or exists (
+        select from leat.events e where e.channel_id is null and e.message_ids is not null and e.kind = 'log.restored' and e.position > $1)
+    window w as (partition by n.channel_id, n.actor order by n.position)
+), spans (span) as (
+    select unnest(m::int8multirange) from unnest($2::text[]) m
+    union all
+    select int8range(min(n.position), greatest(max(n.position), max(n.last_copy))) from near n group by n.at
+    union all -- a batch whose rows read the clock one by one
+    select int8range(i.previous, i.position) from inferred i
+    where i.kind = 'message.published' and i.previous_kind = i.kind and i.pause < '500 microseconds'
+    union all -- a dead letter and its copy
+    select int8range(i.previous, i.position) from inferred i
+    where i.previous is not null and (i.kind = 'message.redriven' or (i.kind = 'message.routed' and i.cause = 'dead_letter'))
+    union all -- the page of a republish and its progress
+    select int8range(i.previous, i.position) from inferred i
+    where i.kind in ('republish.advanced', 'republish.finished') and i.previous_kind = 'message.copied'
+)
+select coalesce((select lower(s) - 1 from unnest((select range_agg(span) from spans)) s where s @> $1::bigint), $1)`
+
+// Of the later events, those stay that describe the earlier ones. So an erasure is never undone.
+const cutSQL = `-- archive.cut
+delete from leat.events e
+where e.position > $1
+  and case
+      when e.kind in ('log.sealed', 'log.dropped') then (e.data ->> 'to')::bigint
+      when e.kind = 'catalog.snapshot' then (e.data ->> 'as_of')::bigint
+      when e.kind = 'message.erased' then e.message_ids[1]
+      when e.kind = 'log.resealed' then 0
+      else e.position
+  end > $1`
+
+const anyEventSQL = `-- archive.anyEvent
+select exists (select from leat.events e where e.position <= $1)`
+
+// cut ends the log at the last boundary between commands up to the wanted position or time. The
+// archive itself may end within a command.
+func (r *Restore) cut(ctx context.Context, tx pgx.Tx) error {
+	end := r.manifest.last()
+	wanted := min(cmp.Or(r.config.Until, end), end)
+	if !r.config.UntilTime.IsZero() {
+		if err := tx.QueryRow(ctx, beforeTimeSQL, r.config.UntilTime, wanted).Scan(&wanted); err != nil {
+			return err
+		}
+	}
+	var spans []string
+	inferred := false
+	for _, f := range r.manifest.Files {
+		if f.From <= wanted {
+			spans, inferred = append(spans, cmp.Or(f.Transactions, "{}")), f.Transactions == ""
+		}
+	}
+	last := wanted
+	for tried := last + 1; last < tried; {
+		tried = last
+		if err := tx.QueryRow(ctx, boundarySQL, tried, spans, inferred).Scan(&last); err != nil {
+			return err
+		}
+	}
+	var some bool
+	if err := tx.QueryRow(ctx, anyEventSQL, last).Scan(&some); err != nil || !some {
+		return cmp.Or(err, errors.New("the archive has no complete command up to that point: repeat with a later --until"))
+	}
+	if last < wanted {
+		r.notef("A command continues after position %d, so the restore ends before it.", wanted)
+	}
+	if r.config.Until > end {
+		r.notef("The archive ends at position %d, before the position that was asked for.", end)
+	}
+	if last < end {
+		r.notef("The archive has later events than this log. Start a new archive.")
+		if inferred {
+			r.notef("An earlier release wrote this part of the archive, without transaction boundaries. They were inferred from the events.")
+		}
+	}
+	r.result.To = last
+	_, err := tx.Exec(ctx, cutSQL, last)
+	return err
+}
+
+// The log of an archive that was started after retention begins where it began then.
+const anchorSQL = `-- archive.anchor
+insert into leat.log_begin (first_position, event)
+select $1::bigint, e.position
+from leat.events e
+where e.channel_id is null and e.message_ids is not null and e.kind = 'log.dropped' and (e.data ->> 'to')::bigint = $1::bigint - 1`
+
+// Earlier releases dropped declarations without a snapshot. This writes one with the channels that
+// later events mention, and infers their kinds from these events.
+const inferCatalogSQL = `-- archive.inferCatalog
+with named as (
+    select u.name, case when u.id = 0 then (select e.channel_id from leat.events e where e.position = u.first) else u.id end as id
+    from unnest($2::text[], $3::integer[], $4::bigint[]) u (name, id, first)
+), used as (
+    select e.channel_id as id, bool_or(e.kind = 'channel.declared') as declared, bool_or(e.kind = 'circuit.opened') as fifo,
+           bool_or(e.stream_offset is not null or e.kind::text ~ '^(point|stream)') as stream,
+           bool_or(e.data ->> 'cause' = 'link') and not bool_or(e.kind in ('message.delivered', 'message.copied')) as exchange
+    from leat.events e
+    group by 1
+), channels as (
+    select n.id, n.name, case when u.stream then 'stream' when u.exchange then 'exchange' else 'queue' end as kind,
+           case when u.stream then 'stream' when u.exchange then 'topic' when u.fifo then 'fifo' else 'standard' end as mode
+    from named n
+    left join used u using (id)
+    where n.id is not null
+    union
+    select t.id, 'dead-letters-' || t.id, 'queue', 'standard'
+    from leat.events e, cast(e.data ->> 'dead_letter_to' as integer) t (id)
+    where e.kind in ('channel.declared', 'channel.altered') and t.id is not null
+      and not exists (select from named n where n.id = t.id) and not exists (select from used u where u.id = t.id and u.declared)
+)
+select coalesce(string_agg(format('%s (%s)', c.name, c.kind), ', ' order by c.name), 'none'),
+       leat_core.append('catalog.snapshot', null, 'leat', null, jsonb_build_object(
+           'version', 1, 'as_of', $1::bigint - 1, 'table', 'channels', 'last_channel', max(c.id),
+           'rows', coalesce(jsonb_agg(to_jsonb(c) || jsonb_build_object('epoch', 1, 'declared_at', clock_timestamp())), '[]')))
+from channels c`
+
+const hasSnapshotSQL = `-- archive.hasSnapshot
+select exists (
+    select from leat.events e
+    where e.kind = 'catalog.snapshot' and leat_core.is_rare(e.kind, e.data) and (e.data ->> 'as_of')::bigint >= $1::bigint - 1)`
+
+// anchor gives a log that does not begin at position 1 the state from before its beginning.
+func (r *Restore) anchor(ctx context.Context, tx pgx.Tx) error {
+	from := r.result.From
+	if from == 1 {
+		return nil
+	}
+	if tag, err := tx.Exec(ctx, anchorSQL, from); err != nil || tag.RowsAffected() == 0 {
+		return cmp.Or(err, errors.New("the archive lacks its first files, or the log.dropped event that describes the state before them"))
+	}
+	r.notef("The archive begins at position %d. Retention had dropped the earlier history.", from)
+	var known bool
+	if err := tx.QueryRow(ctx, hasSnapshotSQL, from).Scan(&known); err != nil || known {
+		return err
+	}
+	guessed := map[eventstore.ChannelID]bool{}
+	for _, g := range r.guessed {
+		guessed[g.ID] = true
+	}
+	var (
+		names  []string
+		ids    []eventstore.ChannelID
+		firsts []eventstore.Position
+		list   string
+	)
+	for _, c := range r.survey.channels {
+		if id := c.id; c.declared == 0 {
+			if guessed[id] {
+				id = 0 // the verification may have corrected it
+			}
+			names, ids, firsts = append(names, c.name), append(ids, id), append(firsts, c.first)
+		}
+	}
+	if err := tx.QueryRow(ctx, inferCatalogSQL, from, names, ids, firsts).Scan(&list, nil); err != nil {
+		return err
+	}
+	r.notef("Channels, links, users, relays and schedules declared before position %d are missing. "+
+		"These channels were inferred from their events, and have default policies: %s.", from, list)
+	return nil
+}

@@ -1,0 +1,104 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// A run of leat archive may have ended before it applied an erasure to the files.
+const applyErasuresSQL = `-- archive.applyErasures
+update leat.events e
+set payload = null, headers = jsonb_build_object('leat-erased', x.position)
+from leat.events x, unnest(x.message_ids) i (id)
+where x.kind = 'message.erased' and leat_core.is_rare(x.kind, x.data) and x.data ? 'payloads'
+  and e.position = i.id and e.payload is not null`
+
+// Nobody kept the digests of a message that was erased after it had left the log.
+const unprovableSQL = `-- archive.unprovable
+select exists (
+    select
+    from leat.events e
+    cross join lateral (select (e.headers ->> 'leat-erased')::bigint) h (event)
+    where e.position between $1 and $2 and e.kind = 'message.published' and e.payload is null
+      and (h.event between $3 and $4 or exists (
+          select from leat.events x
+          where x.position = h.event and x.kind = 'message.erased' and x.data ? 'archived' and e.position = any (x.message_ids))))`
+
+const dropSealsSQL = `-- archive.dropSeals
+delete from leat.events e
+where e.channel_id is null and e.message_ids is not null and e.kind = 'log.sealed' and (e.data ->> 'to')::bigint >= $1`
+
+// verify compares the loaded events with their seals and with the digest in the manifest.
+func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
+	if _, err := tx.Exec(ctx, applyErasuresSQL); err != nil {
+		return err
+	}
+	faults, err := r.faults(ctx, tx)
+	if err != nil || len(faults) == 0 {
+		return err
+	}
+	why := "have a message that was erased only in the archive"
+	for _, f := range faults {
+		var unprovable bool
+		if err := tx.QueryRow(ctx, unprovableSQL, f.From, f.To, r.manifest.last()+1, r.manifest.Erased).Scan(&unprovable); err != nil {
+			return err
+		}
+		if unprovable {
+			continue
+		}
+		if why = "do not match their seal"; r.config.Reseal {
+			break
+		}
+		cause := "The archive was changed"
+		if len(r.guessed) > 0 {
+			cause += ", or an earlier release wrote it and its channel ids cannot be derived"
+		}
+		return fmt.Errorf("positions %d to %d %s: %s. %s. To restore it unverified, repeat the command with --reseal", f.From, f.To, why, f.Detail, cause)
+	}
+	r.notef("Positions %d to %d %s. The seals from there on were dropped, so later digests no longer verify. Start a new archive.", faults[0].From, faults[0].To, why)
+	if len(r.guessed) > 0 {
+		r.notef("The ids of %d channels are unconfirmed. Check deadLetterTo in all policies.", len(r.guessed))
+	}
+	_, err = tx.Exec(ctx, dropSealsSQL, faults[0].From)
+	return err
+}
+
+// faults verifies the chain in the digest form of the release that began the archive. If no event
+// tells that release, it tries both forms.
+func (r *Restore) faults(ctx context.Context, tx pgx.Tx) ([]eventstore.ChainFault, error) {
+	begin, end := r.result.From-1, r.manifest.end()
+	current := eventstore.ImportedLog{
+		Begin: eventstore.ChainPoint{To: begin, Digest: r.manifest.Files[0].Previous}, End: end, Guessed: r.guessed,
+		Progress: func(to eventstore.Position) { r.config.Progress("verifying", int64(to-begin), int64(end.To-begin)) },
+	}
+	format1 := current
+	format1.Format1End = cmp.Or(r.survey.current, end.Seal)
+	if r.survey.format == 1 {
+		return format1.VerifyTx(ctx, tx)
+	}
+	if begin > 0 {
+		for _, log := range []eventstore.ImportedLog{current, format1} {
+			if intact, err := attempt(ctx, tx, &log); intact || err != nil {
+				return nil, err
+			}
+		}
+	}
+	return current.VerifyTx(ctx, tx)
+}
+
+// attempt keeps the effects of a verification only if it finds no fault.
+func attempt(ctx context.Context, tx pgx.Tx, log *eventstore.ImportedLog) (intact bool, err error) {
+	savepoint, err := tx.Begin(ctx)
+	if err != nil {
+		return false, err
+	}
+	if faults, err := log.VerifyTx(ctx, savepoint); err != nil || len(faults) > 0 {
+		return false, cmp.Or(err, savepoint.Rollback(ctx))
+	}
+	return true, savepoint.Commit(ctx)
+}

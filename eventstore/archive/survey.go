@@ -1,0 +1,205 @@
+package archive
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"leat/eventstore"
+	"leat/eventstore/wire"
+)
+
+// survey is what a restore has to know before it loads the first event. Above all, events refer
+// to channels by id, and lines of an archive by name.
+type survey struct {
+	channels []*channel            // in the order of their first events
+	byName   map[string][]*channel // a name may be deleted and declared again
+	strays   map[eventstore.Position]*channel
+	relays   map[string]*channel
+
+	format  int                 // 1 or 2, as the first settings of a channel show; 0: unknown
+	current eventstore.Position // from here on, no seal is of format 1; 0: unknown
+}
+
+// channel is one life of a channel name.
+type channel struct {
+	name     string
+	id       eventstore.ChannelID
+	declared eventstore.Position // 0: before the archive begins
+	first    eventstore.Position
+}
+
+// clues are the keys of event data that identify channels.
+type clues struct {
+	ID       eventstore.ChannelID `json:"id"`
+	SourceID eventstore.ChannelID `json:"source_id"`
+	TargetID eventstore.ChannelID `json:"target_id"`
+	Target   string               `json:"target"`
+	Relay    string               `json:"relay"`
+	Audited  *bool                `json:"audited"` // every channel has it since format 2
+	Archive  string               `json:"archive"`
+	Table    string               `json:"table"`
+	Rows     json.RawMessage      `json:"rows"`
+}
+
+// surveyOf verifies the checksums of all files, and reads the events that are not about messages.
+func surveyOf(ctx context.Context, dir string, m *Manifest, progress func(events int64)) (*survey, error) {
+	s := &survey{byName: map[string][]*channel{}, strays: map[eventstore.Position]*channel{}, relays: map[string]*channel{}}
+	begin, done := m.Files[0].From, int64(0)
+	for _, f := range m.Files {
+		if err := cmp.Or(ctx.Err(), f.verify(dir)); err != nil {
+			return nil, err
+		}
+		reader := f.Format.codec()
+		if f.Format == NDJSON && begin == 1 { // otherwise a message may be the only trace of a channel
+			reader = ndjsonCodec{skip: aboutMessages}
+		}
+		file, err := os.Open(filepath.Join(dir, f.Name))
+		if err != nil {
+			return nil, err
+		}
+		err = reader.read(file, func(e *wire.Event, _ []byte) error { return s.note(e, begin) })
+		if err := errors.Join(err, file.Close()); err != nil {
+			return nil, fmt.Errorf("read %s: %w", f.Name, err)
+		}
+		done += f.Events
+		progress(done)
+	}
+	return s, nil
+}
+
+// aboutMessages relies on the kind coming before any text of a user.
+func aboutMessages(line []byte) bool {
+	_, kind, _ := bytes.Cut(line, []byte(`"kind":"`))
+	return bytes.HasPrefix(kind, []byte("message."))
+}
+
+func (s *survey) note(e *wire.Event, begin eventstore.Position) error {
+	kind := eventstore.Kind(e.Kind)
+	own := s.named(e.Channel, e.Position, kind == eventstore.ChannelDeclared)
+	subject, _, _ := strings.Cut(e.Kind, ".")
+	if len(e.Data) == 0 || kind != eventstore.LogRestored && !slices.Contains([]string{"channel", "link", "relay", "catalog"}, subject) {
+		return nil
+	}
+	var data clues
+	if err := json.Unmarshal(e.Data, &data); err != nil {
+		return fmt.Errorf("read the event at position %d: %w", e.Position, err)
+	}
+	switch {
+	case kind == eventstore.ChannelDeclared, kind == eventstore.ChannelAltered:
+		own.id = cmp.Or(data.ID, own.id)
+		if data.Audited == nil {
+			s.format = cmp.Or(s.format, 1)
+		}
+		s.format = cmp.Or(s.format, 2)
+	case subject == "link":
+		own.id, s.named(data.Target, e.Position, false).id = data.SourceID, data.TargetID
+	case kind == eventstore.RelayDeclared:
+		s.relays[data.Relay] = own
+	case subject == "relay": // a relay outlives its channel; in format 1 it followed the name
+		if c := s.relays[data.Relay]; c != nil && c != own && s.format != 1 {
+			s.strays[e.Position] = c
+		}
+	case subject == "catalog", data.Archive != "":
+		s.current = cmp.Or(s.current, e.Position)
+		if data.Table == "channels" {
+			return s.noteSnapshot(data.Rows, begin, e.Position)
+		}
+	}
+	return nil
+}
+
+// named returns the latest channel with a name, and adds one if it is new.
+func (s *survey) named(name string, position eventstore.Position, declared bool) *channel {
+	lives := s.byName[name]
+	if !declared && len(lives) > 0 {
+		return lives[len(lives)-1]
+	}
+	c := &channel{name: name, first: position}
+	if declared {
+		c.declared = position
+	}
+	if name != "" {
+		s.byName[name], s.channels = append(lives, c), append(s.channels, c)
+	}
+	return c
+}
+
+func (s *survey) noteSnapshot(page []byte, begin, position eventstore.Position) error {
+	var rows []struct {
+		ID    eventstore.ChannelID `json:"id"`
+		Name  string               `json:"name"`
+		Epoch eventstore.Position  `json:"epoch"`
+	}
+	if err := json.Unmarshal(page, &rows); err != nil {
+		return fmt.Errorf("read the snapshot at position %d: %w", position, err)
+	}
+	for _, row := range rows {
+		s.named(row.Name, position, false)
+		// Of the lives before the archive, the last one has its events.
+		if c := s.at(row.Name, row.Epoch); c.declared == row.Epoch || c.declared == 0 && row.Epoch < begin {
+			c.id = max(c.id, row.ID)
+		}
+	}
+	return nil
+}
+
+// at returns the channel that had a name at a position, or nil if the name is unknown.
+func (s *survey) at(name string, position eventstore.Position) *channel {
+	lives := s.byName[name]
+	if len(lives) == 0 {
+		return nil
+	}
+	after, _ := slices.BinarySearchFunc(lives, position+1, func(c *channel, p eventstore.Position) int { return cmp.Compare(c.declared, p) })
+	return lives[max(after-1, 0)]
+}
+
+// channelOf returns the channel of an event. Some events concern one that was deleted long ago.
+func (s *survey) channelOf(e *wire.Event) *channel {
+	position := e.Position
+	var data struct {
+		Message   eventstore.Position `json:"message"`
+		Republish eventstore.Position `json:"id"`
+		Replay    eventstore.Position `json:"replay"`
+	}
+	switch eventstore.Kind(e.Kind) {
+	case eventstore.MessageErased, eventstore.MessageRouted:
+		if len(e.Messages) > 0 {
+			position = eventstore.Position(e.Messages[0])
+		}
+	case eventstore.AccessRead, eventstore.RepublishResumed, eventstore.RepublishAdvanced, eventstore.RepublishFinished:
+		if json.Unmarshal(e.Data, &data) == nil {
+			position = cmp.Or(data.Message, data.Republish, data.Replay, position)
+		}
+	}
+	return cmp.Or(s.strays[e.Position], s.at(e.Channel, position))
+}
+
+// guess numbers the channels that no event identifies, as their sequence would have.
+func (s *survey) guess() (guessed []eventstore.GuessedChannel) {
+	taken := map[eventstore.ChannelID]bool{0: true}
+	for _, c := range s.channels {
+		taken[c.id] = true
+	}
+	var next eventstore.ChannelID
+	for _, c := range slices.SortedStableFunc(slices.Values(s.channels), func(a, b *channel) int { return cmp.Compare(a.declared, b.declared) }) {
+		if c.id == 0 {
+			for taken[next] {
+				next++
+			}
+			c.id, taken[next] = next, true
+			guessed = append(guessed, eventstore.GuessedChannel{ID: c.id, First: c.first})
+		} else if c.declared > 0 {
+			next = c.id
+		}
+	}
+	slices.SortStableFunc(guessed, func(a, b eventstore.GuessedChannel) int { return cmp.Compare(a.First, b.First) })
+	return guessed
+}

@@ -1,0 +1,93 @@
+package eventstore
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// ImportedLog describes events that package archive has loaded into an empty log.
+type ImportedLog struct {
+	Begin, End ChainPoint // as the manifest has them
+	Format1End Position   // seals up to here have the form of format 1; 0: none
+	// Guessed lists the channels whose ids the archive does not state, by position.
+	Guessed []GuessedChannel
+	// Progress gets the position up to which the log is verified.
+	Progress func(Position)
+}
+
+const markFormat1SQL = `-- eventstore.markFormat1
+insert into leat.format1_log (last_position) select $1::bigint where $1::bigint > 0`
+
+// VerifyTx completes the chain of the imported events and returns its faults. It corrects guessed
+// channel ids where the seals reveal the right ones.
+func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, error) {
+	if _, err := tx.Exec(ctx, logSettingsSQL); err != nil {
+		return nil, err
+	}
+	if _, err := tx.Exec(ctx, markFormat1SQL, l.Format1End); err != nil {
+		return nil, err
+	}
+	var last Seal
+	if err := tx.QueryRow(ctx, lastSealSQL).Scan(nil, nil, &last); err != nil && !errors.Is(err, pgx.ErrNoRows) {
+		return nil, err
+	}
+	if last.To <= l.Begin.To {
+		last.To, last.Digest = l.Begin.To, l.Begin.Digest
+	}
+	tail := Seal{From: last.To + 1, To: l.End.To, Previous: last.Digest, Digest: l.End.Digest, Position: l.End.Seal}
+	if err := l.correctIDs(ctx, tx, tail); err != nil {
+		return nil, err
+	}
+	if err := l.sealTail(ctx, tx, tail); err != nil {
+		return nil, err
+	}
+	page := ChainPage{End: l.Begin, More: true}
+	for page.More {
+		page = ChainPage{Begin: page.End, End: page.End, Faults: page.Faults}
+		if err := page.verify(ctx, tx, nil); err != nil {
+			return nil, err
+		}
+		page.More = page.More && page.End != page.Begin
+		l.Progress(page.End.To)
+	}
+	if page.End != l.End {
+		page.fault(ChainFault{Kind: FaultChanged, From: tail.From, To: tail.To, Detail: "the events do not have the digest that the manifest states"})
+	}
+	slices.SortFunc(page.Faults, func(a, b ChainFault) int { return cmp.Compare(a.From, b.From) })
+	return page.Faults, nil
+}
+
+const insertSealSQL = `-- eventstore.insertSeal
+insert into leat.events (position, kind, actor, message_ids, data) values ($1, 'log.sealed', 'leat', '{}', $2)`
+
+// sealTail computes the last seals again. An archive lacks them, because the event of a seal
+// follows what it covers. The last one gets its old position, so that the archive can be continued.
+func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail Seal) error {
+	erased, err := readErasures(ctx, tx, tail.From-1, tail.To)
+	if err != nil {
+		return err
+	}
+	var seals []Seal
+	for last := (Seal{To: tail.From - 1, Digest: tail.Previous}); last.To < tail.To; {
+		last = Seal{From: last.To + 1, Previous: last.Digest, Algorithm: sealAlgorithm}
+		if err := last.cover(logRows(ctx, tx), erased, tail.Position <= l.Format1End, tail.To); err != nil {
+			return err
+		}
+		seals = append(seals, last)
+	}
+	for i, seal := range seals {
+		data, err := json.Marshal(seal)
+		if err != nil {
+			return err
+		}
+		if _, err := tx.Exec(ctx, insertSealSQL, tail.Position-Position(len(seals)-1-i), string(data)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

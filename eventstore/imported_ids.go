@@ -1,0 +1,156 @@
+package eventstore
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"sort"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// Archives of formats 1 and 2 name channels, but seals and policies refer to their ids. The ids are
+// consecutive, except where a rollback or a crash skipped some. Such gaps are found by trying
+// them until the events have the sealed digest.
+
+// GuessedChannel is a channel that was imported with the next free id.
+type GuessedChannel struct {
+	ID    ChannelID
+	First Position // of its first event
+}
+
+// widestGaps[n] is the widest gap that is tried if a seal is assumed to have n gaps. A crash skips
+// up to 32 ids.
+var widestGaps = []ChannelID{0, 256, 40, 8}
+
+// searchBudget bounds the bytes that are digested for one seal.
+const searchBudget = 4 << 30
+
+// idSearch finds the ids of the guessed channels, seal by seal.
+type idSearch struct {
+	guessed []GuessedChannel
+	ids     map[ChannelID]ChannelID // the id to try for each guess
+
+	seal    Seal
+	format1 bool
+	rows    [][][]byte // of the seal
+	erased  erasures
+	budget  int64
+}
+
+const coveringSealSQL = `-- eventstore.coveringSeal
+select e.data, e.position
+from leat.events e
+where e.channel_id is null and e.message_ids is not null and e.position > $1
+  and e.kind = 'log.sealed' and (e.data ->> 'to')::bigint >= $1
+order by e.channel_id, e.position
+limit 1`
+
+const renumberSQL = `-- eventstore.renumber
+update leat.events e
+set channel_id = m.id
+from unnest($1::integer[], $2::integer[]) m (guess, id)
+where e.channel_id = m.guess`
+
+// correctIDs stops at the first seal that it cannot match. The verification then reports that seal.
+func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) error {
+	s := idSearch{guessed: l.Guessed, ids: map[ChannelID]ChannelID{}}
+	for _, g := range l.Guessed {
+		s.ids[g.ID] = g.ID
+	}
+	for first, found := 0, true; found && first < len(l.Guessed); {
+		s.seal = Seal{}
+		if err := tx.QueryRow(ctx, coveringSealSQL, l.Guessed[first].First).Scan(&s.seal, &s.seal.Position); errors.Is(err, pgx.ErrNoRows) {
+			s.seal = tail
+		} else if err != nil {
+			return err
+		}
+		s.format1, s.budget = s.seal.Position <= l.Format1End, searchBudget
+		if err := s.load(ctx, tx); err != nil {
+			return err
+		}
+		end := sort.Search(len(l.Guessed), func(i int) bool { return l.Guessed[i].First > s.seal.To })
+		for gaps, widest := range widestGaps {
+			if found = s.try(first, end, gaps, widest); found {
+				break
+			}
+		}
+		first = end
+	}
+	var guesses, ids []ChannelID
+	for guess, id := range s.ids {
+		if guess != id {
+			guesses, ids = append(guesses, guess), append(ids, id)
+		}
+	}
+	if len(ids) == 0 {
+		return nil
+	}
+	_, err := tx.Exec(ctx, renumberSQL, guesses, ids)
+	return err
+}
+
+func (s *idSearch) load(ctx context.Context, tx pgx.Tx) (err error) {
+	if s.erased, err = readErasures(ctx, tx, s.seal.From-1, s.seal.To); err != nil {
+		return err
+	}
+	s.rows = s.rows[:0]
+	return readRange(ctx, tx, s.seal.From-1, s.seal.To, sealEvents, func(row [][]byte) error {
+		kept := make([][]byte, len(row))
+		for i, value := range row {
+			kept[i] = bytes.Clone(value)
+		}
+		s.rows = append(s.rows, kept)
+		return nil
+	})
+}
+
+// try places gaps before channels of guessed[first:end], and keeps them if the seal then matches.
+func (s *idSearch) try(first, end, gaps int, widest ChannelID) bool {
+	if gaps == 0 {
+		return s.matches()
+	}
+	for width := ChannelID(1); width <= widest; width++ {
+		for i := first; i < end && s.budget > 0; i++ {
+			s.shift(i, width)
+			if s.try(i+1, end, gaps-1, widest) {
+				return true
+			}
+			s.shift(i, -width)
+		}
+	}
+	return false
+}
+
+// shift moves the id of a channel, and of those that were numbered on from it.
+func (s *idSearch) shift(first int, by ChannelID) {
+	for i := first; i < len(s.guessed) && (i == first || s.guessed[i].ID == s.guessed[i-1].ID+1); i++ {
+		s.ids[s.guessed[i].ID] += by
+	}
+}
+
+func (s *idSearch) matches() bool {
+	rest := s.rows
+	var row [columnCount][]byte
+	var channel [4]byte
+	renumbered := func(_, _ Position, limit int, visit func([][]byte) error) error {
+		for ; limit > 0 && len(rest) > 0; limit, rest = limit-1, rest[1:] {
+			if copy(row[:], rest[0]); row[channelColumn] != nil {
+				if id, guessed := s.ids[ChannelID(binary.BigEndian.Uint32(row[channelColumn]))]; guessed {
+					row[channelColumn] = binary.BigEndian.AppendUint32(channel[:0], uint32(id))
+				}
+			}
+			if err := visit(row[:]); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	trial := Seal{From: s.seal.From, Previous: s.seal.Previous, Algorithm: sealAlgorithm}
+	err := trial.cover(renumbered, s.erased, s.format1, s.seal.To)
+	s.budget -= trial.Bytes + 1
+	// An erasure changes the size that the digest covers, but not the blocks.
+	return err == nil && (trial.Digest == s.seal.Digest || slices.Equal(trial.Blocks, s.seal.Blocks))
+}
