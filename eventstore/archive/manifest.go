@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -62,7 +63,7 @@ func Open(dir string) (Manifest, error) {
 	if err != nil {
 		return m, fmt.Errorf("read the manifest: %w", err)
 	}
-	if err := json.Unmarshal(text, &m); err != nil {
+	if err := json.Unmarshal(bytes.TrimPrefix(text, []byte("\ufeff")), &m); err != nil {
 		return m, fmt.Errorf("read %s: %w", filepath.Join(dir, manifestName), err)
 	}
 	return m, m.check(dir)
