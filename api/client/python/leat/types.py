@@ -5,6 +5,17 @@ from __future__ import annotations
 from typing import Any, Literal, NotRequired, TypedDict
 
 
+class AMQPSpec(TypedDict):
+    arguments: NotRequired[Any]
+    """a JSON object, such as {\"x-queue-type\": \"quorum\"}"""
+    autoDelete: NotRequired[bool]
+    durable: NotRequired[bool]
+    """default true"""
+    fallback: NotRequired[str]
+    """channel of the dead-letter or alternate exchange; it is connected when an AMQP client declares it"""
+    internal: NotRequired[bool]
+
+
 class AckFrame(TypedDict):
     lease: NotRequired[str]
     """lease of the message, in a group"""
@@ -47,13 +58,19 @@ ArchivedRange = TypedDict(
 class AssignedFrame(TypedDict):
     leases: list[str]
     """all partitions that the member has now; other members get the messages of all other partitions"""
+    partitions: list[int]
+    """deprecated: use leases"""
     type: Literal["assigned"]
 
 
 class Broker(TypedDict):
     id: str
     """a random id, new at each start"""
+    reason: NotRequired[str]
+    """deprecated: use tail.reason in that broker's status"""
     since: str
+    tail: Literal["wal", "notify"]
+    """deprecated: use tail.mode in that broker's status"""
 
 ChainFault = TypedDict(
     "ChainFault",
@@ -107,6 +124,8 @@ ChainPage = TypedDict(
 class Change(TypedDict):
     action: Literal["create", "change", "delete", "keep"]
     """keep: the configuration does not list it any more; with prune, it would be deleted"""
+    dropped: NotRequired[int]
+    """how many messages the change removes; this needs force"""
     kind: Literal["channel", "link", "relay", "mirror", "schedule", "user"]
     name: str
     """of a link: its channels and its match"""
@@ -120,6 +139,8 @@ class Channel(TypedDict):
     counts: NotRequired[Counts]
     """messages of a queue by state; only in answers to GET"""
     declaredAt: str
+    dropped: NotRequired[int]
+    """how many messages the new limit or retention removes; only in responses to PATCH"""
     epoch: int
     """tells this channel from an earlier one of the same name"""
     kind: Literal["queue", "stream", "exchange"]
@@ -149,6 +170,8 @@ class ChannelPatch(TypedDict):
 
 
 class ChannelSpec(TypedDict):
+    amqp: NotRequired[AMQPSpec]
+    """what AMQP clients must say to declare the channel again; an existing channel keeps its own"""
     kind: NotRequired[Literal["queue", "stream", "exchange"]]
     """kind of the channel; default queue"""
     mode: NotRequired[Literal["standard", "fifo"]]
@@ -292,6 +315,8 @@ class Counts(TypedDict):
     inFlight: int
     oldestInFlightSeconds: float
     """time since the oldest delivery that is not settled; 0 if no message is in flight"""
+    oldestReadyAge: str
+    """deprecated: use oldestReadySeconds"""
     oldestReadySeconds: float
     """time since the oldest ready message was published; 0 if no message is ready"""
     openCircuits: int
@@ -650,9 +675,17 @@ class KeyCircuit(TypedDict):
 class Latencies(TypedDict):
     count: int
     """number of messages; 0: there are no percentiles"""
+    max: str
+    """deprecated: use maxSeconds"""
     maxSeconds: float
+    p50: str
+    """deprecated: use p50Seconds"""
     p50Seconds: float
+    p90: str
+    """deprecated: use p90Seconds"""
     p90Seconds: float
+    p99: str
+    """deprecated: use p99Seconds"""
     p99Seconds: float
 
 
@@ -782,6 +815,11 @@ class LogPin(TypedDict):
     """what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), circuit, dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"""
 
 
+class LogTransactions(TypedDict):
+    spans: list[list[int] | None]
+    """first and last positions of transactions whose events have different times; neighbours are merged, so that there are at most 1,000"""
+
+
 class Match(TypedDict):
     headers: NotRequired[Any]
     """headers: a JSON object of names and values. Values are compared with their types, and null stands for any value"""
@@ -848,6 +886,8 @@ class Mirror(TypedDict):
     lag: int
     """number of messages, or positions of the log, that wait"""
     log: NotRequired[bool]
+    lost: NotRequired[int]
+    """number of messages, or positions of the log, that retention removed before the target had them"""
     mirror: str
     mirroredAt: NotRequired[str]
     """when next last moved"""
@@ -922,6 +962,8 @@ class Plan(TypedDict):
 
 
 class Point(TypedDict):
+    age: str
+    """deprecated: use lagSeconds"""
     createdAt: str
     end: int
     """offset that the stream's next message will get"""
@@ -930,6 +972,8 @@ class Point(TypedDict):
     """number of messages from next on that the stream still keeps; for a group, some of them may be committed"""
     lagSeconds: float
     """age of the oldest message that is not committed; 0 if there is none"""
+    lost: NotRequired[int]
+    """number of messages from next on that retention has removed; readers get offset_gone until the point is reset"""
     members: list[PointMember]
     """consumers that read with the point now"""
     next: int
@@ -1155,6 +1199,8 @@ class Projection(TypedDict):
     """the event that the projection could not apply; it waits there until an operator calls retry or skip"""
     generation: int
     """number of this build; each rebuild makes a new generation"""
+    lag: str
+    """deprecated: use lagSeconds"""
     lagPositions: int
     """number of positions that the projection is behind the settled position"""
     lagSeconds: float
@@ -1246,6 +1292,8 @@ class Readiness(TypedDict):
 class RebuildResult(TypedDict):
     messages: int
     """number of messages in the queue views"""
+    took: str
+    """deprecated: use tookSeconds"""
     tookSeconds: float
 
 
@@ -1325,6 +1373,12 @@ RelaySpec = TypedDict(
         "topic": "NotRequired[str]",
     },
 )
+
+
+class ReplayPage(TypedDict):
+    nextCursor: NotRequired[str]
+    """absent on the last page"""
+    replays: list[Republish]
 
 Republish = TypedDict(
     "Republish",
@@ -1783,6 +1837,8 @@ class SubscribedFrame(TypedDict):
     """name of the subscriber, if it reads with a point"""
     next: int
     """offset of the first message that may come"""
+    partitions: NotRequired[list[int] | None]
+    """deprecated: use leases"""
     point: NotRequired[str]
     resumed: bool
     """true: the subscription continues from a point that existed before"""
