@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"leat/eventstore"
 )
@@ -15,12 +16,25 @@ type restoreGate struct {
 	store atomic.Pointer[eventstore.Store] // nil until the broker has made its first check
 }
 
-// check admits a connection whose check has failed: the task "restores" repeats it and reports the error.
+const recoveringSQL = `-- server.recovering
+select pg_is_in_recovery()`
+
+// check rejects a server that is still recovering: its sessions survive the promotion, and would not be checked
+// again. It admits a connection whose check has failed: the task "restores" repeats it and reports the error.
 func (g *restoreGate) check(ctx context.Context, conn *pgx.Conn) error {
-	if store := g.store.Load(); store != nil {
-		if err := store.NoticeRestoreOn(ctx, conn); conn.IsClosed() {
-			return err
-		}
+	store := g.store.Load()
+	if store == nil {
+		return nil
+	}
+	var recovering bool
+	if err := conn.QueryRow(ctx, recoveringSQL).Scan(&recovering); err != nil {
+		return err
+	}
+	if recovering {
+		return &pgconn.PgError{Severity: "FATAL", Code: "57P03", Message: "the server is a standby, or still in recovery"}
+	}
+	if err := store.NoticeRestoreOn(ctx, conn); conn.IsClosed() {
+		return err
 	}
 	return nil
 }
