@@ -188,7 +188,7 @@ begin
         when link.headers is null and link.match = 'headers' then 'match.headers is missing: match type headers needs it'
         when link.headers is not null and link.match <> 'headers'
             then 'match.headers does not go with match type ' || link.match || ': it is for headers'
-        when jsonb_typeof(link.headers) <> 'object' or octet_length(link.headers::text) > 32768
+        when jsonb_typeof(link.headers) <> 'object' or leat_core.headers_too_large(link.headers)
             then 'match.headers must be an object of at most 32 KiB'
         when link.header_mode not in ('all', 'any') then 'match.mode must be all or any'
         when link.header_mode is not null and link.match <> 'headers'

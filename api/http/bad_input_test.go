@@ -148,7 +148,7 @@ func TestBadInput(t *testing.T) {
 		"alter without body":   {"PATCH", "/v1/channels/q", ``, nil, "invalid_request", "", none},
 		"alter nothing known":  {"PATCH", "/v1/channels/nope", `{}`, nil, "channel_not_found", "", none},
 		"delete nothing":       {"DELETE", "/v1/channels/nope", ``, nil, "channel_not_found", "", none},
-		"force of what":        {"DELETE", "/v1/channels/q?force=1", ``, nil, "invalid_field", "force", none},
+		"force of what":        {"DELETE", "/v1/channels/q?force=2", ``, nil, "invalid_field", "force", none},
 		"get with NUL":         {"GET", "/v1/channels/%00", ``, nil, "channel_not_found", "", none},
 
 		"poll 0":                {"POST", "/v1/queues/q/poll", `{"max":0}`, nil, "invalid_field", "max", none},

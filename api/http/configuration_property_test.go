@@ -29,7 +29,7 @@ func drawConfiguration(t *rapid.T) string {
 	)
 	queue := drawFields(t, "lease: 1d | 100.0004ms | 30s", "maxDeliveries: 0 | 010 | 5", "messageTtl: 0 | "+long, "dedupWindow: 0 | "+long,
 		"paused: '' | false | true | the bank", "audited: yes | false", "producers: [] | [b, a, b] | 'a, b'", "nonRetryable: [] | [z, a, z]",
-		"deadLetterTo: '' | f", "deadLetterKey: '' | 7", "publishRate: 0 | 0.123456789 | 1e3", "deliveryRate: -0.0 | 123456.789", "keyConcurrency: 0 | 3",
+		"deadLetterTo: '' | d", "deadLetterKey: '' | 7", "publishRate: 0 | 0.123456789 | 1e3", "deliveryRate: -0.0 | 123456.789", "keyConcurrency: 0 | 3",
 		"retry: {} | {jitter: 0.123456789} | {jitter: 1e-7, strategy: FIXED} | {baseDelay: 1m, maxDelay: 1d}",
 		"limit: {} | {bytes: 10MB} | {messages: 5, overflow: drop-oldest}")
 	link := drawFields(t, "!source: s", "!target: q", "rewriteKey: '' | k", "enabled: on | off",
@@ -41,7 +41,7 @@ func drawConfiguration(t *rapid.T) string {
 	user := drawFields(t, "role: Application | auditor", "claims: [] | [b=1, a=1, b=1]",
 		"permissions: [] | [{channels: b, rights: [read, publish, read]}, {channels: A, rights: Consume}]")
 	return fmt.Sprintf(`
-channels: {q: {policy: %s}, f: {mode: FIFO, policy: {circuit: %s}}, s: {kind: stream, policy: {retention: %s}}}
+channels: {d: {}, q: {policy: %s}, f: {mode: FIFO, policy: {circuit: %s}}, s: {kind: stream, policy: {retention: %s}}}
 links: [%s]
 schedules: {s: %s}
 users: {u: %s}`,

@@ -206,10 +206,12 @@ func TestConfigurationRights(t *testing.T) {
 
 	zoe := s.user("zoe", "application", may("a", "configure"))
 	require.Equal(t, "change channel a policy.lease:\"30s\">\"1m0s\"\n", zoe.plan(`channels: {a: {policy: {lease: 1m}}}`), "without a word about b")
-	for _, file := range []string{"", `channels: {b: {}}`, `channels: {a: {policy: {deadLetterTo: b}}}`, `links: [{source: a, target: b}]`, `schedules: {}`} {
+	for _, file := range []string{"", `channels: {b: {}}`, `channels: {a: {policy: {deadLetterTo: b}}}`, `links: [{source: a, target: b}]`, `schedules: {s: {channel: a}}`} {
 		require.Equal(t, api.Forbidden, zoe.must(403, "POST", "/v1/config/plan", file).problem().Code, file)
 	}
 	zoe.must(403, "POST", "/v1/config/plan?prune=true", `channels: {a: {}}`)
+	operator.must(403, "POST", "/v1/config/plan?prune=true", "users:")
+	require.Empty(t, operator.plan("channels: {a: {}, b: {}}\nusers:"), "a blank section needs no right")
 	zoe.must(403, "POST", "/v1/config/apply", `channels: {a: {}}`)
 
 	s.apply(`users: {ann: {role: admin}}`)

@@ -13,7 +13,7 @@
 //     503 it says when to try again.
 //   - A waiting poll ends when its client disconnects (TestPollEndsWithClient). The broker releases
 //     at once the messages that the client did not get (TestPollsThatAreCutOff).
-//   - Publishes without an answer hold a bounded part of the memory. The broker refuses further ones
+//   - Request bodies count against the input budget until the response. The broker refuses further ones
 //     as overloaded (TestPublishesThatWait). If no byte of a body arrives for a minute, the broker
 //     ends the request. A body may be slow otherwise (TestSlowBodies).
 //   - A subscription as NDJSON or Server-Sent Events says why it ends (TestSubscribeNDJSON,

@@ -36,11 +36,9 @@ func TestLimits(t *testing.T) {
 	require.Equal(t, eventstore.QueueFull, results.Messages[1].Error.Code)
 	require.EqualValues(t, 1, read[api.Status](s.must(http.StatusOK, http.MethodGet, "/v1/status", "")).FullQueues)
 
-	s.must(http.StatusOK, http.MethodPatch, "/v1/channels/q", `{"policy":{"publishRate":0.1}}`)
-	r = publish(http.StatusTooManyRequests, "", `{"messages":[{"payload":6}]}`, shop)
-	for r.problem().Code == eventstore.QueueFull { // the first one may pass the new rate
-		r = publish(http.StatusTooManyRequests, "", `{"messages":[{"payload":6}]}`, shop)
-	}
+	s.must(http.StatusOK, http.MethodPatch, "/v1/channels/q", `{"policy":{"publishRate":0.001,"limit":{"messages":0}}}`)
+	publish(http.StatusCreated, "", `{"messages":[{"payload":6}]}`, shop)
+	r = publish(http.StatusTooManyRequests, "", `{"messages":[{"payload":7}]}`, shop)
 	require.Equal(t, eventstore.RateExceeded, r.problem().Code)
 	seconds, err := strconv.Atoi(r.header.Get("Retry-After"))
 	require.NoError(t, err)

@@ -104,7 +104,7 @@ func TestWrongUsage(t *testing.T) {
 		{"log --archive /does/not/exist", exitFailed, "there is no archive"},
 		{"serve --log-level loud", exitUsage, "debug, info, warn and error"},
 		{"serve --seal -1s", exitUsage, "--seal"},
-		{"serve --log-retention 30d", exitUsage, "--log-retention"},
+		{"serve --log-retention 1y", exitUsage, "--log-retention"},
 		{"verify --url http://127.0.0.1:1 --database-url postgres://x", exitUsage, "not both"},
 		{"verify --database-url nonsense", exitFailed, "database URL"},
 		{"verify --database-url postgres://127.0.0.1:1/x", exitFailed, "connect to database"},

@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -47,9 +46,6 @@ func readEnvironment(cmd *cobra.Command) (err error) {
 			return
 		}
 		bad := flag.Value.Set(value)
-		if bad != nil && flag.Value.Type() == "bool" {
-			bad = errors.New("must be true or false")
-		}
 		if bad != nil {
 			err = wrongUsage(cmd, "%s=%q: %w", name, value, bad)
 		}

@@ -27,10 +27,10 @@ func runWith(t *testing.T, variables []string, args ...string) (output string, c
 func TestBadVariables(t *testing.T) {
 	t.Parallel()
 	for variable, says := range map[string]string{
-		"LEAT_PROJECTIONS=no":                    "must be true or false",
-		"LEAT_LOG_RETENTION_ARCHIVED=yes":        "must be true or false",
-		"LEAT_SEAL=often":                        "not a duration",
-		"LEAT_LOG_RETENTION=-1h":                 "not a duration",
+		"LEAT_PROJECTIONS=maybe":                 "must be true or false",
+		"LEAT_LOG_RETENTION_ARCHIVED=2":          "must be true or false",
+		"LEAT_SEAL=often":                        "must be a duration",
+		"LEAT_LOG_RETENTION=-1h":                 "negative",
 		"LEAT_TAIL=head":                         "auto, wal, notify",
 		"LEAT_DECODER=json":                      "pgoutput, wal2json",
 		"LEAT_ALLOW_ORIGIN=shop.example":         "scheme://host",
@@ -44,7 +44,7 @@ func TestBadVariables(t *testing.T) {
 	}
 }
 
-// Booleans follow Go's rules. The command line takes precedence over the environment.
+// The command line takes precedence over the environment.
 func TestReadEnvironment(t *testing.T) {
 	for _, c := range []struct {
 		value, args           string
