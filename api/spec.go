@@ -20,6 +20,8 @@ type (
 	Change        = spec.Change
 	SettingChange = spec.SettingChange
 	Applied       = spec.Applied
+	Revision      = spec.Revision
+	RevisionPage  = spec.RevisionPage
 	ProblemItem   = spec.ProblemItem
 
 	Duration       = spec.Duration

@@ -106,7 +106,8 @@
 //
 // Uses: leat.queue_uses has the number of consumers that each broker has for a queue. A broker writes it when
 // consumers come and go, and compares it each second. Polls and declarations are noted only for queues with
-// delete_after, and rarely. All of that commits asynchronously.
+// delete_after, and rarely. A consumer registers durably. unused.sql decides whether a channel is in use, and does
+// not count outages as idle time (TestDeletionNeedsProof).
 //
 // Wake-ups: each commit is reported to eventstore.Notifier, which wakes the waiting polls of
 // this broker and of the others.

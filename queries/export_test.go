@@ -31,7 +31,7 @@ func Statements() []string {
 		aggregatePlansSQL, anyPlanSQL, ownPlanSQL, batchEventsSQL, batchEventsBackSQL, batchWindowSQL, batchWindowBackSQL, endsSQL, restoreAcrossSQL, gapSQL, logBeginSQL, eventsBackSQL, windowBackSQL, beginningsSQL, channelIDSQL, channelIDsSQL, channelSQL, channelsSQL, circuitsSQL, contentSQL, deadBehindSQL, copiesSQL, deadLetterGroupsSQL, groupPlansSQL, deathsSQL, durableStreamSQL, hasForksSQL, eventsSQL, familyEventsSQL,
 		channelAtSQL, channelsAsOfSQL, circuitsAsOfSQL, deletedAtSQL, effectsSQL, channelNamesSQL, wrongConnectionsSQL, wrongRightsSQL, wrongSettingsSQL, wrongSlotsSQL, wrongStandbysSQL, wrongTablesSQL, guaranteeSQL, findSQL, findWindowSQL, lastUntilSQL, messagesAsOfSQL, nowSQL, reachesSQL, settingsSQL, timeoutSQL, trimmedAtSQL,
 		brokersSQL, consumersSQL, failuresSQL, statisticsSQL, totalStatisticsSQL, projectionsSQL, livePositionSQL, historySQL, horizonSQL, keyMessagesSQL, linkSQL, linksSQL, lockTimeoutSQL, lockViewsSQL, messagesSQL, plansSQL, pausesSQL, pointsSQL, allPointsSQL, timeOfSQL, firstSinceSQL, relaySQL, relaysSQL, mirrorSQL, mirrorsSQL, mirrorsOfSQL, scheduleSQL, schedulesSQL, sessionsSQL,
-		declaredChannelsSQL, declaredLinksSQL, declaredRelaysSQL, configurationSQL, configuredSQL, outdatedSQL,
+		declaredChannelsSQL, declaredLinksSQL, declaredRelaysSQL, configurationSQL, configuredSQL, pastPlansSQL, revisionsSQL, channelStatesSQL, outdatedSQL,
 		accessVersionSQL, tokensSQL, userSessionsSQL, usersSQL,
 		republishSQL, republishesSQL, statusSQL, streamIDSQL, streamMessagesSQL, streamSQL, viewsAliveSQL, windowSQL,
 	}

@@ -15,9 +15,30 @@ type ConfigurationOptions struct {
 	Force bool // do so even if messages are lost
 }
 
-// Configuration returns a configuration that declares everything as it is now. Only administrators get the users.
+// Configuration returns a configuration that declares everything as it is now, or at the moment of AsOf.
+// Only administrators get the users.
 func (c *Client) Configuration(ctx context.Context) (api.Configuration, error) {
 	return call[api.Configuration](ctx, c, request{method: http.MethodGet, path: []string{"v1", "config"}})
+}
+
+// RevisionsFilter selects changes of the catalog. A zero field does not restrict the selection.
+type RevisionsFilter struct {
+	Channel string // channels of this name, with their links, relays, mirrors and schedules
+	Kind    string // channel, link, relay, mirror, schedule, user, token or config
+	Actor   string // a user or client
+	Cursor  string // NextCursor of the previous page
+	Limit   int    // 1 to 1000
+}
+
+// ConfigurationHistory returns who changed what, newest first. Only administrators get users and tokens.
+func (c *Client) ConfigurationHistory(ctx context.Context, f RevisionsFilter) (api.RevisionPage, error) {
+	query := url.Values{}
+	set(query, "channel", f.Channel)
+	set(query, "kind", f.Kind)
+	set(query, "actor", f.Actor)
+	set(query, "cursor", f.Cursor)
+	setNumber(query, "limit", int64(f.Limit))
+	return call[api.RevisionPage](ctx, c, request{method: http.MethodGet, path: []string{"v1", "config", "history"}, query: query})
 }
 
 // PlanConfiguration returns what ApplyConfiguration would do.

@@ -143,6 +143,7 @@ DELETE /v1/session: operator auditor configure publish consume recover read
 GET /v1/session/oidc: operator auditor configure publish consume recover read anonymous
 POST /v1/tickets: operator auditor configure publish consume recover read
 GET /v1/config: operator auditor
+GET /v1/config/history: operator auditor
 POST /v1/config/plan: operator
 POST /v1/config/apply: operator
 GET /v1/status: operator auditor

@@ -165,6 +165,7 @@ func TestContract(t *testing.T) {
 	call(409, "POST", "/v1/config/apply", `{"channels":{"configured":{"kind":"stream"}}}`)
 	call(400, "POST", "/v1/config/apply", `{"chanels":{}}`)
 	call(200, "GET", "/v1/config", "")
+	call(200, "GET", "/v1/config/history", "")
 	call(200, "GET", "/v1/status", "")
 	call(200, "GET", "/v1/doctor", "")
 	call(200, "GET", "/v1/log", "")

@@ -14,6 +14,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"leat/api"
+	"leat/eventstore/spec"
 )
 
 var openAPIDoc = operation{
@@ -41,11 +42,23 @@ func Document(version string) []byte {
 	for _, r := range new(server).routes() {
 		doc.AddOperation(r.document(registry))
 	}
+	describePolicy(registry)
 	data, err := doc.MarshalJSON()
 	if err != nil {
 		panic(fmt.Errorf("write the OpenAPI document: %w", err)) // the routes are constant, so a test finds this error
 	}
 	return data
+}
+
+// describePolicy adds what the console needs for its forms: the topic of each field, and the channels that have it.
+func describePolicy(registry huma.Registry) {
+	for _, field := range spec.PolicyFields() {
+		schema := registry.Schema(reflect.TypeFor[api.PolicyPatch](), true, "")
+		for name := range strings.SplitSeq(field.Path, ".") {
+			schema = registry.SchemaFromRef(schema.Ref).Properties[name]
+		}
+		schema.Extensions = map[string]any{"x-topic": field.Topic, "x-channels": field.For}
+	}
 }
 
 func (r route) document(registry huma.Registry) *huma.Operation {

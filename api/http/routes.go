@@ -132,6 +132,7 @@ func (s *server) ownRoutes() []route {
 		{post, "/v1/tickets", access.SignedIn, s.makeTicket, makeTicketDoc},
 
 		{get, "/v1/config", access.Read, s.getConfiguration, getConfigurationDoc},
+		{get, "/v1/config/history", access.SignedIn, s.configurationHistory, configurationHistoryDoc},
 		{post, "/v1/config/plan", access.SignedIn, s.planConfiguration, planConfigurationDoc},
 		{post, "/v1/config/apply", access.Operate, s.applyConfiguration, applyConfigurationDoc},
 

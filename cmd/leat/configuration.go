@@ -27,7 +27,7 @@ func configCommand(c *cli) *cobra.Command {
 		Long: "Declare channels, links, relays, mirrors, schedules and users in a file, in YAML or JSON. Settings that\n" +
 			"the file leaves out have their defaults. docs/operations/configuration.md has an example.",
 	}
-	cmd.AddCommand(configPlanCommand(c), configApplyCommand(c), configExportCommand(c), configImportCommand(c), configSchemaCommand())
+	cmd.AddCommand(configPlanCommand(c), configApplyCommand(c), configExportCommand(c), configHistoryCommand(c), configImportCommand(c), configSchemaCommand())
 	return cmd
 }
 
@@ -142,17 +142,51 @@ func valueText(value json.RawMessage) string {
 }
 
 func configExportCommand(c *cli) *cobra.Command {
-	return &cobra.Command{
-		Use:   "export",
-		Short: "Print a file that declares everything as it is now",
-		RunE: c.remote(func(c *call) error {
-			all, err := c.broker.Configuration(c.ctx())
-			if err != nil {
-				return err
-			}
-			return c.configuration(all)
-		}),
+	cmd := &cobra.Command{Use: "export", Short: "Print a file that declares everything as it is now, or as it was"}
+	past := addAsOf(cmd)
+	cmd.RunE = c.remote(func(c *call) error {
+		past.lookAt(c)
+		all, err := c.broker.Configuration(c.ctx())
+		if err != nil {
+			return err
+		}
+		return c.configuration(all)
+	})
+	return cmd
+}
+
+func configHistoryCommand(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "history [channel]",
+		Short: "Show who changed what, newest first",
+		Long: "Show who changed channels, links, relays, mirrors, schedules, users and tokens, newest first. With a channel,\n" +
+			"show only that channel and what is attached to it. Only administrators see users and tokens.",
 	}
+	var filter client.RevisionsFilter
+	flags := cmd.Flags()
+	flags.StringVar(&filter.Kind, "kind", "", "only this kind: channel, link, relay, mirror, schedule, user, token or config")
+	flags.StringVar(&filter.Actor, "actor", "", "only changes by this user or client")
+	flags.IntVar(&filter.Limit, "limit", 100, "maximum number of changes, up to 1000")
+	flags.StringVar(&filter.Cursor, "cursor", "", "continue after the previous page")
+	past := addAsOf(cmd)
+	cmd.RunE = c.remote(func(c *call) error {
+		past.lookAt(c)
+		if len(c.args) > 0 {
+			filter.Channel = c.args[0]
+		}
+		page, err := c.broker.ConfigurationHistory(c.ctx(), filter)
+		if err != nil {
+			return err
+		}
+		return c.show(page, func(t *table) {
+			t.row("POSITION", "AT", "ACTOR", "ACTION", "KIND", "NAME", "SETTINGS")
+			for _, r := range page.Revisions {
+				t.row(r.Position, r.At, orNone(r.Actor), r.Action, r.Kind, plain(r.Name), changeText(&api.Change{Action: r.Action, Settings: r.Settings}))
+			}
+			more(t, page.NextCursor)
+		})
+	})
+	return cmd
 }
 
 // configuration prints a configuration as YAML, or with -o json as JSON.

@@ -51,3 +51,20 @@ test('the overview says what is wrong, and leads there', async ({ page, broker }
   await page.getByRole('link', { name: /See why/ }).click()
   await expect(page.getByText('no stock').first()).toBeVisible()
 })
+
+test('the history of a channel tells who changed what', async ({ page, broker }) => {
+  await broker.leat('channel', 'declare', 'story.events', '--kind', 'exchange', '--type', 'topic')
+  await broker.leat('channel', 'declare', 'story.orders', '--max-deliveries', '3')
+  await broker.leat('link', 'declare', 'story.events', 'story.orders', '--pattern', 'order.#')
+  await broker.leat('channel', 'alter', 'story.orders', '--lease', '2m', '--paused', '<b>audit</b>', '--client', 'olga')
+  await page.goto('/channels/story.orders')
+  await page.getByRole('link', { name: 'History' }).click()
+  await expect(page.getByRole('table', { name: 'Changes' }).getByRole('row')).toHaveText([
+    /Who/,
+    /olga.*Changed channel.*Lease: 30 s +→ 2 min.*<b>audit<\/b>/,
+    /Created link story.events -> story.orders topic "order.#"/,
+    /Created channel.*Max deliveries: 3/,
+  ])
+  await expectAccessible(page)
+  await page.screenshot({ path: '/tmp/layout-history.png' })
+})

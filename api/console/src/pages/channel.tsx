@@ -12,16 +12,19 @@ const tabs = {
     messages: ['Messages', lazy(() => import('./queue_messages'))],
     try: ['Try it', lazy(() => import('./try'))],
     settings: ['Settings', lazy(() => import('./settings'))],
+    history: ['History', lazy(() => import('./channel_history'))],
   },
   stream: {
     live: ['Live', lazy(() => import('./stream_live'))],
     points: ['Replication points', lazy(() => import('./stream_points'))],
     try: ['Try it', lazy(() => import('./try'))],
     settings: ['Settings', lazy(() => import('./settings'))],
+    history: ['History', lazy(() => import('./channel_history'))],
   },
   exchange: {
     settings: ['Settings', lazy(() => import('./settings'))],
     try: ['Try it', lazy(() => import('./try'))],
+    history: ['History', lazy(() => import('./channel_history'))],
   },
 } as const
 

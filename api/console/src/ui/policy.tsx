@@ -7,44 +7,20 @@ import { Facts, Table } from './table'
 import { ChannelLink } from './value'
 
 /** The schemas of all settings by their path, such as retry.jitter. vite.config.ts takes them from the API. */
-declare const SETTINGS: Record<string, { description: string; type: string; enum?: string[] }>
+declare const SETTINGS: Record<string, { description: string; type: string; enum?: string[]; 'x-topic': string; 'x-channels': string[] }>
 
 type Kind = Pick<Schemas['ChannelSpec'], 'kind' | 'mode'>
 
-const topics = {
-  Publishing: ['producers', 'publishRate', 'dedupWindow', 'audited'],
-  Delivery: ['lease', 'keyConcurrency', 'deliveryRate', 'priorityAgeing', 'maxPriority', 'messageTtl'],
-  Failures: ['maxDeliveries', 'retry.strategy', 'retry.baseDelay', 'retry.maxDelay', 'retry.jitter', 'nonRetryable'],
-  'Dead letters': ['deadLetterTo', 'deadLetterKey', 'deadLetterKeep', 'deadLetterRetention', 'deadLetterExpired'],
-  Circuits: ['circuit.enabled', 'circuit.threshold', 'circuit.coolDown'],
-  Limits: ['limit.messages', 'limit.bytes', 'limit.overflow'],
-  Retention: ['retention.age', 'retention.messages', 'retention.bytes', 'deleteAfter'],
-}
-
-function has({ kind = 'queue', mode = 'standard' }: Kind, path: string): boolean {
-  switch (path.split('.')[0]) {
-    case 'producers':
-    case 'publishRate':
-    case 'dedupWindow':
-    case 'audited':
-      return true
-    case 'deleteAfter':
-      return kind !== 'exchange'
-    case 'retention':
-      return kind === 'stream'
-    case 'circuit':
-      return mode === 'fifo'
-    case 'keyConcurrency':
-      return kind === 'queue' && mode === 'standard'
-    default:
-      return kind === 'queue'
+/** The paths of the settings that a channel has, by topic. */
+function topicsOf({ kind = 'queue', mode = kind === 'queue' ? 'standard' : undefined }: Kind): [string, string[]][] {
+  const topics: Record<string, string[]> = { Publishing: [], Delivery: [], Failures: [], 'Dead letters': [], Circuits: [], Limits: [] }
+  for (const [path, { 'x-topic': topic, 'x-channels': channels }] of Object.entries(SETTINGS)) {
+    if (topic && channels.some((of) => of === kind || of === mode)) {
+      topics[topic] = [...(topics[topic] ?? []), path]
+    }
   }
+  return Object.entries(topics).filter(([, paths]) => paths.length > 0)
 }
-
-const topicsOf = (kind: Kind) =>
-  Object.entries(topics)
-    .map(([topic, paths]) => [topic, paths.filter((path) => has(kind, path))] as const)
-    .filter(([, paths]) => paths.length > 0)
 
 /** Writes the path of a setting as words: retry.baseDelay is "Retry base delay". */
 function words(path: string): string {
@@ -76,6 +52,19 @@ const duration = (text: string) =>
   /^([\d.]+(h|m|s|ms|µs|ns))+$/.test(text)
     ? text.replace(/(?<=[hm])0[ms]/g, '').replace(/(?<=\d)[a-zµ]+/g, (unit) => ` ${unit === 'm' ? 'min' : unit} `)
     : text
+
+/** A setting with its values before and after a change. */
+export function SettingChange({ of: { setting, from, to } }: { of: Schemas['SettingChange'] }) {
+  const path = setting.replace(/^policy\./, '')
+  const text = (value: unknown): string =>
+    value === undefined ? 'none' : path in SETTINGS ? say(path, value) : typeof value === 'string' ? value : JSON.stringify(value)
+  return (
+    <div>
+      <span class="quiet">{words(path)}:</span> {from !== undefined && `${text(from)} → `}
+      {text(to)}
+    </div>
+  )
+}
 
 /** The settings of a channel in words. now has those that hold now, if the others are from the past. */
 export function Policy({ of, now }: { of: Schemas['Channel']; now?: Schemas['Channel'] }) {

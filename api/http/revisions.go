@@ -1,0 +1,59 @@
+package httpapi
+
+import (
+	"net/http"
+
+	"leat/api"
+	"leat/api/access"
+	"leat/queries"
+)
+
+var configurationHistoryDoc = operation{
+	id: "getConfigurationHistory", summary: "List who changed what in the catalog, newest first",
+	about: "Only administrators see users and tokens. A user who cannot read everything must name a channel on which it has a right, " +
+		"and sees the changes of that channel itself.",
+	query: paging(
+		query[string]("channel", "only channels of this name, with their links, relays, mirrors and schedules"),
+		query[string]("kind", "only this kind: channel, link, relay, mirror, schedule, user, token or config"),
+		query[string]("actor", "only changes by this user or client"),
+		asOfParameter()),
+	answers: ok[api.RevisionPage]("A page of changes, as far back as the log reaches."),
+}
+
+func (s *server) configurationHistory(c *call) error {
+	q := &c.query
+	filter := queries.RevisionsFilter{Channel: q.filter("channel"), Actor: q.filter("actor"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit)}
+	kind := q.filter("kind")
+	if q.err != nil {
+		return q.err
+	}
+	var err error
+	if filter.Kinds, err = s.allowRevisions(c, kind, filter.Channel); err != nil {
+		return err
+	}
+	if filter.Until, err = s.asOf(c); err != nil {
+		return err
+	}
+	page, err := s.Queries.Revisions(c.ctx(), filter)
+	if err != nil {
+		return err
+	}
+	return c.answer(http.StatusOK, page)
+}
+
+// allowRevisions returns the requested kinds that the caller may see, or nil for all.
+func (s *server) allowRevisions(c *call, kind, channel string) ([]string, error) {
+	notAdmin, notReader := s.Access.Check(c.identity, access.Administer, ""), s.Access.Check(c.identity, access.Read, "")
+	switch {
+	case kind == "user", kind == "token":
+		return []string{kind}, notAdmin
+	case notReader != nil && channel != "" && (kind == "" || kind == "channel"):
+		return []string{"channel"}, s.allow(c, access.OnChannel, channel)
+	case kind != "":
+		return []string{kind}, notReader
+	case notAdmin != nil:
+		return []string{"channel", "link", "relay", "mirror", "schedule", "config"}, notReader
+	default:
+		return nil, nil
+	}
+}

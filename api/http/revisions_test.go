@@ -1,0 +1,105 @@
+package httpapi_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+)
+
+// revisions returns a page of the history, and its changes oldest first, one in each line.
+func (s site) revisions(query string) (api.RevisionPage, string) {
+	s.t.Helper()
+	page := read[api.RevisionPage](s.must(200, "GET", "/v1/config/history?"+query, ""))
+	var b strings.Builder
+	for _, r := range slices.Backward(page.Revisions) {
+		fmt.Fprintf(&b, "\n%s %s %s", r.Action, r.Kind, r.Name)
+		for _, c := range r.Settings {
+			fmt.Fprintf(&b, " %s:%s>%s", c.Setting, c.From, c.To)
+		}
+	}
+	return page, b.String()
+}
+
+// edited changes each kind of object in everything, except relays, which cannot change.
+var edited = strings.NewReplacer("lease: 1m", "lease: 48m", "order.#}", "order.#}, enabled: false", "ttl: 1h", "ttl: 48h",
+	"/LOG", "/COPY", "role: operator", "role: auditor", "[publish, consume]", "[read]").Replace(everything)
+
+func TestConfigurationAsOf(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.outbox()
+	exports := map[string]string{}
+	for _, file := range []string{everything, edited, "{channels: {}, links: [], relays: {}, mirrors: {}, schedules: {}}", everything} {
+		plan := read[api.Plan](s.must(200, "POST", "/v1/config/apply?prune=true&force=true", file))
+		exports[plan.Position.String()] = string(s.must(200, "GET", "/v1/config", "").body)
+	}
+	require.Len(t, exports, 4)
+	auditor := s.user("audrey", "auditor")
+	for position, then := range exports {
+		require.JSONEq(t, then, string(s.must(200, "GET", "/v1/config?asOf="+position, "").body))
+		require.Nil(t, read[api.Configuration](auditor.must(200, "GET", "/v1/config?asOf="+position, "")).Users)
+	}
+	require.JSONEq(t, `{"channels": {}}`, string(s.must(200, "GET", "/v1/config?asOf=2001-01-01T00:00:00Z", "").body))
+	s.must(422, "GET", "/v1/config?asOf=yesterday", "")
+}
+
+func TestConfigurationHistory(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.outbox()
+	s.apply(everything)
+	s.user("eve", "admin").apply(edited)
+	s.must(204, "DELETE", "/v1/relays/outbox", "")
+	s.must(204, "DELETE", "/v1/channels/orders", "")
+	s.declare("orders", `{"kind": "stream"}`)
+
+	page, text := s.revisions("actor=eve")
+	require.Equal(t, `
+change channel orders policy.lease:"1m0s">"48m0s"
+change link events -> orders topic "order.#" enabled:true>false
+change mirror copy target:"nats://127.0.0.1:1/LOG">"nats://127.0.0.1:1/COPY"
+change schedule bytes ttl:"1h0m0s">"48h0m0s"
+change user olga role:"operator">"auditor"
+change user shop permissions:[{"channels":"events.#","rights":["configure"]},{"channels":"orders","rights":["publish","consume"]}]>`+
+		`[{"channels":"events.#","rights":["configure"]},{"channels":"orders","rights":["read"]}]
+apply config `+page.Revisions[0].Name, text)
+
+	page, text = s.revisions("channel=orders")
+	require.Equal(t, `
+create channel orders kind:>"queue" mode:>"fifo" policy.circuit.threshold:>3 policy.lease:>"1m0s"
+change channel orders policy.deadLetterTo:"">"dead"
+create link events -> orders topic "order.#" enabled:>true
+create relay outbox channel:>"orders" every:>"5s" key:>"customer" table:>"public.watermill_out"
+change channel orders policy.lease:"1m0s">"48m0s"
+change link events -> orders topic "order.#" enabled:true>false
+delete relay outbox
+delete link events -> orders topic "order.#"
+delete channel orders
+create channel orders kind:>"stream"`, text)
+	first, _ := s.revisions("channel=orders&limit=6")
+	second, _ := s.revisions("channel=orders&limit=6&cursor=" + first.NextCursor)
+	require.Equal(t, page.Revisions, append(first.Revisions, second.Revisions...))
+	require.Empty(t, second.NextCursor)
+	past, _ := s.revisions("channel=orders&asOf=" + page.Revisions[3].Position.String())
+	require.Equal(t, page.Revisions[3:], past.Revisions)
+	for _, bad := range []string{"kind=queue", "cursor=x", "limit=1001", "channel=%00"} {
+		s.must(422, "GET", "/v1/config/history?"+bad, "")
+	}
+
+	_, text = s.revisions("")
+	require.Contains(t, text, "create token")
+	auditor, app := s.user("audrey", "auditor"), s.user("app", "application", may("orders", "publish"))
+	_, text = auditor.revisions("")
+	require.NotRegexp(t, "user|token", text)
+	auditor.must(403, "GET", "/v1/config/history?kind=user", "")
+	_, text = app.revisions("channel=orders")
+	require.Contains(t, text, "delete channel orders")
+	require.NotRegexp(t, "link|relay", text)
+	app.must(403, "GET", "/v1/config/history?channel=jobs", "")
+	app.must(403, "GET", "/v1/config/history?channel=orders&kind=link", "")
+}

@@ -1,0 +1,51 @@
+package queries
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// DeclaredAsOf is Declared at a past moment, computed from the log. Only declarations are those of that moment: progress,
+// failures and secrets are not in the log. The error is events_gone if retention has dropped the moment.
+func (q *Queries) DeclaredAsOf(ctx context.Context, m Moment) (d Declared, err error) {
+	ctx, cancel := context.WithTimeout(ctx, asOfWithin)
+	defer cancel()
+	err = pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, pastPlansSQL); err != nil {
+			return err
+		}
+		d, err = DeclaredIn(ctx, pastCatalog{tx, m.Position})
+		return err
+	})
+	return d, wrap(err, "read what was declared at position %d", m.Position)
+}
+
+// Tables of the past have no indexes and no statistics.
+const pastPlansSQL = `-- queries.pastPlans
+select set_config('enable_nestloop', 'off', true), set_config('jit', 'off', true)`
+
+var catalogTable = regexp.MustCompile(`\bleat\.(channels|links|relays|mirrors|schedules|users|permissions|configuration)\b`)
+
+// pastCatalog runs the select statements of DeclaredIn on the catalog of a position, so that the present and the
+// past share them.
+type pastCatalog struct {
+	pgx.Tx
+	at eventstore.Position
+}
+
+func (p pastCatalog) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+	tables := map[string]string{}
+	for _, m := range catalogTable.FindAllStringSubmatch(sql, -1) {
+		tables[m[1]] = fmt.Sprintf("past_%s as materialized (select * from leat_core.catalog_at(null::%s, $%d))", m[1], m[0], len(args)+1)
+	}
+	sql = "with " + strings.Join(slices.Sorted(maps.Values(tables)), ",\n") + "\n" + catalogTable.ReplaceAllString(sql, "past_$1")
+	return p.Tx.Query(ctx, sql, append(args, p.at)...)
+}

@@ -1,0 +1,157 @@
+package queries
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"leat/eventstore/spec"
+)
+
+// revisionsOf describes events in the terms of a configuration file.
+func (q *Queries) revisionsOf(ctx context.Context, events []catalogEvent) ([]spec.Revision, error) {
+	channels, err := q.channelStates(ctx, events)
+	if err != nil {
+		return nil, err
+	}
+	revisions := make([]spec.Revision, len(events))
+	for i, e := range events {
+		r := e.Revision
+		r.At, r.Action, r.Name = r.At.UTC(), e.action(), e.after.channel
+		r.Kind, _, _ = strings.Cut(e.event, ".")
+		if e.hasChannelState() {
+			r.Settings, channels = e.channelChanges(&channels[0], &channels[1]), channels[2:]
+		} else if r.Kind != "channel" {
+			_, from, bad := e.before.settings(r.Kind)
+			name, to, err := e.after.settings(r.Kind)
+			if err = cmp.Or(err, bad); err != nil {
+				return nil, fmt.Errorf("event %d: %w", e.Position, err)
+			}
+			delete(from, "newPassword") // it belongs to one event, not to the user
+			if r.Name = name; r.Action != spec.ActionDelete {
+				r.Settings = from.Until(to)
+			}
+		}
+		revisions[i] = r
+	}
+	return revisions, nil
+}
+
+func (e *catalogEvent) action() string {
+	switch _, verb, _ := strings.Cut(e.event, "."); {
+	case verb == "applied":
+		return spec.ActionApply
+	case verb == "deleted", verb == "revoked":
+		return spec.ActionDelete
+	case verb == "altered", e.before.data != nil:
+		return spec.ActionChange
+	default:
+		return spec.ActionCreate
+	}
+}
+
+func (e *catalogEvent) hasChannelState() bool {
+	return e.event == "channel.declared" || e.event == "channel.altered"
+}
+
+const channelStatesSQL = `-- queries.channelStates
+select ` + channelColumnsSQL + `
+from unnest($1::text[]::jsonb[]) with ordinality s (state, n)
+cross join lateral jsonb_populate_record(null::leat.channels,
+    leat_core.channel_defaults() || s.state || '{"id": 0, "name": "", "kind": "", "mode": "", "epoch": 0, "declared_at": "epoch"}'
+    || jsonb_strip_nulls(jsonb_build_object('kind', s.state -> 'kind', 'mode', s.state -> 'mode'))) c
+left join leat.channels d on d.id = c.dead_letter_to
+order by s.n`
+
+// channelStates decodes the channel before and after each event that has one. The defaults stand in for a
+// missing previous state.
+func (q *Queries) channelStates(ctx context.Context, events []catalogEvent) ([]Channel, error) {
+	var states []string
+	for _, e := range events {
+		if e.hasChannelState() { // only a FIFO queue is read with the defaults of circuits
+			states = append(states, cmp.Or(string(e.before.data), `{"mode": "fifo"}`), string(e.after.data))
+		}
+	}
+	return collect(ctx, q.pool, scanDeclared, channelStatesSQL, states)
+}
+
+func (e *catalogEvent) channelChanges(before, after *Channel) []spec.SettingChange {
+	before.Kind, before.Mode = after.Kind, after.Mode
+	from, to := spec.ChannelSpec{Policy: before.Policy().Patch()}, spec.ChannelSpec{Policy: after.Policy().Patch()}
+	if e.before.data == nil {
+		to = spec.ChannelSpec{Kind: after.Kind, Mode: unless(after.Mode, "standard"), Type: after.Type, Policy: to.Policy.Without(from.Policy)}
+		from = spec.ChannelSpec{}
+	}
+	return spec.SettingsOf(from).Until(spec.SettingsOf(to))
+}
+
+// catalogPayload has the keys of catalog events, except those of channels. Untagged keys are the field names.
+type catalogPayload struct {
+	Relay, Mirror, Schedule, User, Token string
+	Source, Target, Match, Table, Key    string
+	Cron, Zone, Role, Label              string
+	Pattern                              *string
+	Headers                              json.RawMessage
+	Payload                              []byte
+	Priority, EveryMicros                int
+	Enabled, Delete, Disabled, Password  bool
+	Claims, Files                        []string
+	Permissions                          []spec.Permission
+
+	HeaderMode  string     `json:"header_mode"`
+	RewriteKey  *string    `json:"rewrite_key"`
+	RoutingKey  string     `json:"routing_key"`
+	ContentType string     `json:"content_type"`
+	NewPassword bool       `json:"new_password"`
+	ExpiresAt   *time.Time `json:"expires_at"`
+}
+
+// accessSettings are the settings of users and tokens, of which a configuration has only some.
+type accessSettings struct {
+	spec.UserSettings
+	Disabled    bool       `json:"disabled,omitempty"`
+	Password    bool       `json:"password,omitempty"`
+	NewPassword bool       `json:"newPassword,omitempty"`
+	User        string     `json:"user,omitempty"`
+	Label       string     `json:"label,omitempty"`
+	ExpiresAt   *time.Time `json:"expiresAt,omitempty"`
+}
+
+func (o objectState) settings(kind string) (name string, s spec.Settings, err error) {
+	var p catalogPayload
+	if o.data == nil {
+		return "", nil, nil
+	}
+	if err := json.Unmarshal(o.data, &p); err != nil {
+		return "", nil, err
+	}
+	switch kind {
+	case "link":
+		match := spec.Match{Type: p.Match, Pattern: p.Pattern, Headers: p.Headers, Mode: p.HeaderMode}
+		link := spec.LinkSpec{Source: p.Source, Target: p.Target, Match: match, RewriteKey: p.RewriteKey, Enabled: &p.Enabled}
+		return link.Name(), link.Settings(), nil
+	case "relay":
+		every := spec.Duration(time.Duration(p.EveryMicros) * time.Microsecond)
+		return p.Relay, spec.SettingsOf(spec.RelaySpec{Table: p.Table, Channel: o.channel, Key: p.Key, Delete: p.Delete, Every: every}), nil
+	case "mirror":
+		return p.Mirror, spec.SettingsOf(spec.MirrorSpec{Stream: o.channel, Log: o.channel == "", Target: p.Target}), nil
+	case "schedule":
+		_, schedule := scheduleSpec(Schedule{
+			Channel: o.channel, Cron: p.Cron, Zone: p.Zone, RoutingKey: p.RoutingKey, Payload: p.Payload, ContentType: p.ContentType,
+			Headers: p.Headers, Priority: p.Priority, TTL: o.ttl,
+		})
+		return p.Schedule, schedule.Settings(), nil
+	case "user":
+		user := spec.UserSettings{Role: p.Role, Permissions: p.Permissions, Claims: p.Claims}
+		return p.User, spec.SettingsOf(accessSettings{UserSettings: user, Disabled: p.Disabled, Password: p.Password, NewPassword: p.NewPassword}), nil
+	case "token":
+		return p.Token, spec.SettingsOf(accessSettings{User: p.User, Label: p.Label, ExpiresAt: p.ExpiresAt}), nil
+	}
+	if len(p.Files) > 0 {
+		name = fmt.Sprintf("%.12s", p.Files[len(p.Files)-1])
+	}
+	return name, nil, nil
+}
