@@ -20,13 +20,25 @@ export default function ChannelHistory({ channel }: { channel: Schemas['Channel'
       <Answer of={history}>
         {({ revisions, nextCursor }) => (
           <>
-            <Table label="Changes" head={['When', 'Who', 'What', 'Settings']} empty="The log no longer has any changes of this channel.">
+            <Table
+              label="Changes"
+              head={['When', 'Who', 'What', 'Settings']}
+              empty="The log no longer has any changes of this channel."
+            >
               {revisions.map(({ position, at, actor, action, kind, name, settings = [] }) => (
                 <tr key={position}>
-                  <td><time dateTime={at}>{moment(at)}</time></td>
+                  <td>
+                    <time dateTime={at}>{moment(at)}</time>
+                  </td>
                   <td>{actor}</td>
-                  <td>{verbs[action]} {kind} {kind !== 'channel' && <code>{name}</code>}</td>
-                  <td>{settings.map((change) => <SettingChange key={change.setting} of={change} />)}</td>
+                  <td>
+                    {verbs[action]} {kind} {kind !== 'channel' && <code>{name}</code>}
+                  </td>
+                  <td>
+                    {settings.map((change) => (
+                      <SettingChange key={change.setting} of={change} />
+                    ))}
+                  </td>
                 </tr>
               ))}
             </Table>

@@ -1,6 +1,6 @@
 import { Link, useSearchParams } from 'wouter-preact'
 import { address, type Schemas } from '../api'
-import { count, many, moment } from '../format'
+import { count, moment } from '../format'
 import { useGet } from '../live'
 import { Answer, Page, Tabs } from '../ui/page'
 import { Past } from '../ui/past'

@@ -7,13 +7,23 @@ import { Facts, Table } from './table'
 import { ChannelLink } from './value'
 
 /** The schemas of all settings by their path, such as retry.jitter. vite.config.ts takes them from the API. */
-declare const SETTINGS: Record<string, { description: string; type: string; enum?: string[]; 'x-topic': string; 'x-channels': string[] }>
+declare const SETTINGS: Record<
+  string,
+  { description: string; type: string; enum?: string[]; 'x-topic': string; 'x-channels': string[] }
+>
 
 type Kind = Pick<Schemas['ChannelSpec'], 'kind' | 'mode'>
 
 /** The paths of the settings that a channel has, by topic. */
 function topicsOf({ kind = 'queue', mode = kind === 'queue' ? 'standard' : undefined }: Kind): [string, string[]][] {
-  const topics: Record<string, string[]> = { Publishing: [], Delivery: [], Failures: [], 'Dead letters': [], Circuits: [], Limits: [] }
+  const topics: Record<string, string[]> = {
+    Publishing: [],
+    Delivery: [],
+    Failures: [],
+    'Dead letters': [],
+    Circuits: [],
+    Limits: [],
+  }
   for (const [path, { 'x-topic': topic, 'x-channels': channels }] of Object.entries(SETTINGS)) {
     if (topic && channels.some((of) => of === kind || of === mode)) {
       topics[topic] = [...(topics[topic] ?? []), path]
