@@ -103,3 +103,18 @@ create channel orders kind:>"stream"`, text)
 	app.must(403, "GET", "/v1/config/history?channel=jobs", "")
 	app.must(403, "GET", "/v1/config/history?channel=orders&kind=link", "")
 }
+
+// If the log has lost the declaration of a channel, the previous values come from a snapshot.
+func TestConfigurationHistoryFromASnapshot(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{"policy": {"lease": "1m", "maxDeliveries": 2}}`)
+	_, err := s.pool.Exec(t.Context(), `
+		select leat_core.snapshot_catalog(null);
+		set local session_replication_role = replica;
+		delete from leat.events where kind = 'channel.declared'`)
+	require.NoError(t, err)
+	s.must(200, "PATCH", "/v1/channels/q", `{"policy": {"lease": "2m"}}`)
+	_, text := s.revisions("channel=q")
+	require.Equal(t, `change channel q policy.lease:"1m0s">"2m0s"`, strings.TrimSpace(text))
+}

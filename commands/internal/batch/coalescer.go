@@ -20,16 +20,16 @@ import (
 // A second batch runs beside the first only if it has enough items, or if the first is
 // overdue. Two small batches cost more than one that is larger.
 type Coalescer[J Job] struct {
-	// parallel is how many batches may run at once. A second batch needs at least minItems.
+	// Parallel is how many batches may run at once. A second batch needs at least MinItems.
 	Parallel, MinItems int
-	// maxItems and maxWeight bound a batch of several requests.
+	// MaxItems and MaxWeight bound a batch of several requests.
 	MaxItems, MaxWeight int
-	// run executes a batch in one transaction. Then its jobs hold their answers.
+	// Run executes a batch in one transaction. Then its jobs hold their answers.
 	Run func([]J) error
-	// separable reports whether an error means that the batch changed nothing and that one
+	// Separable reports whether an error means that the batch changed nothing and that one
 	// request may be the cause. Then each request runs alone.
 	Separable func(error) bool
-	// start runs a function on another goroutine, and does not wait for it.
+	// Start runs a function on another goroutine, and does not wait for it.
 	Start func(func())
 
 	mu       sync.Mutex

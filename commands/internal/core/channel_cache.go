@@ -12,7 +12,7 @@ import (
 )
 
 // Channel is what publishes, polls and acks need to know of a channel. While the id is in
-// use, only linked and the fields behind it can change.
+// use, only Linked and the fields behind it can change.
 type Channel struct {
 	ID           eventstore.ChannelID
 	Name         string

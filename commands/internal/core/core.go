@@ -8,14 +8,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"leat/commands/internal/batch"
 	"leat/commands/internal/stmt"
 	"leat/commands/internal/telemetry"
-
-	"github.com/jackc/pgx/v5/pgxpool"
-
 	"leat/eventstore"
 )
 

@@ -14,6 +14,7 @@ import (
 	"leat/eventstore"
 )
 
+// TouchSQL records a use of the channel $1 that lasts for $2.
 const TouchSQL = `-- commands.touch
 select leat_core.touch(c.id, $2)
 from leat.channels c
