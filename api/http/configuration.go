@@ -27,13 +27,20 @@ func ParseConfiguration(data []byte) (api.Configuration, error) {
 }
 
 var getConfigurationDoc = operation{
-	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now",
+	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now, or as it was",
 	about:   "Settings that have their defaults are left out. Users are there for administrators only.",
+	query:   []parameter{asOfParameter()},
 	answers: ok[api.Configuration]("The configuration."),
 }
 
 func (s *server) getConfiguration(c *call) error {
-	declared, err := s.Queries.Declared(c.ctx())
+	var declared queries.Declared
+	moment, err := s.asOf(c)
+	if moment != nil {
+		declared, err = s.Queries.DeclaredAsOf(c.ctx(), *moment)
+	} else if err == nil {
+		declared, err = s.Queries.Declared(c.ctx())
+	}
 	if err != nil {
 		return err
 	}
