@@ -3,7 +3,7 @@ package api
 import (
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // ChannelPatch changes a channel. Missing fields keep their values.
@@ -13,26 +13,26 @@ type ChannelPatch struct {
 
 // Channel is a declared channel.
 type Channel struct {
-	Name       string              `json:"name"`
-	Kind       string              `json:"kind" enum:"queue,stream,exchange"`
-	Mode       string              `json:"mode,omitempty" enum:"standard,fifo" doc:"mode of a queue"`
-	Type       string              `json:"type,omitempty" enum:"direct,fanout,topic,headers" doc:"type of an exchange"`
-	Policy     *Policy             `json:"policy,omitempty" doc:"settings of the channel"`
-	DeclaredAt time.Time           `json:"declaredAt"`
-	Epoch      eventstore.Position `json:"epoch" doc:"tells this channel from an earlier one of the same name"`
-	Counts     *Counts             `json:"counts,omitempty" doc:"messages of a queue by state; only in answers to GET"`
-	Stream     *StreamStatus       `json:"stream,omitempty" doc:"offsets and size of a stream; only in answers to GET"`
-	Dropped    int64               `json:"dropped,omitempty" doc:"how many messages the new limit or retention removes; only in responses to PATCH"`
+	Name       string          `json:"name"`
+	Kind       string          `json:"kind" enum:"queue,stream,exchange"`
+	Mode       string          `json:"mode,omitempty" enum:"standard,fifo" doc:"mode of a queue"`
+	Type       string          `json:"type,omitempty" enum:"direct,fanout,topic,headers" doc:"type of an exchange"`
+	Policy     *Policy         `json:"policy,omitempty" doc:"settings of the channel"`
+	DeclaredAt time.Time       `json:"declaredAt"`
+	Epoch      domain.Position `json:"epoch" doc:"tells this channel from an earlier one of the same name"`
+	Counts     *Counts         `json:"counts,omitempty" doc:"messages of a queue by state; only in answers to GET"`
+	Stream     *StreamStatus   `json:"stream,omitempty" doc:"offsets and size of a stream; only in answers to GET"`
+	Dropped    int64           `json:"dropped,omitempty" doc:"how many messages the new limit or retention removes; only in responses to PATCH"`
 }
 
 // StreamStatus says which messages a stream keeps.
 type StreamStatus struct {
-	First    eventstore.Offset `json:"first" doc:"first offset that the stream keeps"`
-	End      eventstore.Offset `json:"end" doc:"offset that the next message will get"`
-	Messages int64             `json:"messages"`
-	Bytes    int64             `json:"bytes" doc:"bytes of payloads"`
-	Points   int64             `json:"points" doc:"number of replication points"`
-	Closed   bool              `json:"closed,omitempty" doc:"whether the stream takes no more messages"`
+	First    domain.Offset `json:"first" doc:"first offset that the stream keeps"`
+	End      domain.Offset `json:"end" doc:"offset that the next message will get"`
+	Messages int64         `json:"messages"`
+	Bytes    int64         `json:"bytes" doc:"bytes of payloads"`
+	Points   int64         `json:"points" doc:"number of replication points"`
+	Closed   bool          `json:"closed,omitempty" doc:"whether the stream takes no more messages"`
 }
 
 // Counts says how many messages of a queue are in which state.

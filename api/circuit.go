@@ -3,21 +3,21 @@ package api
 import (
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // KeyCircuit is the circuit of a routing key of a FIFO queue, while it is not closed. New
 // messages of the key go to the dead letters.
 type KeyCircuit struct {
-	Channel    string                 `json:"channel"`
-	RoutingKey string                 `json:"routingKey"`
-	State      string                 `json:"state" enum:"open,halfOpen,closing" doc:"halfOpen: the broker tries one message; closing: the circuit closes in a moment, and the dead letters of the key are recovered"`
-	MessageID  eventstore.MessageID   `json:"messageId,omitempty" doc:"open: the message whose death opened the circuit; halfOpen and closing: the message that was tried"`
-	Reason     string                 `json:"reason" doc:"why the message died, or \"by hand\""`
-	OpenedAt   time.Time              `json:"openedAt"`
-	ChangedAt  time.Time              `json:"changedAt"`
-	ProbeAt    *time.Time             `json:"probeAt,omitempty" doc:"open: when the broker tries the first dead letter; absent if it never does"`
-	Admitted   []eventstore.MessageID `json:"admitted" nullable:"false" doc:"messages that may pass while the circuit is not closed"`
+	Channel    string             `json:"channel"`
+	RoutingKey string             `json:"routingKey"`
+	State      string             `json:"state" enum:"open,halfOpen,closing" doc:"halfOpen: the broker tries one message; closing: the circuit closes in a moment, and the dead letters of the key are recovered"`
+	MessageID  domain.MessageID   `json:"messageId,omitempty" doc:"open: the message whose death opened the circuit; halfOpen and closing: the message that was tried"`
+	Reason     string             `json:"reason" doc:"why the message died, or \"by hand\""`
+	OpenedAt   time.Time          `json:"openedAt"`
+	ChangedAt  time.Time          `json:"changedAt"`
+	ProbeAt    *time.Time         `json:"probeAt,omitempty" doc:"open: when the broker tries the first dead letter; absent if it never does"`
+	Admitted   []domain.MessageID `json:"admitted" nullable:"false" doc:"messages that may pass while the circuit is not closed"`
 	// DeadLetters is nil for the past, and while the views are rebuilt.
 	DeadLetters *int64 `json:"deadLetters,omitempty" doc:"dead letters of the routing key now; absent with asOf, and while the queue views are rebuilt"`
 }

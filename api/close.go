@@ -3,7 +3,7 @@ package api
 import (
 	"slices"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // CloseCode says why the broker closed a WebSocket connection. The close frame also has a
@@ -36,8 +36,8 @@ const (
 // Reasons of closed connections that no HTTP answer has. The client no longer reads frames
 // when they occur.
 const (
-	NoPong  eventstore.Code = "no_pong"
-	TooSlow eventstore.Code = "too_slow"
+	NoPong  domain.Code = "no_pong"
+	TooSlow domain.Code = "too_slow"
 )
 
 // Reconnect reports whether the client should connect again, after a pause that grows, because
@@ -78,34 +78,34 @@ var closeMeanings = []CloseMeaning{
 func CloseCodes() []CloseMeaning { return slices.Clone(closeMeanings) }
 
 // CloseCodeOf returns the close code for a connection that ends with a problem of this code.
-func CloseCodeOf(code eventstore.Code) CloseCode {
+func CloseCodeOf(code domain.Code) CloseCode {
 	if code.Temporary() || code == IssuerUnavailable {
 		return CloseNotReady
 	}
 	switch code {
-	case eventstore.ShuttingDown:
+	case domain.ShuttingDown:
 		return CloseGoingAway
 	case NoPong:
 		return CloseNoPong
 	case TooSlow:
 		return CloseTooSlow
-	case eventstore.QueueInUse:
+	case domain.QueueInUse:
 		return CloseInUse
-	case eventstore.PointMoved:
+	case domain.PointMoved:
 		return ClosePointMoved
-	case eventstore.PointTaken:
+	case domain.PointTaken:
 		return ClosePointTaken
-	case eventstore.ChannelNotFound, eventstore.NotFound:
+	case domain.ChannelNotFound, domain.NotFound:
 		return CloseNotFound
-	case eventstore.EpochChanged:
+	case domain.EpochChanged:
 		return CloseEpochChanged
-	case eventstore.OffsetGone:
+	case domain.OffsetGone:
 		return CloseOffsetGone
-	case eventstore.OffsetAhead:
+	case domain.OffsetAhead:
 		return CloseOffsetAhead
-	case eventstore.StreamIsClosed:
+	case domain.StreamIsClosed:
 		return CloseStreamClosed
-	case eventstore.PointNotFound:
+	case domain.PointNotFound:
 		return ClosePointDeleted
 	case TooManyAttempts:
 		return CloseTooMany

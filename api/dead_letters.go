@@ -3,19 +3,19 @@ package api
 import (
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // DeadLettersFilter selects the dead letters that match all of its fields.
 type DeadLettersFilter struct {
-	RoutingKey *string              `json:"routingKey,omitempty" maxLength:"255"`
-	Reason     *string              `json:"reason,omitempty" enum:"rejected,non_retryable,retries_exhausted,expired,circuit_open,queue_full"`
-	Detail     *string              `json:"detail,omitempty" maxLength:"1024" doc:"reason that the last consumer gave, or the detail of a group; \"\": it gave none"`
-	ErrorClass *string              `json:"errorClass,omitempty" maxLength:"1024" doc:"error class that the last consumer gave; \"\": it gave none"`
-	DiedAfter  *time.Time           `json:"diedAfter,omitempty" doc:"dead letters that died at this time or later"`
-	DiedBefore *time.Time           `json:"diedBefore,omitempty" doc:"dead letters that died before this time; messages that die while the request runs are never included"`
-	FromID     eventstore.MessageID `json:"fromId,omitempty" doc:"dead letters with this message id or a greater one"`
-	ToID       eventstore.MessageID `json:"toId,omitempty" doc:"dead letters with this message id or a smaller one"`
+	RoutingKey *string          `json:"routingKey,omitempty" maxLength:"255"`
+	Reason     *string          `json:"reason,omitempty" enum:"rejected,non_retryable,retries_exhausted,expired,circuit_open,queue_full"`
+	Detail     *string          `json:"detail,omitempty" maxLength:"1024" doc:"reason that the last consumer gave, or the detail of a group; \"\": it gave none"`
+	ErrorClass *string          `json:"errorClass,omitempty" maxLength:"1024" doc:"error class that the last consumer gave; \"\": it gave none"`
+	DiedAfter  *time.Time       `json:"diedAfter,omitempty" doc:"dead letters that died at this time or later"`
+	DiedBefore *time.Time       `json:"diedBefore,omitempty" doc:"dead letters that died before this time; messages that die while the request runs are never included"`
+	FromID     domain.MessageID `json:"fromId,omitempty" doc:"dead letters with this message id or a greater one"`
+	ToID       domain.MessageID `json:"toId,omitempty" doc:"dead letters with this message id or a smaller one"`
 }
 
 // DeadLetterGroups counts dead letters by queue and reason.
@@ -27,53 +27,53 @@ type DeadLetterGroups struct {
 
 // DeadLetterGroup is the dead letters of a queue that died for the same reason.
 type DeadLetterGroup struct {
-	Channel       string               `json:"channel"`
-	Reason        string               `json:"reason" enum:"rejected,non_retryable,retries_exhausted,expired,circuit_open,queue_full"`
-	ErrorClass    string               `json:"errorClass,omitempty" doc:"error class that the last consumer gave"`
-	Detail        string               `json:"detail,omitempty" doc:"reason that the last consumer gave; if the reasons differ in their ids, each id is a *"`
-	RoutingKey    *string              `json:"routingKey,omitempty" doc:"only with by=routingKey"`
-	Messages      int64                `json:"messages"`
-	FirstAt       time.Time            `json:"firstAt" doc:"when the first of them died"`
-	LastAt        time.Time            `json:"lastAt" doc:"when the last of them died"`
-	LastMessageID eventstore.MessageID `json:"lastMessageId" doc:"the newest of the messages"`
+	Channel       string           `json:"channel"`
+	Reason        string           `json:"reason" enum:"rejected,non_retryable,retries_exhausted,expired,circuit_open,queue_full"`
+	ErrorClass    string           `json:"errorClass,omitempty" doc:"error class that the last consumer gave"`
+	Detail        string           `json:"detail,omitempty" doc:"reason that the last consumer gave; if the reasons differ in their ids, each id is a *"`
+	RoutingKey    *string          `json:"routingKey,omitempty" doc:"only with by=routingKey"`
+	Messages      int64            `json:"messages"`
+	FirstAt       time.Time        `json:"firstAt" doc:"when the first of them died"`
+	LastAt        time.Time        `json:"lastAt" doc:"when the last of them died"`
+	LastMessageID domain.MessageID `json:"lastMessageId" doc:"the newest of the messages"`
 }
 
 // RecoverRequest recovers dead letters. Exactly one of IDs, Filter and All is set.
 type RecoverRequest struct {
-	IDs    []eventstore.MessageID `json:"ids,omitempty" nullable:"false" minItems:"1" maxItems:"1000" doc:"dead letters to recover, even if the circuit of their key is not closed"`
-	Filter *DeadLettersFilter     `json:"filter,omitempty" doc:"recovers the dead letters that match, except those of keys whose circuit is not closed"`
-	All    bool                   `json:"all,omitempty" doc:"recovers all dead letters, except those of keys whose circuit is not closed"`
-	TTL    Duration               `json:"ttl,omitempty" doc:"time from now after which the messages expire; default 0s: never, even if they had an expiry before"`
-	To     *string                `json:"to,omitempty" doc:"channel where the dead letters become new messages; default: their own queue, where they keep their ids"`
+	IDs    []domain.MessageID `json:"ids,omitempty" nullable:"false" minItems:"1" maxItems:"1000" doc:"dead letters to recover, even if the circuit of their key is not closed"`
+	Filter *DeadLettersFilter `json:"filter,omitempty" doc:"recovers the dead letters that match, except those of keys whose circuit is not closed"`
+	All    bool               `json:"all,omitempty" doc:"recovers all dead letters, except those of keys whose circuit is not closed"`
+	TTL    Duration           `json:"ttl,omitempty" doc:"time from now after which the messages expire; default 0s: never, even if they had an expiry before"`
+	To     *string            `json:"to,omitempty" doc:"channel where the dead letters become new messages; default: their own queue, where they keep their ids"`
 }
 
 // RecoverResult is the answer to a recovery.
 type RecoverResult struct {
-	Recovered   int64               `json:"recovered"`
-	CircuitOpen int64               `json:"circuitOpen" doc:"with filter or all: dead letters that stay because the circuit of their key is not closed"`
-	Remaining   int64               `json:"remaining" doc:"with filter or all: selected dead letters that stay, circuitOpen included"`
-	Failed      []FailedMessage     `json:"failed" nullable:"false" doc:"with ids: messages that stay as they were, and why"`
-	Position    eventstore.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
+	Recovered   int64           `json:"recovered"`
+	CircuitOpen int64           `json:"circuitOpen" doc:"with filter or all: dead letters that stay because the circuit of their key is not closed"`
+	Remaining   int64           `json:"remaining" doc:"with filter or all: selected dead letters that stay, circuitOpen included"`
+	Failed      []FailedMessage `json:"failed" nullable:"false" doc:"with ids: messages that stay as they were, and why"`
+	Position    domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
 }
 
 // PurgeDeadLettersRequest removes dead letters. Exactly one of IDs, Filter and All is set.
 type PurgeDeadLettersRequest struct {
-	IDs    []eventstore.MessageID `json:"ids,omitempty" nullable:"false" minItems:"1" maxItems:"1000"`
-	Filter *DeadLettersFilter     `json:"filter,omitempty"`
-	All    bool                   `json:"all,omitempty"`
+	IDs    []domain.MessageID `json:"ids,omitempty" nullable:"false" minItems:"1" maxItems:"1000"`
+	Filter *DeadLettersFilter `json:"filter,omitempty"`
+	All    bool               `json:"all,omitempty"`
 }
 
 // PurgeDeadLettersResult is the answer to a purge of dead letters.
 type PurgeDeadLettersResult struct {
-	Purged    int64               `json:"purged"`
-	Remaining int64               `json:"remaining" doc:"with filter or all: selected dead letters that stay"`
-	Failed    []FailedMessage     `json:"failed" nullable:"false" doc:"with ids: messages that stay as they were, and why"`
-	Position  eventstore.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
+	Purged    int64           `json:"purged"`
+	Remaining int64           `json:"remaining" doc:"with filter or all: selected dead letters that stay"`
+	Failed    []FailedMessage `json:"failed" nullable:"false" doc:"with ids: messages that stay as they were, and why"`
+	Position  domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
 }
 
 // FailedMessage is a message that the request did not change, with the reason.
 type FailedMessage struct {
-	ID     eventstore.MessageID `json:"id"`
-	Code   eventstore.Code      `json:"code" enum:"message_not_dead,message_not_found,unroutable,busy"`
-	Detail string               `json:"detail"`
+	ID     domain.MessageID `json:"id"`
+	Code   domain.Code      `json:"code" enum:"message_not_dead,message_not_found,unroutable,busy"`
+	Detail string           `json:"detail"`
 }

@@ -3,26 +3,26 @@ package api
 import (
 	"encoding/json"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // EraseRequest erases messages for good. It selects them either by messageIds, or by routingKey and
 // headers.
 type EraseRequest struct {
-	MessageIDs []eventstore.MessageID `json:"messageIds,omitempty" maxItems:"1000" doc:"ids of messages, or of copies of them"`
-	Channel    string                 `json:"channel,omitempty" maxLength:"255" doc:"only messages that were published or copied to this channel, which may be deleted; default: all channels"`
-	RoutingKey *string                `json:"routingKey,omitempty" maxLength:"255" doc:"only messages with this routing key"`
-	Headers    json.RawMessage        `json:"headers,omitempty" doc:"a JSON object: only messages that have these headers with these values"`
-	Reason     string                 `json:"reason,omitempty" maxLength:"1024" doc:"why the messages are erased; the log keeps it"`
-	DryRun     bool                   `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing"`
-	From       eventstore.Position    `json:"from,omitempty" doc:"next of a request that broke off; default: the beginning of the log"`
+	MessageIDs []domain.MessageID `json:"messageIds,omitempty" maxItems:"1000" doc:"ids of messages, or of copies of them"`
+	Channel    string             `json:"channel,omitempty" maxLength:"255" doc:"only messages that were published or copied to this channel, which may be deleted; default: all channels"`
+	RoutingKey *string            `json:"routingKey,omitempty" maxLength:"255" doc:"only messages with this routing key"`
+	Headers    json.RawMessage    `json:"headers,omitempty" doc:"a JSON object: only messages that have these headers with these values"`
+	Reason     string             `json:"reason,omitempty" maxLength:"1024" doc:"why the messages are erased; the log keeps it"`
+	DryRun     bool               `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing"`
+	From       domain.Position    `json:"from,omitempty" doc:"next of a request that broke off; default: the beginning of the log"`
 }
 
 // Erasure is the result of an EraseRequest, or its progress.
 type Erasure struct {
-	Messages int64               `json:"messages" doc:"published messages whose payloads and headers are gone; for a dry run, messages that would be erased"`
-	Purged   int64               `json:"purged" doc:"messages that were removed from queues, copies included"`
-	Next     eventstore.Position `json:"next" doc:"messages before this position of the log are done"`
-	End      eventstore.Position `json:"end" doc:"last position of the log when the request came; later messages stay"`
-	Finished bool                `json:"finished" doc:"false: the request still runs"`
+	Messages int64           `json:"messages" doc:"published messages whose payloads and headers are gone; for a dry run, messages that would be erased"`
+	Purged   int64           `json:"purged" doc:"messages that were removed from queues, copies included"`
+	Next     domain.Position `json:"next" doc:"messages before this position of the log are done"`
+	End      domain.Position `json:"end" doc:"last position of the log when the request came; later messages stay"`
+	Finished bool            `json:"finished" doc:"false: the request still runs"`
 }

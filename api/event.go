@@ -1,7 +1,7 @@
 package api
 
 import (
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // EventPage is a page of the log.
@@ -9,37 +9,37 @@ type EventPage struct {
 	Events     []Event `json:"events" nullable:"false"`
 	NextCursor string  `json:"nextCursor,omitempty" doc:"absent on the last page"`
 
-	SettledPosition eventstore.Position `json:"settledPosition,omitempty" doc:"with follow=true: newer events are from the next position on"`
+	SettledPosition domain.Position `json:"settledPosition,omitempty" doc:"with follow=true: newer events are from the next position on"`
 }
 
 // History is a page of the events that name a message, in order.
 type History struct {
-	MessageID       eventstore.MessageID `json:"messageId"`
-	OriginMessageID eventstore.MessageID `json:"originMessageId"`
-	Events          []Event              `json:"events" nullable:"false"`
-	NextCursor      string               `json:"nextCursor,omitempty" doc:"absent on the last page"`
-	Lineage         *Lineage             `json:"lineage,omitempty" doc:"the family of the message; only on the first page"`
+	MessageID       domain.MessageID `json:"messageId"`
+	OriginMessageID domain.MessageID `json:"originMessageId"`
+	Events          []Event          `json:"events" nullable:"false"`
+	NextCursor      string           `json:"nextCursor,omitempty" doc:"absent on the last page"`
+	Lineage         *Lineage         `json:"lineage,omitempty" doc:"the family of the message; only on the first page"`
 }
 
 // Lineage is a family of messages: a published message, its copies, and their copies.
 type Lineage struct {
-	MessageID       eventstore.MessageID `json:"messageId"`
-	OriginMessageID eventstore.MessageID `json:"originMessageId"`
-	Messages        []LineageMessage     `json:"messages" nullable:"false" doc:"the origin and its copies as a tree, depth first; copies of one message are in the order of their ids"`
-	Truncated       bool                 `json:"truncated" doc:"parts were left out; the messages that they belong to have nextCopies or nextEvents"`
+	MessageID       domain.MessageID `json:"messageId"`
+	OriginMessageID domain.MessageID `json:"originMessageId"`
+	Messages        []LineageMessage `json:"messages" nullable:"false" doc:"the origin and its copies as a tree, depth first; copies of one message are in the order of their ids"`
+	Truncated       bool             `json:"truncated" doc:"parts were left out; the messages that they belong to have nextCopies or nextEvents"`
 }
 
 // LineageMessage is a message of a family.
 type LineageMessage struct {
-	MessageID       eventstore.MessageID `json:"messageId"`
-	OriginMessageID eventstore.MessageID `json:"originMessageId"`
-	ParentMessageID eventstore.MessageID `json:"parentMessageId,omitempty" doc:"message that this one is a copy of; absent for the origin"`
-	Depth           int                  `json:"depth" doc:"level in the tree; 0 for the origin"`
-	Cause           string               `json:"cause,omitempty" doc:"why the copy was made: link, deadLetter, redrive or republish"`
-	Channel         string               `json:"channel"`
-	RoutingKey      string               `json:"routingKey"`
-	State           string               `json:"state,omitempty" doc:"as in GET /v1/messages/{id}; absent if there is a nextEvents"`
-	Events          []Event              `json:"events" nullable:"false" doc:"events of this message, and the pauses of its queue, without payloads and without the ids of other messages"`
-	NextEvents      string               `json:"nextEvents,omitempty" doc:"there are more events: the cursor for GET /v1/messages/{messageId}/history"`
-	NextCopies      string               `json:"nextCopies,omitempty" doc:"there may be more copies: the cursor for GET /v1/messages/{messageId}/lineage"`
+	MessageID       domain.MessageID `json:"messageId"`
+	OriginMessageID domain.MessageID `json:"originMessageId"`
+	ParentMessageID domain.MessageID `json:"parentMessageId,omitempty" doc:"message that this one is a copy of; absent for the origin"`
+	Depth           int              `json:"depth" doc:"level in the tree; 0 for the origin"`
+	Cause           string           `json:"cause,omitempty" doc:"why the copy was made: link, deadLetter, redrive or republish"`
+	Channel         string           `json:"channel"`
+	RoutingKey      string           `json:"routingKey"`
+	State           string           `json:"state,omitempty" doc:"as in GET /v1/messages/{id}; absent if there is a nextEvents"`
+	Events          []Event          `json:"events" nullable:"false" doc:"events of this message, and the pauses of its queue, without payloads and without the ids of other messages"`
+	NextEvents      string           `json:"nextEvents,omitempty" doc:"there are more events: the cursor for GET /v1/messages/{messageId}/history"`
+	NextCopies      string           `json:"nextCopies,omitempty" doc:"there may be more copies: the cursor for GET /v1/messages/{messageId}/lineage"`
 }

@@ -3,30 +3,30 @@ package api
 import (
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // FindRequest selects messages by their content. Messages must match all fields that are set.
 type FindRequest struct {
-	Channels   string              `json:"channels,omitempty" maxLength:"255" doc:"pattern of the names of channels where the messages were published or copied, and which may be deleted: words with dots between them, where * is one word and # is any number of words; default: all channels that you may read"`
-	Text       string              `json:"text,omitempty" maxLength:"255" doc:"words, in any case and order. Each must be in the id of the message, or in its channel, routingKey, dedupId, headers or payload. 4711 finds order-4711, and not 47110"`
-	RoutingKey *string             `json:"routingKey,omitempty" maxLength:"255"`
-	DedupID    string              `json:"dedupId,omitempty"`
-	Headers    map[string]string   `json:"headers,omitempty" doc:"names of headers, or paths in them such as customer.id, with the texts of their values. The text of the number 1 is the same as that of the string \"1\""`
-	Payload    map[string]string   `json:"payload,omitempty" doc:"paths in a JSON payload, with the texts of their values: {\"order.id\":\"4711\"} finds {\"order\":{\"id\":4711}}. An element of an array has the path of the array"`
-	Since      *time.Time          `json:"since,omitempty" doc:"only messages that came to their channel at this time or later; default: a day before until, or before now, unless there is a from"`
-	Until      *time.Time          `json:"until,omitempty" doc:"only messages that came before this time"`
-	From       eventstore.Position `json:"from,omitempty" doc:"first position of the log to search"`
-	To         eventstore.Position `json:"to,omitempty" doc:"last position of the log to search"`
-	Limit      int                 `json:"limit,omitempty" minimum:"1" maximum:"1000" doc:"greatest number of messages; default 100"`
+	Channels   string            `json:"channels,omitempty" maxLength:"255" doc:"pattern of the names of channels where the messages were published or copied, and which may be deleted: words with dots between them, where * is one word and # is any number of words; default: all channels that you may read"`
+	Text       string            `json:"text,omitempty" maxLength:"255" doc:"words, in any case and order. Each must be in the id of the message, or in its channel, routingKey, dedupId, headers or payload. 4711 finds order-4711, and not 47110"`
+	RoutingKey *string           `json:"routingKey,omitempty" maxLength:"255"`
+	DedupID    string            `json:"dedupId,omitempty"`
+	Headers    map[string]string `json:"headers,omitempty" doc:"names of headers, or paths in them such as customer.id, with the texts of their values. The text of the number 1 is the same as that of the string \"1\""`
+	Payload    map[string]string `json:"payload,omitempty" doc:"paths in a JSON payload, with the texts of their values: {\"order.id\":\"4711\"} finds {\"order\":{\"id\":4711}}. An element of an array has the path of the array"`
+	Since      *time.Time        `json:"since,omitempty" doc:"only messages that came to their channel at this time or later; default: a day before until, or before now, unless there is a from"`
+	Until      *time.Time        `json:"until,omitempty" doc:"only messages that came before this time"`
+	From       domain.Position   `json:"from,omitempty" doc:"first position of the log to search"`
+	To         domain.Position   `json:"to,omitempty" doc:"last position of the log to search"`
+	Limit      int               `json:"limit,omitempty" minimum:"1" maximum:"1000" doc:"greatest number of messages; default 100"`
 }
 
 // Found has the messages that a FindRequest has found.
 type Found struct {
-	Messages []StoredMessage     `json:"messages" nullable:"false" doc:"the newest first, with excerpts instead of payloads"`
-	Since    *time.Time          `json:"since,omitempty" doc:"beginning of the search, if it is a time"`
-	From     eventstore.Position `json:"from" doc:"first position of the log to search"`
-	To       eventstore.Position `json:"to" doc:"last position of the log to search"`
-	Searched eventstore.Position `json:"searched" doc:"the log is searched from the position to down to this one"`
-	Complete bool                `json:"complete" doc:"true: the whole range is searched; false: the search has reached its limit, or still runs"`
+	Messages []StoredMessage `json:"messages" nullable:"false" doc:"the newest first, with excerpts instead of payloads"`
+	Since    *time.Time      `json:"since,omitempty" doc:"beginning of the search, if it is a time"`
+	From     domain.Position `json:"from" doc:"first position of the log to search"`
+	To       domain.Position `json:"to" doc:"last position of the log to search"`
+	Searched domain.Position `json:"searched" doc:"the log is searched from the position to down to this one"`
+	Complete bool            `json:"complete" doc:"true: the whole range is searched; false: the search has reached its limit, or still runs"`
 }

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // The types of frames. Each frame of a WebSocket is one JSON object in a text message. Its
@@ -33,22 +33,22 @@ const MaxClientFrame = 1 << 20
 
 // SubscribedFrame says where a subscription began.
 type SubscribedFrame struct {
-	Type    string              `json:"type" enum:"subscribed"`
-	Stream  string              `json:"stream"`
-	Epoch   eventstore.Position `json:"epoch"`
-	Next    eventstore.Offset   `json:"next" doc:"offset of the first message that may come"`
-	First   eventstore.Offset   `json:"first" doc:"first offset that the stream keeps"`
-	End     eventstore.Offset   `json:"end" doc:"offset that the next published message will get"`
-	Point   string              `json:"point,omitempty"`
-	Member  string              `json:"member,omitempty" doc:"name of the subscriber, if it reads with a point"`
-	Resumed bool                `json:"resumed" doc:"true: the subscription continues from a point that existed before"`
-	Leases  []eventstore.Lease  `json:"leases,omitzero" doc:"partitions of this member of a group; perhaps none at first"`
+	Type    string          `json:"type" enum:"subscribed"`
+	Stream  string          `json:"stream"`
+	Epoch   domain.Position `json:"epoch"`
+	Next    domain.Offset   `json:"next" doc:"offset of the first message that may come"`
+	First   domain.Offset   `json:"first" doc:"first offset that the stream keeps"`
+	End     domain.Offset   `json:"end" doc:"offset that the next published message will get"`
+	Point   string          `json:"point,omitempty"`
+	Member  string          `json:"member,omitempty" doc:"name of the subscriber, if it reads with a point"`
+	Resumed bool            `json:"resumed" doc:"true: the subscription continues from a point that existed before"`
+	Leases  []domain.Lease  `json:"leases,omitzero" doc:"partitions of this member of a group; perhaps none at first"`
 
 	Partitions []int `json:"partitions,omitzero" deprecated:"true" doc:"deprecated: use leases"`
 }
 
 // SubscribedFrameOf makes the first frame of a subscription.
-func SubscribedFrameOf(at eventstore.Subscribed) SubscribedFrame {
+func SubscribedFrameOf(at domain.Subscribed) SubscribedFrame {
 	return SubscribedFrame{
 		Type: FrameSubscribed, Stream: at.Stream, Epoch: at.Next.Epoch, Next: at.Next.Offset, First: at.First, End: at.End,
 		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases, Partitions: at.Partitions,
@@ -57,30 +57,30 @@ func SubscribedFrameOf(at eventstore.Subscribed) SubscribedFrame {
 
 // MessagesFrame carries messages of a stream.
 type MessagesFrame struct {
-	Type     string            `json:"type" enum:"messages"`
-	Messages []StreamMessage   `json:"messages" nullable:"false"`
-	Next     eventstore.Offset `json:"next" doc:"offset after these messages, and after messages that did not match. When the messages are processed, next-1 may be committed, in a group once for each lease"`
+	Type     string          `json:"type" enum:"messages"`
+	Messages []StreamMessage `json:"messages" nullable:"false"`
+	Next     domain.Offset   `json:"next" doc:"offset after these messages, and after messages that did not match. When the messages are processed, next-1 may be committed, in a group once for each lease"`
 }
 
 // HeartbeatFrame shows that the connection works. The heartbeat of a client has only a type.
 type HeartbeatFrame struct {
-	Type string             `json:"type" enum:"heartbeat"`
-	Next *eventstore.Offset `json:"next,omitempty" doc:"streams: offset after all messages that were sent or did not match"`
-	End  *eventstore.Offset `json:"end,omitempty" doc:"streams: offset that the next published message will get"`
+	Type string         `json:"type" enum:"heartbeat"`
+	Next *domain.Offset `json:"next,omitempty" doc:"streams: offset after all messages that were sent or did not match"`
+	End  *domain.Offset `json:"end,omitempty" doc:"streams: offset that the next published message will get"`
 }
 
 // CommittedFrame says that a commit is durable. If several commits came soon after each other,
 // one frame answers all of them, with the offset of the last commit.
 type CommittedFrame struct {
-	Type   string            `json:"type" enum:"committed"`
-	Lease  eventstore.Lease  `json:"lease,omitzero" doc:"lease of the commit"`
-	Offset eventstore.Offset `json:"offset" doc:"offset of the commit; this message and all earlier ones of the same lease are committed"`
+	Type   string        `json:"type" enum:"committed"`
+	Lease  domain.Lease  `json:"lease,omitzero" doc:"lease of the commit"`
+	Offset domain.Offset `json:"offset" doc:"offset of the commit; this message and all earlier ones of the same lease are committed"`
 }
 
 // AssignedFrame says that the partitions of a member of a group have changed.
 type AssignedFrame struct {
-	Type   string             `json:"type" enum:"assigned"`
-	Leases []eventstore.Lease `json:"leases" nullable:"false" doc:"all partitions that the member has now; other members get the messages of all other partitions"`
+	Type   string         `json:"type" enum:"assigned"`
+	Leases []domain.Lease `json:"leases" nullable:"false" doc:"all partitions that the member has now; other members get the messages of all other partitions"`
 
 	Partitions []int `json:"partitions" nullable:"false" deprecated:"true" doc:"deprecated: use leases"`
 }
@@ -103,39 +103,39 @@ type DeliveriesFrame struct {
 
 // SettledFrame is the answer to an ack, nack, extend or release.
 type SettledFrame struct {
-	Type           string              `json:"type" enum:"settled"`
-	ID             int64               `json:"id" doc:"id of the frame that this frame answers"`
-	Settled        int                 `json:"settled" doc:"receipts that this request has settled or extended"`
-	AlreadySettled int                 `json:"alreadySettled" doc:"receipts that were settled in the same way before"`
-	Failed         []FailedReceipt     `json:"failed" nullable:"false"`
-	LeaseUntil     *time.Time          `json:"leaseUntil,omitempty" doc:"extend: the new end of the leases"`
-	Position       eventstore.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
+	Type           string          `json:"type" enum:"settled"`
+	ID             int64           `json:"id" doc:"id of the frame that this frame answers"`
+	Settled        int             `json:"settled" doc:"receipts that this request has settled or extended"`
+	AlreadySettled int             `json:"alreadySettled" doc:"receipts that were settled in the same way before"`
+	Failed         []FailedReceipt `json:"failed" nullable:"false"`
+	LeaseUntil     *time.Time      `json:"leaseUntil,omitempty" doc:"extend: the new end of the leases"`
+	Position       domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
 }
 
 // ErrorFrame reports a problem with one frame, whose offset or id it has, or with the connection.
 // If it has a close code, the broker closes the connection next.
 type ErrorFrame struct {
-	Type    string             `json:"type" enum:"error"`
-	Problem *Problem           `json:"problem"`
-	Offset  *eventstore.Offset `json:"offset,omitempty" doc:"offset of the ack or commit that was refused"`
-	Lease   eventstore.Lease   `json:"lease,omitzero" doc:"lease of the ack or commit that was refused"`
-	ID      *int64             `json:"id,omitempty" doc:"id of the settlement that was refused"`
-	Close   CloseCode          `json:"close,omitempty" doc:"code with which the broker closes the connection next; absent if the connection stays open"`
+	Type    string         `json:"type" enum:"error"`
+	Problem *Problem       `json:"problem"`
+	Offset  *domain.Offset `json:"offset,omitempty" doc:"offset of the ack or commit that was refused"`
+	Lease   domain.Lease   `json:"lease,omitzero" doc:"lease of the ack or commit that was refused"`
+	ID      *int64         `json:"id,omitempty" doc:"id of the settlement that was refused"`
+	Close   CloseCode      `json:"close,omitempty" doc:"code with which the broker closes the connection next; absent if the connection stays open"`
 }
 
 // AckFrame comes from a subscriber, and makes room in its window.
 type AckFrame struct {
-	Type   string            `json:"type" enum:"ack"`
-	Lease  eventstore.Lease  `json:"lease,omitzero" doc:"lease of the message, in a group"`
-	Offset eventstore.Offset `json:"offset" doc:"offset of a message; this message and all that were delivered before it by the same lease are processed"`
+	Type   string        `json:"type" enum:"ack"`
+	Lease  domain.Lease  `json:"lease,omitzero" doc:"lease of the message, in a group"`
+	Offset domain.Offset `json:"offset" doc:"offset of a message; this message and all that were delivered before it by the same lease are processed"`
 }
 
 // CommitFrame comes from a subscriber. It is an ack that also moves the replication point.
 type CommitFrame struct {
-	Type   string              `json:"type" enum:"commit"`
-	Lease  eventstore.Lease    `json:"lease,omitzero" doc:"lease of the message, in a group; the commit is refused if another member has the partition now"`
-	Offset eventstore.Offset   `json:"offset" doc:"offset of a message, or next-1; this message and all that were delivered before it by the same lease are processed"`
-	Epoch  eventstore.Position `json:"epoch,omitempty" doc:"epoch of the offset; the commit is refused if the stream has another epoch now"`
+	Type   string          `json:"type" enum:"commit"`
+	Lease  domain.Lease    `json:"lease,omitzero" doc:"lease of the message, in a group; the commit is refused if another member has the partition now"`
+	Offset domain.Offset   `json:"offset" doc:"offset of a message, or next-1; this message and all that were delivered before it by the same lease are processed"`
+	Epoch  domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the commit is refused if the stream has another epoch now"`
 }
 
 // SettleFrame comes from a push consumer, and is an ack or a release.
@@ -166,7 +166,7 @@ type ExtendFrame struct {
 
 // AppendMessagesFrame appends a MessagesFrame. All subscribers share the JSON of the messages.
 // For a member of a group, leases has the lease of each message; otherwise it is nil.
-func AppendMessagesFrame(b []byte, messages []*eventstore.StreamMessage, leases []eventstore.Lease, next eventstore.Offset) []byte {
+func AppendMessagesFrame(b []byte, messages []*domain.StreamMessage, leases []domain.Lease, next domain.Offset) []byte {
 	b = append(b, `{"type":"messages","messages":[`...)
 	for i, m := range messages {
 		if i > 0 {

@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // LinkPatch changes a link. Missing fields keep their values.
@@ -15,13 +15,13 @@ type LinkPatch struct {
 
 // Link copies messages from one channel to another.
 type Link struct {
-	ID         eventstore.LinkID `json:"id"`
-	Source     string            `json:"source"`
-	Target     string            `json:"target"`
-	Match      Match             `json:"match"`
-	RewriteKey *string           `json:"rewriteKey,omitempty"`
-	Enabled    bool              `json:"enabled"`
-	DeclaredAt time.Time         `json:"declaredAt"`
+	ID         domain.LinkID `json:"id"`
+	Source     string        `json:"source"`
+	Target     string        `json:"target"`
+	Match      Match         `json:"match"`
+	RewriteKey *string       `json:"rewriteKey,omitempty"`
+	Enabled    bool          `json:"enabled"`
+	DeclaredAt time.Time     `json:"declaredAt"`
 }
 
 // LinkPage is a page of links, in the order of their ids.

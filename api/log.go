@@ -3,15 +3,15 @@ package api
 import (
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Seal is the last seal of the log. Its digest covers the log up to a position.
 type Seal struct {
-	To       eventstore.Position `json:"to" doc:"last position that the digest covers; it also covers all positions before"`
-	Digest   string              `json:"digest" doc:"SHA-256, in hexadecimal; keep it in another system to prove later that nothing has changed"`
-	At       time.Time           `json:"at" doc:"when the seal was made"`
-	Position eventstore.Position `json:"position" doc:"position of the seal's log.sealed event"`
+	To       domain.Position `json:"to" doc:"last position that the digest covers; it also covers all positions before"`
+	Digest   string          `json:"digest" doc:"SHA-256, in hexadecimal; keep it in another system to prove later that nothing has changed"`
+	At       time.Time       `json:"at" doc:"when the seal was made"`
+	Position domain.Position `json:"position" doc:"position of the seal's log.sealed event"`
 }
 
 // SealResult is the answer to a request to seal the log.
@@ -21,33 +21,33 @@ type SealResult struct {
 
 // ChainPage is the result of verifying a part of the chain of seals.
 type ChainPage struct {
-	Seals           int                 `json:"seals" doc:"number of seals that were verified"`
-	Events          int64               `json:"events" doc:"number of events that were digested"`
-	Bytes           int64               `json:"bytes" doc:"bytes that were digested"`
-	From            eventstore.Position `json:"from" doc:"first position of this part of the log"`
-	To              eventstore.Position `json:"to" doc:"last position that the last seal of this part covers; less than from if there are no more seals"`
-	Digest          string              `json:"digest" doc:"digest of the last seal of this part"`
-	Previous        string              `json:"previous" doc:"digest of the seal before this part; zeros at the beginning of the chain"`
-	Seal            eventstore.Position `json:"seal,omitempty" doc:"position of the log.sealed event of the last seal"`
-	Faults          []ChainFault        `json:"faults" nullable:"false" doc:"parts of the log that are not as they were sealed"`
-	Met             bool                `json:"met" doc:"true: a seal of this part has the expected digest"`
-	SettledPosition eventstore.Position `json:"settledPosition"`
-	NextCursor      string              `json:"nextCursor,omitempty" doc:"absent at the end of the chain"`
+	Seals           int             `json:"seals" doc:"number of seals that were verified"`
+	Events          int64           `json:"events" doc:"number of events that were digested"`
+	Bytes           int64           `json:"bytes" doc:"bytes that were digested"`
+	From            domain.Position `json:"from" doc:"first position of this part of the log"`
+	To              domain.Position `json:"to" doc:"last position that the last seal of this part covers; less than from if there are no more seals"`
+	Digest          string          `json:"digest" doc:"digest of the last seal of this part"`
+	Previous        string          `json:"previous" doc:"digest of the seal before this part; zeros at the beginning of the chain"`
+	Seal            domain.Position `json:"seal,omitempty" doc:"position of the log.sealed event of the last seal"`
+	Faults          []ChainFault    `json:"faults" nullable:"false" doc:"parts of the log that are not as they were sealed"`
+	Met             bool            `json:"met" doc:"true: a seal of this part has the expected digest"`
+	SettledPosition domain.Position `json:"settledPosition"`
+	NextCursor      string          `json:"nextCursor,omitempty" doc:"absent at the end of the chain"`
 }
 
 // ChainFault is a part of the log that is not as it was sealed.
 type ChainFault struct {
-	Kind   string              `json:"kind" enum:"changed,removed,added,seal,link" doc:"changed, removed or added: there are other, fewer or more events than were sealed; seal: no sealer wrote this seal; link: the seal does not continue the seal before"`
-	From   eventstore.Position `json:"from" doc:"first position where the fault may be"`
-	To     eventstore.Position `json:"to" doc:"last position where the fault may be"`
-	Seal   eventstore.Position `json:"seal,omitempty" doc:"position of the log.sealed event that shows the fault"`
-	Sealed int64               `json:"sealed" doc:"number of events that were sealed there"`
-	Found  int64               `json:"found" doc:"number of events that are there now"`
-	Detail string              `json:"detail"`
+	Kind   string          `json:"kind" enum:"changed,removed,added,seal,link" doc:"changed, removed or added: there are other, fewer or more events than were sealed; seal: no sealer wrote this seal; link: the seal does not continue the seal before"`
+	From   domain.Position `json:"from" doc:"first position where the fault may be"`
+	To     domain.Position `json:"to" doc:"last position where the fault may be"`
+	Seal   domain.Position `json:"seal,omitempty" doc:"position of the log.sealed event that shows the fault"`
+	Sealed int64           `json:"sealed" doc:"number of events that were sealed there"`
+	Found  int64           `json:"found" doc:"number of events that are there now"`
+	Detail string          `json:"detail"`
 }
 
 // ChainPageOf makes the JSON type of a page.
-func ChainPageOf(p eventstore.ChainPage) ChainPage {
+func ChainPageOf(p domain.ChainPage) ChainPage {
 	page := ChainPage{
 		Seals: p.Seals, Events: p.Events, Bytes: p.Bytes, From: p.Begin.To + 1, To: p.End.To, Digest: p.End.Digest.String(),
 		Previous: p.Begin.Digest.String(), Seal: p.End.Seal,
@@ -65,7 +65,7 @@ func ChainPageOf(p eventstore.ChainPage) ChainPage {
 }
 
 // SealOf makes the JSON type of a seal. It returns nil if there is no seal.
-func SealOf(s *eventstore.Seal, at time.Time) *Seal {
+func SealOf(s *domain.Seal, at time.Time) *Seal {
 	if s == nil {
 		return nil
 	}
@@ -74,56 +74,56 @@ func SealOf(s *eventstore.Seal, at time.Time) *Seal {
 
 // Log describes the partitions of the log.
 type Log struct {
-	Begin      eventstore.Position `json:"begin" doc:"first position that is still in the log"`
-	Seal       *Seal               `json:"seal,omitempty" doc:"the last seal"`
-	Partitions []LogPartition      `json:"partitions" nullable:"false"`
+	Begin      domain.Position `json:"begin" doc:"first position that is still in the log"`
+	Seal       *Seal           `json:"seal,omitempty" doc:"the last seal"`
+	Partitions []LogPartition  `json:"partitions" nullable:"false"`
 }
 
 // LogPartition is a partition of the log. Retention drops whole partitions only.
 type LogPartition struct {
-	Name     string              `json:"name" doc:"name of the table, in the schema leat"`
-	From     eventstore.Position `json:"from" doc:"first position"`
-	To       eventstore.Position `json:"to" doc:"last position"`
-	Events   int64               `json:"events" doc:"estimated number of events; -1 if it is not known yet"`
-	Bytes    int64               `json:"bytes" doc:"bytes on disk, with indexes"`
-	FirstAt  *time.Time          `json:"firstAt,omitempty" doc:"time of the first event"`
-	LastAt   *time.Time          `json:"lastAt,omitempty" doc:"time of the last event"`
-	Settled  bool                `json:"settled" doc:"true: no open transaction can add events any more"`
-	Sealed   bool                `json:"sealed" doc:"true: the whole partition is sealed"`
-	Archived bool                `json:"archived" doc:"true: the whole partition is archived"`
-	Pins     []LogPin            `json:"pins" nullable:"false" doc:"what keeps this partition from being dropped; pins of earlier partitions keep it too"`
+	Name     string          `json:"name" doc:"name of the table, in the schema leat"`
+	From     domain.Position `json:"from" doc:"first position"`
+	To       domain.Position `json:"to" doc:"last position"`
+	Events   int64           `json:"events" doc:"estimated number of events; -1 if it is not known yet"`
+	Bytes    int64           `json:"bytes" doc:"bytes on disk, with indexes"`
+	FirstAt  *time.Time      `json:"firstAt,omitempty" doc:"time of the first event"`
+	LastAt   *time.Time      `json:"lastAt,omitempty" doc:"time of the last event"`
+	Settled  bool            `json:"settled" doc:"true: no open transaction can add events any more"`
+	Sealed   bool            `json:"sealed" doc:"true: the whole partition is sealed"`
+	Archived bool            `json:"archived" doc:"true: the whole partition is archived"`
+	Pins     []LogPin        `json:"pins" nullable:"false" doc:"what keeps this partition from being dropped; pins of earlier partitions keep it too"`
 }
 
 // LogPin is something that needs the log from a position on.
 type LogPin struct {
-	What     string              `json:"what" doc:"what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), circuit, dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"`
-	Channel  string              `json:"channel,omitempty"`
-	Position eventstore.Position `json:"position" doc:"first position that is needed"`
+	What     string          `json:"what" doc:"what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), circuit, dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"`
+	Channel  string          `json:"channel,omitempty"`
+	Position domain.Position `json:"position" doc:"first position that is needed"`
 }
 
 // ArchivedRange says which range of the log a file of an archive has.
 type ArchivedRange struct {
-	From   eventstore.Position `json:"from"`
-	To     eventstore.Position `json:"to" doc:"last position; a seal ends there"`
-	Events int64               `json:"events"`
-	File   string              `json:"file"`
-	SHA256 string              `json:"sha256" doc:"digest of the file, in hexadecimal"`
-	Digest string              `json:"digest" doc:"digest of the seal that ends there"`
-	Erased eventstore.Position `json:"erased,omitempty" doc:"the file was written anew without the messages that were erased up to this position; then the range may have left the log"`
+	From   domain.Position `json:"from"`
+	To     domain.Position `json:"to" doc:"last position; a seal ends there"`
+	Events int64           `json:"events"`
+	File   string          `json:"file"`
+	SHA256 string          `json:"sha256" doc:"digest of the file, in hexadecimal"`
+	Digest string          `json:"digest" doc:"digest of the seal that ends there"`
+	Erased domain.Position `json:"erased,omitempty" doc:"the file was written anew without the messages that were erased up to this position; then the range may have left the log"`
 }
 
 // ArchiveResult is the answer to an ArchivedRange.
 type ArchiveResult struct {
-	Position eventstore.Position `json:"position" doc:"position of the log.archived event"`
+	Position domain.Position `json:"position" doc:"position of the log.archived event"`
 }
 
 // LogTransactions says where a range of the log cannot be cut.
 type LogTransactions struct {
-	Spans [][2]eventstore.Position `json:"spans" nullable:"false" doc:"first and last positions of transactions whose events have different times; neighbours are merged, so that there are at most 1,000"`
+	Spans [][2]domain.Position `json:"spans" nullable:"false" doc:"first and last positions of transactions whose events have different times; neighbours are merged, so that there are at most 1,000"`
 }
 
 // LogOf makes the JSON type of the log's state.
-func LogOf(state eventstore.LogState, seal *Seal) Log {
+func LogOf(state domain.LogState, seal *Seal) Log {
 	log := Log{Begin: state.Begin, Seal: seal, Partitions: make([]LogPartition, len(state.Partitions))}
 	for i, p := range state.Partitions {
 		log.Partitions[i] = LogPartition{

@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Message is a message to publish. Exactly one of Payload and PayloadBase64 is set.
@@ -29,45 +29,45 @@ type PublishRequest struct {
 
 // Published is the answer for one message of a publish.
 type Published struct {
-	MessageID       eventstore.MessageID `json:"messageId,omitempty" doc:"absent if there is an error"`
-	OriginMessageID eventstore.MessageID `json:"originMessageId,omitempty"`
-	Offset          *eventstore.Offset   `json:"offset,omitempty" doc:"offset of the message in a stream; absent in other channels"`
-	Duplicate       bool                 `json:"duplicate" doc:"true: the dedupId was known with the same content, and these are the ids of the first message"`
-	DeadLettered    bool                 `json:"deadLettered" doc:"true: the message became a dead letter at once, because the circuit of its routing key is not closed"`
-	DeadLetteredIn  []string             `json:"deadLetteredIn,omitempty" nullable:"false" doc:"channels of routedTo where the copy became a dead letter at once, because the circuit of its routing key is not closed"`
-	RoutedTo        []string             `json:"routedTo" nullable:"false" doc:"channels that got a copy through links"`
-	Error           *ProblemItem         `json:"error,omitempty" doc:"with partial=true: why this message was not stored"`
+	MessageID       domain.MessageID `json:"messageId,omitempty" doc:"absent if there is an error"`
+	OriginMessageID domain.MessageID `json:"originMessageId,omitempty"`
+	Offset          *domain.Offset   `json:"offset,omitempty" doc:"offset of the message in a stream; absent in other channels"`
+	Duplicate       bool             `json:"duplicate" doc:"true: the dedupId was known with the same content, and these are the ids of the first message"`
+	DeadLettered    bool             `json:"deadLettered" doc:"true: the message became a dead letter at once, because the circuit of its routing key is not closed"`
+	DeadLetteredIn  []string         `json:"deadLetteredIn,omitempty" nullable:"false" doc:"channels of routedTo where the copy became a dead letter at once, because the circuit of its routing key is not closed"`
+	RoutedTo        []string         `json:"routedTo" nullable:"false" doc:"channels that got a copy through links"`
+	Error           *ProblemItem     `json:"error,omitempty" doc:"with partial=true: why this message was not stored"`
 }
 
 // PublishResult is the answer to a publish. It has one element for each message, in the same order.
 type PublishResult struct {
-	Messages []Published         `json:"messages" nullable:"false"`
-	Position eventstore.Position `json:"position" doc:"position of the log; a query with this minPosition sees the messages"`
+	Messages []Published     `json:"messages" nullable:"false"`
+	Position domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the messages"`
 }
 
 // StoredMessage is a message in a queue or in the log.
 type StoredMessage struct {
-	MessageID       eventstore.MessageID `json:"messageId"`
-	OriginMessageID eventstore.MessageID `json:"originMessageId"`
-	Channel         string               `json:"channel"`
-	RoutingKey      string               `json:"routingKey"`
+	MessageID       domain.MessageID `json:"messageId"`
+	OriginMessageID domain.MessageID `json:"originMessageId"`
+	Channel         string           `json:"channel"`
+	RoutingKey      string           `json:"routingKey"`
 	Content
-	PayloadSize int                 `json:"payloadSize,omitempty" doc:"bytes of the payload, if payloadBase64 has only its beginning, or the answer has none of it"`
-	Excerpt     string              `json:"excerpt,omitempty" doc:"only from POST /v1/find: a part of the payload, or of the other place where the text was found"`
-	Priority    int                 `json:"priority"`
-	Offset      *eventstore.Offset  `json:"offset,omitempty" doc:"offset of the message in a stream"`
-	State       string              `json:"state" enum:"ready,delayed,inFlight,dead,acked,discarded,purged,expired,deleted,redriven,routed,unroutable,streamed,trimmed" doc:"ready, delayed, inFlight and dead messages are in a queue, and streamed messages are in a stream. Other states are history; among them trimmed: the stream has removed the message; redriven: the message was recovered into another channel, as a copy; routed and unroutable: the message was published to an exchange, with or without copies"`
-	Attempts    int                 `json:"attempts" doc:"deliveries that count as attempts"`
-	PublishedAt time.Time           `json:"publishedAt"`
-	DueAt       *time.Time          `json:"dueAt,omitempty" doc:"delayed: time before which the message is not delivered"`
-	ExpiresAt   *time.Time          `json:"expiresAt,omitempty"`
-	Delivery    eventstore.Position `json:"delivery,omitempty" doc:"inFlight: the delivery that the message is part of; with a colon and the messageId after it, this is the receipt"`
-	LeaseUntil  *time.Time          `json:"leaseUntil,omitempty" doc:"inFlight: the end of the lease"`
-	Owner       string              `json:"owner,omitempty" doc:"inFlight: the consumer that has the message"`
-	Reason      string              `json:"reason,omitempty" doc:"dead: why the message became a dead letter"`
-	Detail      string              `json:"detail,omitempty" doc:"dead: the reason that its last consumer gave"`
-	ErrorClass  string              `json:"errorClass,omitempty" doc:"dead: the error class that its last consumer gave"`
-	DiedAt      *time.Time          `json:"diedAt,omitempty" doc:"dead: when the message became a dead letter"`
+	PayloadSize int             `json:"payloadSize,omitempty" doc:"bytes of the payload, if payloadBase64 has only its beginning, or the answer has none of it"`
+	Excerpt     string          `json:"excerpt,omitempty" doc:"only from POST /v1/find: a part of the payload, or of the other place where the text was found"`
+	Priority    int             `json:"priority"`
+	Offset      *domain.Offset  `json:"offset,omitempty" doc:"offset of the message in a stream"`
+	State       string          `json:"state" enum:"ready,delayed,inFlight,dead,acked,discarded,purged,expired,deleted,redriven,routed,unroutable,streamed,trimmed" doc:"ready, delayed, inFlight and dead messages are in a queue, and streamed messages are in a stream. Other states are history; among them trimmed: the stream has removed the message; redriven: the message was recovered into another channel, as a copy; routed and unroutable: the message was published to an exchange, with or without copies"`
+	Attempts    int             `json:"attempts" doc:"deliveries that count as attempts"`
+	PublishedAt time.Time       `json:"publishedAt"`
+	DueAt       *time.Time      `json:"dueAt,omitempty" doc:"delayed: time before which the message is not delivered"`
+	ExpiresAt   *time.Time      `json:"expiresAt,omitempty"`
+	Delivery    domain.Position `json:"delivery,omitempty" doc:"inFlight: the delivery that the message is part of; with a colon and the messageId after it, this is the receipt"`
+	LeaseUntil  *time.Time      `json:"leaseUntil,omitempty" doc:"inFlight: the end of the lease"`
+	Owner       string          `json:"owner,omitempty" doc:"inFlight: the consumer that has the message"`
+	Reason      string          `json:"reason,omitempty" doc:"dead: why the message became a dead letter"`
+	Detail      string          `json:"detail,omitempty" doc:"dead: the reason that its last consumer gave"`
+	ErrorClass  string          `json:"errorClass,omitempty" doc:"dead: the error class that its last consumer gave"`
+	DiedAt      *time.Time      `json:"diedAt,omitempty" doc:"dead: when the message became a dead letter"`
 }
 
 // MessagePage is a page of messages.

@@ -8,7 +8,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // ProblemOf returns the problem that tells a client of an error. It also returns how long the
@@ -16,13 +16,13 @@ import (
 func ProblemOf(err error) (*Problem, time.Duration) {
 	if errors.Is(err, context.Canceled) {
 		// Either the client has gone, and will not read this, or the broker stops.
-		p := NewProblem(eventstore.ShuttingDown, "The broker could not finish the request; try again.")
+		p := NewProblem(domain.ShuttingDown, "The broker could not finish the request; try again.")
 		p.Uncertain = true
 		return p, 0
 	}
-	e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err))
+	e, ok := errors.AsType[*domain.Error](domain.FromDriver(err))
 	if !ok {
-		return NewProblem(eventstore.Internal, "The broker failed; its log tells why."), 0
+		return NewProblem(domain.Internal, "The broker failed; its log tells why."), 0
 	}
 	p := NewProblem(e.Code, sentence(e))
 	p.Uncertain = e.Uncertain
@@ -42,7 +42,7 @@ func ProblemOf(err error) (*Problem, time.Duration) {
 }
 
 // ProblemItemOf describes one bad field or item.
-func ProblemItemOf(e *eventstore.Error) ProblemItem {
+func ProblemItemOf(e *domain.Error) ProblemItem {
 	item := ProblemItem{Line: e.Line, Field: e.Field, Code: e.Code, Detail: e.Message}
 	if e.Index >= 0 {
 		item.Index = &e.Index
@@ -52,7 +52,7 @@ func ProblemItemOf(e *eventstore.Error) ProblemItem {
 
 // sentence returns the message of an error as a whole sentence. Most messages about a field
 // begin with a small letter, and need the name of the field as their subject.
-func sentence(e *eventstore.Error) string {
+func sentence(e *domain.Error) string {
 	text := e.Message
 	if first, _ := utf8.DecodeRuneInString(text); e.Field != "" && unicode.IsLower(first) {
 		text = e.Field + " " + text

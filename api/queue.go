@@ -3,7 +3,7 @@ package api
 import (
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // PollRequest asks for messages of a queue.
@@ -17,12 +17,12 @@ type PollRequest struct {
 
 // Delivery is a message that a consumer has until LeaseUntil.
 type Delivery struct {
-	Receipt         string               `json:"receipt" doc:"names this delivery of the message in ack, nack, extend and release"`
-	MessageID       eventstore.MessageID `json:"messageId"`
-	OriginMessageID eventstore.MessageID `json:"originMessageId"`
-	Channel         string               `json:"channel"`
-	PublishedTo     string               `json:"publishedTo,omitempty" doc:"of a copy: the channel to which the message was published first"`
-	RoutingKey      string               `json:"routingKey"`
+	Receipt         string           `json:"receipt" doc:"names this delivery of the message in ack, nack, extend and release"`
+	MessageID       domain.MessageID `json:"messageId"`
+	OriginMessageID domain.MessageID `json:"originMessageId"`
+	Channel         string           `json:"channel"`
+	PublishedTo     string           `json:"publishedTo,omitempty" doc:"of a copy: the channel to which the message was published first"`
+	RoutingKey      string           `json:"routingKey"`
 	Content
 	Priority    int       `json:"priority"`
 	Attempt     int       `json:"attempt" doc:"1 for the first delivery"`
@@ -58,18 +58,18 @@ type ExtendRequest struct {
 // SettleResult answers ack, nack, extend and release. Each receipt that is not in Failed was
 // settled or extended, by this request or by an earlier one.
 type SettleResult struct {
-	Settled        int                 `json:"settled" doc:"receipts that this request has settled or extended"`
-	AlreadySettled int                 `json:"alreadySettled" doc:"receipts that were settled in the same way before"`
-	Failed         []FailedReceipt     `json:"failed" nullable:"false"`
-	LeaseUntil     *time.Time          `json:"leaseUntil,omitempty" doc:"extend: the new end of the leases"`
-	Position       eventstore.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
+	Settled        int             `json:"settled" doc:"receipts that this request has settled or extended"`
+	AlreadySettled int             `json:"alreadySettled" doc:"receipts that were settled in the same way before"`
+	Failed         []FailedReceipt `json:"failed" nullable:"false"`
+	LeaseUntil     *time.Time      `json:"leaseUntil,omitempty" doc:"extend: the new end of the leases"`
+	Position       domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
 }
 
 // FailedReceipt is a receipt that changed nothing, with the reason.
 type FailedReceipt struct {
-	Receipt string          `json:"receipt"`
-	Code    eventstore.Code `json:"code" enum:"lease_lost,already_settled,receipt_unknown"`
-	Detail  string          `json:"detail"`
+	Receipt string      `json:"receipt"`
+	Code    domain.Code `json:"code" enum:"lease_lost,already_settled,receipt_unknown"`
+	Detail  string      `json:"detail"`
 }
 
 // MessagePatch changes a waiting message. Missing fields keep their values.
@@ -81,9 +81,9 @@ type MessagePatch struct {
 
 // WaitingMessage says when a message is delivered.
 type WaitingMessage struct {
-	MessageID eventstore.MessageID `json:"messageId"`
-	DueAt     time.Time            `json:"dueAt" doc:"the message is not delivered before"`
-	Priority  int                  `json:"priority"`
+	MessageID domain.MessageID `json:"messageId"`
+	DueAt     time.Time        `json:"dueAt" doc:"the message is not delivered before"`
+	Priority  int              `json:"priority"`
 }
 
 // PurgeResult is the answer to a purge.

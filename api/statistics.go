@@ -3,16 +3,16 @@ package api
 import (
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // StatisticsList has the statistics of channels.
 type StatisticsList struct {
-	From       time.Time           `json:"from" doc:"begin of the statistics, rounded down to a minute"`
-	To         time.Time           `json:"to" doc:"end of the statistics, rounded up to a minute; not included"`
-	Step       Duration            `json:"step"`
-	Position   eventstore.Position `json:"position" doc:"the statistics include at least all events up to this position"`
-	Statistics []Statistics        `json:"statistics" nullable:"false" doc:"by channel and time; intervals without events are left out, unless total is true"`
+	From       time.Time       `json:"from" doc:"begin of the statistics, rounded down to a minute"`
+	To         time.Time       `json:"to" doc:"end of the statistics, rounded up to a minute; not included"`
+	Step       Duration        `json:"step"`
+	Position   domain.Position `json:"position" doc:"the statistics include at least all events up to this position"`
+	Statistics []Statistics    `json:"statistics" nullable:"false" doc:"by channel and time; intervals without events are left out, unless total is true"`
 }
 
 // Statistics has the numbers of one channel in one interval.
@@ -55,8 +55,8 @@ type Latencies struct {
 // ConsumerList lists consumers: those that are connected, and then those that took or settled messages. In both parts, the most
 // recent one is first.
 type ConsumerList struct {
-	Position  eventstore.Position `json:"position" doc:"the list includes at least all events up to this position"`
-	Consumers []ConsumerActivity  `json:"consumers" nullable:"false"`
+	Position  domain.Position    `json:"position" doc:"the list includes at least all events up to this position"`
+	Consumers []ConsumerActivity `json:"consumers" nullable:"false"`
 }
 
 // ConsumerActivity says how many messages a consumer took and settled in a channel.
@@ -72,25 +72,25 @@ type ConsumerActivity struct {
 	InFlight  *int64     `json:"inFlight,omitempty" doc:"messages that the consumer has now; absent while the queue views are rebuilt"`
 	HeldSince *time.Time `json:"heldSince,omitempty" doc:"when the consumer got the oldest of these messages"`
 
-	Connections []eventstore.Connection `json:"connections,omitempty" doc:"through which the consumer gets messages now; a consumer that polls has none. For a queue, each broker tells the first hundred"`
+	Connections []domain.Connection `json:"connections,omitempty" doc:"through which the consumer gets messages now; a consumer that polls has none. For a queue, each broker tells the first hundred"`
 }
 
 // FailureList lists the routing keys that failed. The key with the most failures is first.
 type FailureList struct {
-	Position eventstore.Position `json:"position" doc:"the list includes at least all events up to this position"`
-	Failures []Failure           `json:"failures" nullable:"false"`
+	Position domain.Position `json:"position" doc:"the list includes at least all events up to this position"`
+	Failures []Failure       `json:"failures" nullable:"false"`
 }
 
 // Failure counts the failures of one routing key for one reason.
 type Failure struct {
-	Channel     string               `json:"channel"`
-	RoutingKey  string               `json:"routingKey"`
-	Reason      string               `json:"reason" doc:"the error class that the consumer gave, or else its reason, or else the broker's reason"`
-	Failures    int64                `json:"failures" doc:"number of attempts that failed"`
-	Dead        int64                `json:"dead" doc:"number of messages that became dead letters"`
-	FirstAt     time.Time            `json:"firstAt"`
-	LastAt      time.Time            `json:"lastAt"`
-	LastMessage eventstore.MessageID `json:"lastMessage" doc:"newest message that failed for this reason"`
+	Channel     string           `json:"channel"`
+	RoutingKey  string           `json:"routingKey"`
+	Reason      string           `json:"reason" doc:"the error class that the consumer gave, or else its reason, or else the broker's reason"`
+	Failures    int64            `json:"failures" doc:"number of attempts that failed"`
+	Dead        int64            `json:"dead" doc:"number of messages that became dead letters"`
+	FirstAt     time.Time        `json:"firstAt"`
+	LastAt      time.Time        `json:"lastAt"`
+	LastMessage domain.MessageID `json:"lastMessage" doc:"newest message that failed for this reason"`
 }
 
 // ProjectionList lists the projections.
@@ -100,25 +100,25 @@ type ProjectionList struct {
 
 // Projection is one generation of a projection, a view that follows the log after its commits.
 type Projection struct {
-	Name         string              `json:"name"`
-	Generation   int                 `json:"generation" doc:"number of this build; each rebuild makes a new generation"`
-	Version      int                 `json:"version" doc:"version of the code that makes the projection"`
-	State        string              `json:"state" enum:"live,building,retired" doc:"live: queries read this generation; building: it replaces the live one when it has caught up; retired: it is being removed"`
-	Stopped      bool                `json:"stopped" doc:"true: an operator has stopped the projection"`
-	Position     eventstore.Position `json:"position" doc:"the projection includes all events up to this position"`
-	LagPositions int64               `json:"lagPositions" doc:"number of positions that the projection is behind the settled position"`
-	LagSeconds   Seconds             `json:"lagSeconds" doc:"age of the first event that the projection does not include"`
-	MovedAt      time.Time           `json:"movedAt"`
-	Failure      *ProjectionFailure  `json:"failure,omitempty" doc:"the event that the projection could not apply; it waits there until an operator calls retry or skip"`
+	Name         string             `json:"name"`
+	Generation   int                `json:"generation" doc:"number of this build; each rebuild makes a new generation"`
+	Version      int                `json:"version" doc:"version of the code that makes the projection"`
+	State        string             `json:"state" enum:"live,building,retired" doc:"live: queries read this generation; building: it replaces the live one when it has caught up; retired: it is being removed"`
+	Stopped      bool               `json:"stopped" doc:"true: an operator has stopped the projection"`
+	Position     domain.Position    `json:"position" doc:"the projection includes all events up to this position"`
+	LagPositions int64              `json:"lagPositions" doc:"number of positions that the projection is behind the settled position"`
+	LagSeconds   Seconds            `json:"lagSeconds" doc:"age of the first event that the projection does not include"`
+	MovedAt      time.Time          `json:"movedAt"`
+	Failure      *ProjectionFailure `json:"failure,omitempty" doc:"the event that the projection could not apply; it waits there until an operator calls retry or skip"`
 
 	Lag Duration `json:"lag" deprecated:"true" doc:"deprecated: use lagSeconds"`
 }
 
 // ProjectionFailure says why a projection waits.
 type ProjectionFailure struct {
-	Position eventstore.Position `json:"position" doc:"position of the event"`
-	At       time.Time           `json:"at"`
-	Error    string              `json:"error"`
+	Position domain.Position `json:"position" doc:"position of the event"`
+	At       time.Time       `json:"at"`
+	Error    string          `json:"error"`
 }
 
 // ProjectionResult is the answer to a request to stop, start, rebuild, retry or skip.

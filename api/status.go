@@ -4,43 +4,43 @@ import (
 	"encoding/json"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Status describes the broker and its database.
 type Status struct {
-	Version         string              `json:"version" doc:"version of the broker"`
-	StartedAt       time.Time           `json:"startedAt" doc:"when the broker started"`
-	Tail            Tail                `json:"tail" doc:"how this broker learns of new messages in streams"`
-	Brokers         []Broker            `json:"brokers" nullable:"false" doc:"all brokers of the database that are alive, this one included"`
-	Open            bool                `json:"open" doc:"true: there are no users, so every client that reaches the broker may do everything"`
-	DatabaseURL     string              `json:"databaseUrl,omitempty" doc:"URL of the database for psql, without the password"`
-	Database        Database            `json:"database"`
-	LastPosition    eventstore.Position `json:"lastPosition" doc:"last position that the log's sequence has given out"`
-	SettledPosition eventstore.Position `json:"settledPosition" doc:"up to this position, every event is committed or rolled back for good; readers of the log stop here"`
-	SettledHolder   *Holder             `json:"settledHolder,omitempty" doc:"oldest open transaction that has appended events; the settled position waits for its end"`
-	PartitionedTo   eventstore.Position `json:"partitionedTo" doc:"the log has partitions for all positions below this one; the broker keeps it ahead of lastPosition"`
-	Checkpoint      eventstore.Position `json:"checkpoint" doc:"position from which a rebuild would start; 0 if there is no checkpoint"`
-	CheckpointAt    *time.Time          `json:"checkpointAt,omitempty" doc:"when the checkpoint was written"`
-	Disk            Disk                `json:"disk"`
-	Configuration   *Applied            `json:"configuration,omitempty" doc:"configuration that was applied last; absent if there was none"`
-	ViewsAlive      bool                `json:"viewsAlive" doc:"false while the queue views are being rebuilt"`
-	Rebuild         *Progress           `json:"rebuild,omitempty" doc:"progress of the rebuild, while viewsAlive is false"`
-	Restored        *Restored           `json:"restored,omitempty" doc:"when the broker last noticed that the database is another one than before: a restored dump, a copy, or an earlier state"`
-	OpenCircuits    int64               `json:"openCircuits" doc:"routing keys of FIFO queues whose circuit is not closed"`
-	Paused          []string            `json:"paused" nullable:"false" doc:"paused queues, and paused replication points as stream/point"`
-	FullQueues      int64               `json:"fullQueues" doc:"queues that use at least 90 % of their limit"`
-	Unplaced        int64               `json:"unplaced" doc:"messages that were published while the views were lost, and are not in their queues yet"`
-	Horizon         *Holder             `json:"horizon,omitempty" doc:"session that holds back vacuum the longest; until it ends, vacuum cannot remove rows that were deleted since its start"`
-	Projections     []Projection        `json:"projections" nullable:"false" doc:"projections, with their lag"`
-	Tasks           []Task              `json:"tasks" nullable:"false" doc:"maintenance tasks of this broker, by name"`
-	Sessions        []Sessions          `json:"sessions" nullable:"false" doc:"sessions of the database, by application name"`
+	Version         string          `json:"version" doc:"version of the broker"`
+	StartedAt       time.Time       `json:"startedAt" doc:"when the broker started"`
+	Tail            Tail            `json:"tail" doc:"how this broker learns of new messages in streams"`
+	Brokers         []Broker        `json:"brokers" nullable:"false" doc:"all brokers of the database that are alive, this one included"`
+	Open            bool            `json:"open" doc:"true: there are no users, so every client that reaches the broker may do everything"`
+	DatabaseURL     string          `json:"databaseUrl,omitempty" doc:"URL of the database for psql, without the password"`
+	Database        Database        `json:"database"`
+	LastPosition    domain.Position `json:"lastPosition" doc:"last position that the log's sequence has given out"`
+	SettledPosition domain.Position `json:"settledPosition" doc:"up to this position, every event is committed or rolled back for good; readers of the log stop here"`
+	SettledHolder   *Holder         `json:"settledHolder,omitempty" doc:"oldest open transaction that has appended events; the settled position waits for its end"`
+	PartitionedTo   domain.Position `json:"partitionedTo" doc:"the log has partitions for all positions below this one; the broker keeps it ahead of lastPosition"`
+	Checkpoint      domain.Position `json:"checkpoint" doc:"position from which a rebuild would start; 0 if there is no checkpoint"`
+	CheckpointAt    *time.Time      `json:"checkpointAt,omitempty" doc:"when the checkpoint was written"`
+	Disk            Disk            `json:"disk"`
+	Configuration   *Applied        `json:"configuration,omitempty" doc:"configuration that was applied last; absent if there was none"`
+	ViewsAlive      bool            `json:"viewsAlive" doc:"false while the queue views are being rebuilt"`
+	Rebuild         *Progress       `json:"rebuild,omitempty" doc:"progress of the rebuild, while viewsAlive is false"`
+	Restored        *Restored       `json:"restored,omitempty" doc:"when the broker last noticed that the database is another one than before: a restored dump, a copy, or an earlier state"`
+	OpenCircuits    int64           `json:"openCircuits" doc:"routing keys of FIFO queues whose circuit is not closed"`
+	Paused          []string        `json:"paused" nullable:"false" doc:"paused queues, and paused replication points as stream/point"`
+	FullQueues      int64           `json:"fullQueues" doc:"queues that use at least 90 % of their limit"`
+	Unplaced        int64           `json:"unplaced" doc:"messages that were published while the views were lost, and are not in their queues yet"`
+	Horizon         *Holder         `json:"horizon,omitempty" doc:"session that holds back vacuum the longest; until it ends, vacuum cannot remove rows that were deleted since its start"`
+	Projections     []Projection    `json:"projections" nullable:"false" doc:"projections, with their lag"`
+	Tasks           []Task          `json:"tasks" nullable:"false" doc:"maintenance tasks of this broker, by name"`
+	Sessions        []Sessions      `json:"sessions" nullable:"false" doc:"sessions of the database, by application name"`
 }
 
 // Restored says when a broker noticed that the database is another one than before.
 type Restored struct {
-	Position eventstore.Position `json:"position" doc:"position of the log.restored event; since then, streams have another epoch"`
-	At       time.Time           `json:"at"`
+	Position domain.Position `json:"position" doc:"position of the log.restored event; since then, streams have another epoch"`
+	At       time.Time       `json:"at"`
 }
 
 // Tail says how a broker learns of new messages in streams.
@@ -113,10 +113,10 @@ type VerifyResult struct {
 // Difference is a message that is not the same in a view and in the log. If one of them does not
 // have the message, its field is missing.
 type Difference struct {
-	ChannelID eventstore.ChannelID `json:"channelId"`
-	MessageID eventstore.MessageID `json:"messageId"`
-	View      json.RawMessage      `json:"view,omitempty" doc:"the message in the view"`
-	Log       json.RawMessage      `json:"log,omitempty" doc:"the message by the log"`
+	ChannelID domain.ChannelID `json:"channelId"`
+	MessageID domain.MessageID `json:"messageId"`
+	View      json.RawMessage  `json:"view,omitempty" doc:"the message in the view"`
+	Log       json.RawMessage  `json:"log,omitempty" doc:"the message by the log"`
 }
 
 // RebuildResult is the answer to a rebuild of the queue views.

@@ -4,86 +4,86 @@ import (
 	"context"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Streams is the part of package replication that the API uses.
 type Streams interface {
 	// Subscribe begins a subscription. If the broker refuses the request, the error is an
-	// *eventstore.Error.
-	Subscribe(ctx context.Context, request eventstore.SubscribeRequest) (Subscription, error)
+	// *domain.Error.
+	Subscribe(ctx context.Context, request domain.SubscribeRequest) (Subscription, error)
 }
 
 // Subscription reads a stream for one consumer. Only one goroutine may call Next at a time. Other
 // goroutines may call the other methods meanwhile.
 type Subscription interface {
 	// Subscribed says where the subscription began.
-	Subscribed() eventstore.Subscribed
+	Subscribed() domain.Subscribed
 	// Next waits for messages, and for room in the window. If there are none for the time idle,
 	// it returns a batch without messages. Such a batch says how far Next has read, because it
-	// skips messages that do not match. An *eventstore.Error ends the subscription, and says
+	// skips messages that do not match. An *domain.Error ends the subscription, and says
 	// why. While the database is unavailable, Next waits and returns no error.
-	Next(ctx context.Context, idle time.Duration) (eventstore.StreamBatch, error)
+	Next(ctx context.Context, idle time.Duration) (domain.StreamBatch, error)
 	// Ack makes room in the window: the consumer has processed this message, and all that were
 	// delivered before it by the same lease. Without a group, the lease is zero.
-	Ack(by eventstore.Lease, offset eventstore.Offset) error
+	Ack(by domain.Lease, offset domain.Offset) error
 	// Commit does the same as Ack, and moves the replication point durably.
-	Commit(ctx context.Context, by eventstore.Lease, last eventstore.StreamPosition) error
+	Commit(ctx context.Context, by domain.Lease, last domain.StreamPosition) error
 	// Close gives up the replication point. It may be called at any time, and several times.
 	Close()
 }
 
 // StreamPosition is a place in a stream.
 type StreamPosition struct {
-	Epoch  eventstore.Position `json:"epoch" doc:"epoch of the stream; it changes when the stream is deleted and declared again, or restored with its database"`
-	Offset eventstore.Offset   `json:"offset"`
+	Epoch  domain.Position `json:"epoch" doc:"epoch of the stream; it changes when the stream is deleted and declared again, or restored with its database"`
+	Offset domain.Offset   `json:"offset"`
 }
 
 // StreamMessage is a message of a stream.
 type StreamMessage struct {
-	Lease           eventstore.Lease     `json:"lease,omitzero" doc:"groups: the partition as this member has it, such as 3:90211; acks and commits repeat it"`
-	Offset          eventstore.Offset    `json:"offset" doc:"place in the stream, from 0 and without gaps, in the order of the commits"`
-	MessageID       eventstore.MessageID `json:"messageId"`
-	OriginMessageID eventstore.MessageID `json:"originMessageId"`
-	RoutingKey      string               `json:"routingKey"`
+	Lease           domain.Lease     `json:"lease,omitzero" doc:"groups: the partition as this member has it, such as 3:90211; acks and commits repeat it"`
+	Offset          domain.Offset    `json:"offset" doc:"place in the stream, from 0 and without gaps, in the order of the commits"`
+	MessageID       domain.MessageID `json:"messageId"`
+	OriginMessageID domain.MessageID `json:"originMessageId"`
+	RoutingKey      string           `json:"routingKey"`
 	Content
 	PublishedAt time.Time `json:"publishedAt" doc:"for a copy, when the copy was made"`
 }
 
 // StreamPage is a page of messages of a stream.
 type StreamPage struct {
-	Stream   string              `json:"stream"`
-	Epoch    eventstore.Position `json:"epoch"`
-	First    eventstore.Offset   `json:"first" doc:"first offset that the stream keeps"`
-	End      eventstore.Offset   `json:"end" doc:"offset that the next published message will get"`
-	Messages []StreamMessage     `json:"messages" nullable:"false"`
-	Next     eventstore.Offset   `json:"next" doc:"the value of from for the next page; equal to end if there are no more messages now"`
+	Stream   string          `json:"stream"`
+	Epoch    domain.Position `json:"epoch"`
+	First    domain.Offset   `json:"first" doc:"first offset that the stream keeps"`
+	End      domain.Offset   `json:"end" doc:"offset that the next published message will get"`
+	Messages []StreamMessage `json:"messages" nullable:"false"`
+	Next     domain.Offset   `json:"next" doc:"the value of from for the next page; equal to end if there are no more messages now"`
 }
 
 // Point is a replication point: a named, durable place of a consumer in a stream.
 type Point struct {
-	Stream     string              `json:"stream"`
-	Point      string              `json:"point"`
-	Epoch      eventstore.Position `json:"epoch"`
-	Next       eventstore.Offset   `json:"next" doc:"offset where a subscriber resumes; for a group, the lowest one of its partitions"`
-	End        eventstore.Offset   `json:"end" doc:"offset that the stream's next message will get"`
-	Lag        int64               `json:"lag" doc:"number of messages from next on that the stream still keeps; for a group, some of them may be committed"`
-	LagSeconds Seconds             `json:"lagSeconds" doc:"age of the oldest message that is not committed; 0 if there is none"`
-	Paused     string              `json:"paused,omitempty" doc:"why the readers get no messages now; absent while they get them"`
-	CreatedAt  time.Time           `json:"createdAt"`
-	Partitions []PointPartition    `json:"partitions,omitempty" nullable:"false" doc:"partitions of a group"`
-	Members    []PointMember       `json:"members" nullable:"false" doc:"consumers that read with the point now"`
-	Lost       int64               `json:"lost,omitempty" doc:"number of messages from next on that retention has removed; readers get offset_gone until the point is reset"`
+	Stream     string           `json:"stream"`
+	Point      string           `json:"point"`
+	Epoch      domain.Position  `json:"epoch"`
+	Next       domain.Offset    `json:"next" doc:"offset where a subscriber resumes; for a group, the lowest one of its partitions"`
+	End        domain.Offset    `json:"end" doc:"offset that the stream's next message will get"`
+	Lag        int64            `json:"lag" doc:"number of messages from next on that the stream still keeps; for a group, some of them may be committed"`
+	LagSeconds Seconds          `json:"lagSeconds" doc:"age of the oldest message that is not committed; 0 if there is none"`
+	Paused     string           `json:"paused,omitempty" doc:"why the readers get no messages now; absent while they get them"`
+	CreatedAt  time.Time        `json:"createdAt"`
+	Partitions []PointPartition `json:"partitions,omitempty" nullable:"false" doc:"partitions of a group"`
+	Members    []PointMember    `json:"members" nullable:"false" doc:"consumers that read with the point now"`
+	Lost       int64            `json:"lost,omitempty" doc:"number of messages from next on that retention has removed; readers get offset_gone until the point is reset"`
 
 	Age Duration `json:"age" deprecated:"true" doc:"deprecated: use lagSeconds"`
 }
 
 // PointPartition is the place of a group in one partition.
 type PointPartition struct {
-	Partition   int               `json:"partition"`
-	Next        eventstore.Offset `json:"next"`
-	CommittedAt time.Time         `json:"committedAt"`
-	Member      string            `json:"member,omitempty" doc:"member that reads the partition now"`
+	Partition   int           `json:"partition"`
+	Next        domain.Offset `json:"next"`
+	CommittedAt time.Time     `json:"committedAt"`
+	Member      string        `json:"member,omitempty" doc:"member that reads the partition now"`
 }
 
 // PointMember is a connected consumer that reads with a point.
@@ -99,15 +99,15 @@ type PointPage struct {
 
 // PointSpec declares a replication point.
 type PointSpec struct {
-	From       string              `json:"from,omitempty" doc:"where the point begins: earliest, latest (the default), an offset, or a time (RFC 3339)"`
-	Epoch      eventstore.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`
-	Partitions int                 `json:"partitions,omitempty" doc:"2 to 64 partitions make a group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point"`
+	From       string          `json:"from,omitempty" doc:"where the point begins: earliest, latest (the default), an offset, or a time (RFC 3339)"`
+	Epoch      domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`
+	Partitions int             `json:"partitions,omitempty" doc:"2 to 64 partitions make a group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point"`
 }
 
 // PointStart resets a point to a new place.
 type PointStart struct {
-	From  string              `json:"from" doc:"new place of the point: earliest, latest, an offset, or a time (RFC 3339)"`
-	Epoch eventstore.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`
+	From  string          `json:"from" doc:"new place of the point: earliest, latest, an offset, or a time (RFC 3339)"`
+	Epoch domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`
 }
 
 // PointPatch changes a point.
@@ -117,7 +117,7 @@ type PointPatch struct {
 
 // PointCommit commits an offset to a point.
 type PointCommit struct {
-	Epoch  eventstore.Position `json:"epoch,omitempty" doc:"epoch of the stream; the commit is refused if the stream has another epoch now"`
-	Offset *eventstore.Offset  `json:"offset" doc:"offset of the last message that was processed"`
-	Lease  eventstore.Lease    `json:"lease,omitzero" doc:"lease of the message, for a member of a group. The commit moves only this partition, and is refused if another member has the partition now"`
+	Epoch  domain.Position `json:"epoch,omitempty" doc:"epoch of the stream; the commit is refused if the stream has another epoch now"`
+	Offset *domain.Offset  `json:"offset" doc:"offset of the last message that was processed"`
+	Lease  domain.Lease    `json:"lease,omitzero" doc:"lease of the message, for a member of a group. The commit moves only this partition, and is refused if another member has the partition now"`
 }

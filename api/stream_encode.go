@@ -4,14 +4,14 @@ import (
 	"bytes"
 	"fmt"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // noHeaders is the JSON of a message's headers if it has none.
 var noHeaders = []byte(`{}`)
 
 // StreamMessageOf makes the JSON type of a message.
-func StreamMessageOf(m *eventstore.StreamMessage) StreamMessage {
+func StreamMessageOf(m *domain.StreamMessage) StreamMessage {
 	headers := m.Headers
 	if headers == nil {
 		headers = noHeaders
@@ -27,27 +27,27 @@ func StreamMessageOf(m *eventstore.StreamMessage) StreamMessage {
 }
 
 // EncodeStreamMessage returns the JSON of a message. It is the argument of Encoded.
-func EncodeStreamMessage(m *eventstore.StreamMessage) []byte {
+func EncodeStreamMessage(m *domain.StreamMessage) []byte {
 	wire := StreamMessageOf(m)
 	return mustAppend(make([]byte, 0, len(m.Payload)+len(m.Headers)+len(m.RoutingKey)+200), &wire)
 }
 
 // appendWithLease appends the JSON of a message with the lease as its first member.
-func appendWithLease(b []byte, lease eventstore.Lease, message []byte) []byte {
+func appendWithLease(b []byte, lease domain.Lease, message []byte) []byte {
 	b = fmt.Appendf(b, `{"lease":"%v",`, lease)
 	return append(b, message[1:]...)
 }
 
 // AppendStreamLine appends the JSON of a message without line breaks. A payload that contains
 // line breaks is written in base64. Without a group, the lease is zero.
-func AppendStreamLine(b []byte, m *eventstore.StreamMessage, lease eventstore.Lease) []byte {
+func AppendStreamLine(b []byte, m *domain.StreamMessage, lease domain.Lease) []byte {
 	encoded := m.Encoded(EncodeStreamMessage)
 	if !oneLine(encoded) {
 		wire := StreamMessageOf(m)
 		wire.Payload, wire.PayloadBase64 = nil, &m.Payload
 		encoded = mustAppend(nil, &wire)
 	}
-	if lease != (eventstore.Lease{}) {
+	if lease != (domain.Lease{}) {
 		return appendWithLease(b, lease, encoded)
 	}
 	return append(b, encoded...)

@@ -4,69 +4,16 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
-	"encoding/hex"
 	"encoding/json"
-	"fmt"
 )
-
-// Digest is a SHA-256 checksum. Its text is 64 hexadecimal digits.
-type Digest [sha256.Size]byte
-
-// String formats the digest in hexadecimal.
-func (d Digest) String() string { return hex.EncodeToString(d[:]) }
-
-// ParseDigest parses the result of String.
-func ParseDigest(s string) (d Digest, err error) {
-	if err := d.UnmarshalText([]byte(s)); err != nil {
-		return Digest{}, err
-	}
-	return d, nil
-}
-
-// MarshalText is String.
-func (d Digest) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
-
-// UnmarshalText is ParseDigest.
-func (d *Digest) UnmarshalText(text []byte) error {
-	if len(text) != hex.EncodedLen(len(d)) {
-		return fmt.Errorf("parse digest %q: not %d hexadecimal digits", text, hex.EncodedLen(len(d)))
-	}
-	if _, err := hex.Decode(d[:], text); err != nil {
-		return fmt.Errorf("parse digest %q: %w", text, err)
-	}
-	return nil
-}
 
 // sealAlgorithm names the way in which digests are made. If that changes, for example by a
 // new column of the log, the new way gets another name. Old seals are still verified in the
 // old way.
 const sealAlgorithm = "leat-sha256-1"
 
-// Block is a part of a seal's range with its own digest. So a change can be located within
-// few events. A block begins after the block before.
-type Block struct {
-	To     Position `json:"to"`
-	Events int64    `json:"events"`
-	Digest Digest   `json:"digest"`
-}
-
-// Seal is the data of a log.sealed event. Its digest covers the events from From to To, and
-// the digest of the seal before. All positions up to To were settled.
-type Seal struct {
-	From      Position `json:"from"`
-	To        Position `json:"to"`
-	Events    int64    `json:"events"`
-	Bytes     int64    `json:"bytes"` // bytes that were digested
-	Digest    Digest   `json:"digest"`
-	Previous  Digest   `json:"previous"` // digest of the seal before; zeros for the first seal
-	Algorithm string   `json:"algorithm"`
-	Blocks    []Block  `json:"blocks"`
-
-	Position Position `json:"-"` // of the log.sealed event
-}
-
-// digest computes the value that Digest must have.
-func (s *Seal) digest() Digest {
+// sealDigest computes the value that Digest must have.
+func sealDigest(s *Seal) Digest {
 	text := append([]byte(s.Algorithm), 0)
 	text = append(text, s.Previous[:]...)
 	for _, n := range []int64{int64(s.From), int64(s.To), s.Events, s.Bytes, int64(len(s.Blocks))} {

@@ -167,7 +167,7 @@
 // queue views in the same transaction. A reader of the log brings its own statement, and stops
 // at SettledPosition.
 //
-// Reading order: event.go, kind.go, position.go, receipt.go, stream.go, pattern.go, errors.go,
+// Reading order: event.go, kind.go, package domain, pattern.go,
 // sqlstate.go, locks.sql, append.sql, stream.sql, streams.sql, times.sql, store.go, holder.go,
 // notifier.go, notifier.sql, head.go, tasks.go, partitions.go, exclusive.go, gaps.go, gaps.sql,
 // restore.go, restore.sql, erase.sql, erase.go, chain.go, canonical.go, seal.go, verify.go, retention.go,

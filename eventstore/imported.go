@@ -49,14 +49,14 @@ func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, er
 	page := ChainPage{End: l.Begin, More: true}
 	for page.More {
 		page = ChainPage{Begin: page.End, End: page.End, Faults: page.Faults}
-		if err := page.verify(ctx, tx, nil); err != nil {
+		if err := (*chainCheck)(&page).verify(ctx, tx, nil); err != nil {
 			return nil, err
 		}
 		page.More = page.More && page.End != page.Begin
 		l.Progress(page.End.To)
 	}
 	if page.End != l.End {
-		page.fault(ChainFault{Kind: FaultChanged, From: tail.From, To: tail.To, Detail: "the events do not have the digest that the manifest states"})
+		(*chainCheck)(&page).fault(ChainFault{Kind: FaultChanged, From: tail.From, To: tail.To, Detail: "the events do not have the digest that the manifest states"})
 	}
 	slices.SortFunc(page.Faults, func(a, b ChainFault) int { return cmp.Compare(a.From, b.From) })
 	return page.Faults, nil
@@ -75,7 +75,7 @@ func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail Seal) error 
 	var seals []Seal
 	for last := (Seal{To: tail.From - 1, Digest: tail.Previous}); last.To < tail.To; {
 		last = Seal{From: last.To + 1, Previous: last.Digest, Algorithm: sealAlgorithm}
-		if err := last.cover(logRows(ctx, tx), erased, tail.Position <= l.Format1End, tail.To); err != nil {
+		if err := cover(&last, logRows(ctx, tx), erased, tail.Position <= l.Format1End, tail.To); err != nil {
 			return err
 		}
 		seals = append(seals, last)

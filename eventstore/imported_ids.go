@@ -149,7 +149,7 @@ func (s *idSearch) matches() bool {
 		return nil
 	}
 	trial := Seal{From: s.seal.From, Previous: s.seal.Previous, Algorithm: sealAlgorithm}
-	err := trial.cover(renumbered, s.erased, s.format1, s.seal.To)
+	err := cover(&trial, renumbered, s.erased, s.format1, s.seal.To)
 	s.budget -= trial.Bytes + 1
 	// An erasure changes the size that the digest covers, but not the blocks.
 	return err == nil && (trial.Digest == s.seal.Digest || slices.Equal(trial.Blocks, s.seal.Blocks))

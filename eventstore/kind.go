@@ -6,9 +6,6 @@ import (
 	"strings"
 )
 
-// Kind says what happened, in the past tense. Kinds are never renamed.
-type Kind string
-
 // The kinds of events. docs/reference/events.md has their comments.
 const (
 	ChannelDeclared     Kind = "channel.declared"      // a channel was made

@@ -27,34 +27,9 @@ type Retention struct {
 	Archived bool
 }
 
-// LogPin is something that needs the log from a position on.
-type LogPin struct {
-	What     string // messages, stream, circuit, dedup, republish, checkpoint, projection, mirror or unplaced; for partitions also open, young, unsealed or unarchived
-	Channel  string // name of the channel, projection or mirror; "" if there is none
-	Position Position
-}
-
-// LogPartition is a partition of the log. It has the positions from Low on, below High.
-type LogPartition struct {
-	Name     string
-	Low      Position
-	High     Position
-	Bytes    int64      // on disk, with indexes
-	Events   int64      // an estimate; -1 when not known yet
-	FirstAt  *time.Time // nil if the partition is empty
-	LastAt   *time.Time
-	Settled  bool    // no open transaction can add events
-	Sealed   bool    // the whole partition is sealed
-	Digest   *string // digest of the chain at the partition's end; nil if no seal ends there
-	Archived bool    // the whole partition is in archives
-	Pins     []LogPin
-}
-
-// LogState describes the partitions of the log.
-type LogState struct {
-	Begin      Position // the first position that is still in the log
-	Partitions []LogPartition
-
+// logState is a LogState with what dropping partitions needs.
+type logState struct {
+	LogState
 	pinnedAt Position
 	now      time.Time
 	chained  bool
@@ -109,7 +84,12 @@ func (r *Retention) State(ctx context.Context) (LogState, error) { return r.Stor
 
 // LogState returns the partitions of the log, and what keeps each of them under the
 // settings of a retention.
-func (s *Store) LogState(ctx context.Context, r *Retention) (state LogState, err error) {
+func (s *Store) LogState(ctx context.Context, r *Retention) (LogState, error) {
+	state, err := s.logState(ctx, r)
+	return state.LogState, err
+}
+
+func (s *Store) logState(ctx context.Context, r *Retention) (state logState, err error) {
 	var pins []LogPin
 	err = pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
 		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt); err != nil {
@@ -144,7 +124,7 @@ func (s *Store) LogState(ctx context.Context, r *Retention) (state LogState, err
 }
 
 // pin notes what keeps a partition.
-func (r *Retention) pin(state *LogState, p *LogPartition, pins []LogPin) {
+func (r *Retention) pin(state *logState, p *LogPartition, pins []LogPin) {
 	add := func(pinned bool, what string) {
 		if pinned {
 			p.Pins = append(p.Pins, LogPin{What: what, Position: p.Low})
@@ -171,15 +151,15 @@ func (r *Retention) Drop(ctx context.Context) (Position, error) {
 	if r.Age <= 0 {
 		return 0, nil
 	}
-	state, err := r.Store.LogState(ctx, r)
+	state, err := r.Store.logState(ctx, r)
 	if err != nil {
 		return 0, err
 	}
-	if n, _ := r.droppable(&state, "checkpoint"); n > 0 && state.Partitions[n-1].pinnedBy("checkpoint") {
+	if n, _ := r.droppable(&state, "checkpoint"); n > 0 && pinnedBy(&state.Partitions[n-1], "checkpoint") {
 		if _, err := r.Store.pool.Exec(ctx, renewCheckpointSQL); err != nil {
 			return 0, fmt.Errorf("renew the checkpoint of the queue views: %w", FromPg(err))
 		}
-		if state, err = r.Store.LogState(ctx, r); err != nil {
+		if state, err = r.Store.logState(ctx, r); err != nil {
 			return 0, err
 		}
 	}
@@ -190,14 +170,14 @@ func (r *Retention) Drop(ctx context.Context) (Position, error) {
 	return r.drop(ctx, &state, n, digest)
 }
 
-func (p *LogPartition) pinnedBy(what string) bool {
+func pinnedBy(p *LogPartition, what string) bool {
 	return slices.ContainsFunc(p.Pins, func(pin LogPin) bool { return pin.What == what })
 }
 
 // droppable returns how many partitions can be dropped if the pins in but are ignored. The
 // last of them must end at a seal, so that the chain can continue; digest is the digest
 // there.
-func (r *Retention) droppable(state *LogState, but ...string) (n int, digest *string) {
+func (r *Retention) droppable(state *logState, but ...string) (n int, digest *string) {
 	for i, p := range state.Partitions {
 		if slices.ContainsFunc(p.Pins, func(pin LogPin) bool { return !slices.Contains(but, pin.What) }) {
 			break
@@ -224,7 +204,7 @@ from leat_core.snapshot_catalog($1)`
 const dropLogSQL = `-- eventstore.dropLog
 select leat_core.drop_log($1, $2, $3, $4::jsonb || $5::jsonb)`
 
-func (r *Retention) drop(ctx context.Context, state *LogState, n int, digest *string) (Position, error) {
+func (r *Retention) drop(ctx context.Context, state *logState, n int, digest *string) (Position, error) {
 	data := droppedData{From: state.Begin, To: state.Partitions[n-1].High - 1, Digest: digest}
 	tables := []string{"leat.events"}
 	for _, p := range state.Partitions[:n] {

@@ -101,7 +101,7 @@ func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 			return nil, err
 		}
 	}
-	if err := seal.read(ctx, tx, high); err != nil {
+	if err := readSeal(ctx, tx, seal, high); err != nil {
 		return nil, err
 	}
 	data, err := json.Marshal(seal)
@@ -112,14 +112,14 @@ func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 	return seal, tx.QueryRow(ctx, appendSealSQL, string(data)).Scan(&level, &seal.Position)
 }
 
-// read makes blocks of the events from the seal's beginning up to a position, or of as many
+// readSeal makes blocks of the events from the seal's beginning up to a position, or of as many
 // events as a seal can have.
-func (s *Seal) read(ctx context.Context, tx pgx.Tx, high Position) error {
+func readSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) error {
 	erased, err := readErasures(ctx, tx, s.From-1, high)
 	if err != nil {
 		return err
 	}
-	return s.cover(logRows(ctx, tx), erased, false, high)
+	return cover(s, logRows(ctx, tx), erased, false, high)
 }
 
 // rowSource visits events as readRange does.
@@ -131,8 +131,8 @@ func logRows(ctx context.Context, tx pgx.Tx) rowSource {
 	}
 }
 
-// cover is read for any source of events, and either digest form.
-func (s *Seal) cover(rows rowSource, erased erasures, format1 bool, high Position) error {
+// cover is readSeal for any source of events, and either digest form.
+func cover(s *Seal, rows rowSource, erased erasures, format1 bool, high Position) error {
 	var b blockHasher
 	for to := s.From - 1; to < high; {
 		last := to
@@ -158,7 +158,7 @@ func (s *Seal) cover(rows rowSource, erased erasures, format1 bool, high Positio
 		}
 	}
 	s.Bytes = b.bytes
-	s.Digest = s.digest()
+	s.Digest = sealDigest(s)
 	return nil
 }
 

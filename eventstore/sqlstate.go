@@ -22,7 +22,6 @@ const (
 	retryDiskFull    = 5 * time.Second
 	retryBusy        = 250 * time.Millisecond
 	retryNoPartition = 1 * time.Second
-	RetryFull        = 1 * time.Second // of a queue that is full
 )
 
 // raised has the SQLSTATEs that Leat's own functions raise.

@@ -4,76 +4,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 )
 
-// FaultKind says what is wrong with a part of the log.
-type FaultKind string
-
-// Results of the verification of the chain.
-const (
-	FaultChanged FaultKind = "changed" // there are as many events as were sealed, but they differ
-	FaultRemoved FaultKind = "removed" // there are fewer events than were sealed
-	FaultAdded   FaultKind = "added"   // there are more events than were sealed
-	FaultSeal    FaultKind = "seal"    // no sealer wrote this log.sealed event
-	FaultLink    FaultKind = "link"    // a seal does not continue the seal before, or is missing
-)
-
-// ChainFault is a part of the log that differs from its seal.
-type ChainFault struct {
-	Kind   FaultKind
-	From   Position // range of positions where the fault is
-	To     Position
-	Seal   Position // position of the log.sealed event
-	Sealed int64    // number of events that were sealed, for faults of events
-	Found  int64    // number of events in the log
-	Detail string   // one sentence for people
-}
-
-// ChainPoint is a place in the chain. Its digest covers all events up to To.
-type ChainPoint struct {
-	To     Position
-	Digest Digest
-	Seal   Position // position of the log.sealed event; 0 at the beginning of the chain
-}
-
-// String formats the place as one word.
-func (p ChainPoint) String() string {
-	return p.To.String() + ":" + p.Seal.String() + ":" + p.Digest.String()
-}
-
-// ParseChainPoint parses the result of String.
-func ParseChainPoint(s string) (ChainPoint, error) {
-	parts := strings.Split(s, ":")
-	if len(parts) != 3 {
-		return ChainPoint{}, fmt.Errorf("parse place in the chain %q: not three parts", s)
-	}
-	to, err := ParsePosition(parts[0])
-	if err != nil {
-		return ChainPoint{}, err
-	}
-	seal, err := ParsePosition(parts[1])
-	if err != nil {
-		return ChainPoint{}, err
-	}
-	digest, err := ParseDigest(parts[2])
-	return ChainPoint{to, digest, seal}, err
-}
-
-// ChainPage is the result for one part of the chain.
-type ChainPage struct {
-	Begin   ChainPoint // the page was verified from here on
-	End     ChainPoint // the last seal of the page
-	Seals   int
-	Events  int64 // events that were digested
-	Bytes   int64
-	Faults  []ChainFault
-	Settled Position // seals can exist up to this position
-	Met     bool     // the chain has the expected digest
-	More    bool     // there are seals after End
-}
+// chainCheck is a ChainPage while it is being verified.
+type chainCheck ChainPage
 
 // Size of a page. Verifying a page takes some tenths of a second.
 const (
@@ -138,10 +74,10 @@ func (s *Store) VerifyChain(ctx context.Context, after ChainPoint, expect *Diges
 		if page.Settled, err = settledPosition(ctx, tx); err != nil {
 			return err
 		}
-		if err := page.checkBegin(ctx, tx); err != nil {
+		if err := (*chainCheck)(&page).checkBegin(ctx, tx); err != nil {
 			return err
 		}
-		return page.verify(ctx, tx, expect)
+		return (*chainCheck)(&page).verify(ctx, tx, expect)
 	})
 	if err != nil {
 		return page, fmt.Errorf("verify the chain of the log: %w", FromPg(err))
@@ -161,7 +97,7 @@ where b.first_position > $1`
 
 // checkBegin checks that the seal before the page still exists, or has left the log by
 // retention.
-func (p *ChainPage) checkBegin(ctx context.Context, tx pgx.Tx) error {
+func (p *chainCheck) checkBegin(ctx context.Context, tx pgx.Tx) error {
 	if p.Begin.Seal == 0 {
 		return nil
 	}
@@ -179,7 +115,7 @@ func (p *ChainPage) checkBegin(ctx context.Context, tx pgx.Tx) error {
 	return err
 }
 
-func (p *ChainPage) verify(ctx context.Context, tx pgx.Tx, expect *Digest) error {
+func (p *chainCheck) verify(ctx context.Context, tx pgx.Tx, expect *Digest) error {
 	seals, err := p.seals(ctx, tx)
 	if err != nil {
 		return err
@@ -196,7 +132,7 @@ func (p *ChainPage) verify(ctx context.Context, tx pgx.Tx, expect *Digest) error
 		for i := range seals[:n] {
 			p.Met = p.Met || (expect != nil && seals[i].Digest == *expect)
 		}
-		p.End = seals[n-1].point()
+		p.End = sealPoint(seals[n-1])
 		p.Seals += n
 		seals = seals[n:]
 	}
@@ -206,7 +142,7 @@ func (p *ChainPage) verify(ctx context.Context, tx pgx.Tx, expect *Digest) error
 
 // seals reads the seals of the page and compares each with the seal before. A seal that
 // cannot be read, or does not fit, is a fault and is left out.
-func (p *ChainPage) seals(ctx context.Context, tx pgx.Tx) (seals []Seal, err error) {
+func (p *chainCheck) seals(ctx context.Context, tx pgx.Tx) (seals []Seal, err error) {
 	rows, err := tx.Query(ctx, sealsSQL, p.Begin.Seal, pageSeals)
 	if err != nil {
 		return nil, err
@@ -224,7 +160,7 @@ func (p *ChainPage) seals(ctx context.Context, tx pgx.Tx) (seals []Seal, err err
 		if bad != nil {
 			p.fault(ChainFault{Kind: FaultSeal, From: event, To: event, Seal: event, Detail: "the seal cannot be read: " + bad.Error()})
 		} else if p.fits(&seal, last) {
-			last = seal.point()
+			last = sealPoint(seal)
 			seals = append(seals, seal)
 		}
 		return nil
@@ -235,7 +171,7 @@ func (p *ChainPage) seals(ctx context.Context, tx pgx.Tx) (seals []Seal, err err
 
 // fits compares a seal with the seal before. After a gap, the seal can still be used to
 // verify its events.
-func (p *ChainPage) fits(s *Seal, last ChainPoint) bool {
+func (p *chainCheck) fits(s *Seal, last ChainPoint) bool {
 	fault := ChainFault{Kind: FaultSeal, From: s.From, To: s.To, Seal: s.Position}
 	switch {
 	case s.To <= p.Begin.To && p.Begin.Seal == 0:
@@ -244,9 +180,9 @@ func (p *ChainPage) fits(s *Seal, last ChainPoint) bool {
 		fault.Detail = fmt.Sprintf("a second seal of positions up to %d", min(last.To, s.To))
 	case s.Algorithm != sealAlgorithm:
 		fault.Detail = fmt.Sprintf("the algorithm %q is not known", s.Algorithm)
-	case s.Position <= s.To || !s.whole():
+	case s.Position <= s.To || !isWhole(s):
 		fault.Detail = "the blocks of the seal do not add up to its range and events"
-	case s.digest() != s.Digest:
+	case sealDigest(s) != s.Digest:
 		fault.Detail = "the seal's digest does not match its content"
 	case s.From > last.To+1:
 		p.fault(ChainFault{
@@ -267,10 +203,10 @@ func (p *ChainPage) fits(s *Seal, last ChainPoint) bool {
 	return false
 }
 
-func (s *Seal) point() ChainPoint { return ChainPoint{s.To, s.Digest, s.Position} }
+func sealPoint(s Seal) ChainPoint { return ChainPoint{To: s.To, Digest: s.Digest, Seal: s.Position} }
 
-// whole reports whether the blocks add up to the seal.
-func (s *Seal) whole() bool {
+// isWhole reports whether the blocks add up to the seal.
+func isWhole(s *Seal) bool {
 	events, to := int64(0), s.From-1
 	for _, b := range s.Blocks {
 		if b.Events < 0 || b.To < to {
@@ -282,10 +218,10 @@ func (s *Seal) whole() bool {
 	return to == s.To && events == s.Events && s.To >= s.From
 }
 
-func (p *ChainPage) fault(f ChainFault) { p.Faults = append(p.Faults, f) }
+func (p *chainCheck) fault(f ChainFault) { p.Faults = append(p.Faults, f) }
 
 // verifyEvents digests the events of consecutive seals.
-func (p *ChainPage) verifyEvents(ctx context.Context, tx pgx.Tx, seals []Seal) error {
+func (p *chainCheck) verifyEvents(ctx context.Context, tx pgx.Tx, seals []Seal) error {
 	var b blockHasher
 	pending := blocksOf(seals)
 	next := func() {
@@ -349,7 +285,7 @@ func blocksOf(seals []Seal) (blocks []sealedBlock) {
 }
 
 // compare compares a sealed block with a block of the events in the log.
-func (p *ChainPage) compare(sealed sealedBlock, found Block) {
+func (p *chainCheck) compare(sealed sealedBlock, found Block) {
 	if sealed.Block == found {
 		return
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore/spec"
+	"leat/eventstore/wire"
 )
 
 // CatalogTx returns everything that is declared, as a transaction sees it.
@@ -99,7 +100,7 @@ func scheduleSpec(r Schedule) (string, spec.ScheduleSpec) {
 	s := spec.ScheduleSpec{
 		Cron: r.Cron, Zone: unless(r.Zone, "UTC"), Channel: r.Channel, RoutingKey: r.RoutingKey, Priority: r.Priority, TTL: spec.Duration(r.TTL),
 	}
-	if spec.Embeddable(r.Payload, r.ContentType) {
+	if wire.NewContent(r.Payload, r.ContentType, nil).Payload != nil {
 		s.Payload, s.ContentType = r.Payload, unless(r.ContentType, spec.ContentJSON)
 	} else {
 		s.PayloadBase64, s.ContentType = r.Payload, unless(r.ContentType, spec.ContentBytes)

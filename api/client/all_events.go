@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -66,13 +66,13 @@ type CopyConfig struct {
 	// CopyEvents calls OnLost after a lost connection, with the time until the next
 	// attempt, and OnResumed after it has connected again. Both only happen with Follow.
 	OnLost    func(err error, retryIn time.Duration)
-	OnResumed func(from eventstore.Position)
+	OnResumed func(from domain.Position)
 }
 
 // CopyEvents writes all selected events as NDJSON. It writes only complete lines, and
 // returns the position of the last one. With Follow, it connects again after a lost
 // connection, and continues after this position.
-func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, config CopyConfig) (last eventstore.Position, err error) {
+func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, config CopyConfig) (last domain.Position, err error) {
 	copied := &lineCopy{to: w}
 	var wait backoff
 	for resumed := false; ; resumed = true {
@@ -126,7 +126,7 @@ func (e *brokenAnswerError) Unwrap() error { return e.err }
 type lineCopy struct {
 	to     io.Writer
 	buffer []byte
-	last   eventstore.Position // of the last line
+	last   domain.Position // of the last line
 	lines  int
 	broken bool // the writer has failed
 }
@@ -207,11 +207,11 @@ func endOfAnswer(line []byte) error {
 }
 
 // positionOf reads the first field of an event.
-func positionOf(line []byte, otherwise eventstore.Position) eventstore.Position {
+func positionOf(line []byte, otherwise domain.Position) domain.Position {
 	digits, ok := bytes.CutPrefix(line, []byte(`{"position":`))
 	if n := bytes.IndexByte(digits, ','); ok && n > 0 {
 		if p, err := strconv.ParseInt(string(digits[:n]), 10, 64); err == nil {
-			return eventstore.Position(p)
+			return domain.Position(p)
 		}
 	}
 	return otherwise

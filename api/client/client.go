@@ -20,8 +20,8 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"leat/api"
-	"leat/api/internal/strict"
 	"leat/eventstore/literal"
+	"leat/eventstore/wire"
 )
 
 // Options configures a client. The zero value is valid.
@@ -153,7 +153,7 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 	if response.StatusCode == http.StatusNoContent {
 		return answer, nil
 	}
-	if err := json.UnmarshalRead(response.Body, &answer, strict.Any); err != nil {
+	if err := json.UnmarshalRead(response.Body, &answer, wire.Any); err != nil {
 		return answer, fmt.Errorf("read answer of %s: %w", r.name(), err)
 	}
 	return answer, nil
@@ -261,7 +261,7 @@ func problem(response *http.Response) error {
 	media, _, err := mime.ParseMediaType(response.Header.Get("Content-Type"))
 	if err == nil && media == api.ContentProblem {
 		p := &api.Problem{}
-		if err := json.Unmarshal(data, p, strict.Any); err == nil {
+		if err := json.Unmarshal(data, p, wire.Any); err == nil {
 			p.RetryAfter = retryAfter(response.Header)
 			return p
 		}

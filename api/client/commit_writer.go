@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -20,7 +20,7 @@ const (
 )
 
 // offsets has an offset for each lease. Without a group, there is only the zero lease.
-type offsets = map[eventstore.Lease]eventstore.Offset
+type offsets = map[domain.Lease]domain.Offset
 
 // commitWriter writes the acks and commits of a subscription to one connection. New commits gather
 // while earlier ones wait for an answer.
@@ -30,9 +30,9 @@ type commitWriter struct {
 	gone chan struct{} // closed when the connection has ended
 
 	// The subscription's mu protects these fields.
-	seen       eventstore.Offset // after the last offset of this connection
-	frames     []any             // frames to write
-	unanswered offsets           // commits that wait for an answer
+	seen       domain.Offset // after the last offset of this connection
+	frames     []any         // frames to write
+	unanswered offsets       // commits that wait for an answer
 	committed  offsets
 	acked      offsets   // the last acks
 	settled    int       // number of handled messages at the last commit
@@ -51,7 +51,7 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 	s.told = s.handled
 	if !s.group {
 		// Offsets before this position need no commit on this connection.
-		p.committed[eventstore.Lease{}], p.acked[eventstore.Lease{}] = frame.Next, frame.Next
+		p.committed[domain.Lease{}], p.acked[domain.Lease{}] = frame.Next, frame.Next
 	}
 	return p
 }
@@ -140,8 +140,8 @@ func (p *commitWriter) commit(last bool) (wait time.Duration) {
 
 // beyond returns the offsets that handlers have reached on this connection, if they are
 // greater than the others.
-func (p *commitWriter) beyond(others offsets) iter.Seq2[eventstore.Lease, eventstore.Offset] {
-	return func(yield func(eventstore.Lease, eventstore.Offset) bool) {
+func (p *commitWriter) beyond(others offsets) iter.Seq2[domain.Lease, domain.Offset] {
+	return func(yield func(domain.Lease, domain.Offset) bool) {
 		for by, next := range p.s.done {
 			if !p.s.group {
 				next = min(next, p.seen)
@@ -183,17 +183,17 @@ func (p *commitWriter) quiet() bool {
 }
 
 // saw notes the offset after a frame.
-func (p *commitWriter) saw(next eventstore.Offset) {
+func (p *commitWriter) saw(next domain.Offset) {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
-	if p.s.done[eventstore.Lease{}] > p.seen { // earlier handlers have processed these messages, so they can be committed now
+	if p.s.done[domain.Lease{}] > p.seen { // earlier handlers have processed these messages, so they can be committed now
 		signal(p.s.changed)
 	}
 	p.seen = next
 }
 
 // done handles the answer to a commit.
-func (p *commitWriter) done(by eventstore.Lease, offset eventstore.Offset, err error) {
+func (p *commitWriter) done(by domain.Lease, offset domain.Offset, err error) {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
 	next, ok := p.unanswered[by]
@@ -211,14 +211,14 @@ func (p *commitWriter) done(by eventstore.Lease, offset eventstore.Offset, err e
 }
 
 // refused handles a refused commit. It returns an error if the commit would fail each time.
-func (p *commitWriter) refused(by eventstore.Lease, offset eventstore.Offset, problem *api.Problem) error {
+func (p *commitWriter) refused(by domain.Lease, offset domain.Offset, problem *api.Problem) error {
 	switch code := problem.Code; {
-	case code == eventstore.CommitBehind, // the point is at a later offset already
-		code == eventstore.PointTaken && by != eventstore.Lease{}: // another member has the partition
+	case code == domain.CommitBehind, // the point is at a later offset already
+		code == domain.PointTaken && by != domain.Lease{}: // another member has the partition
 		p.done(by, offset, nil)
 		return nil
-	case code.Temporary(), code == eventstore.ShuttingDown, code == eventstore.Internal,
-		code == eventstore.PointMoved, code == eventstore.PointTaken: // the server closes the connection next
+	case code.Temporary(), code == domain.ShuttingDown, code == domain.Internal,
+		code == domain.PointMoved, code == domain.PointTaken: // the server closes the connection next
 		p.done(by, offset, problem)
 		return nil
 	default:

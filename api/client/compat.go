@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // ReplayConfig is the former name of CopyConfig.
@@ -22,7 +22,7 @@ func (c *Client) PublishLines(ctx context.Context, channel string, lines []byte,
 // Replay returns the progress of a republish.
 //
 // Deprecated: Use RepublishState.
-func (c *Client) Replay(ctx context.Context, id eventstore.Position) (api.Republish, error) {
+func (c *Client) Replay(ctx context.Context, id domain.Position) (api.Republish, error) {
 	return c.RepublishState(ctx, id)
 }
 
@@ -37,6 +37,6 @@ func (c *Client) Replays(ctx context.Context, cursor string, limit int) (api.Rep
 // ResumeReplay continues a republish.
 //
 // Deprecated: Use ResumeRepublish.
-func (c *Client) ResumeReplay(ctx context.Context, id eventstore.Position, progress func(api.Republish)) (api.Republish, error) {
+func (c *Client) ResumeReplay(ctx context.Context, id domain.Position, progress func(api.Republish)) (api.Republish, error) {
 	return c.ResumeRepublish(ctx, id, progress)
 }

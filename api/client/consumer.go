@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // consumer keeps the state that all its connections share: the messages that it has taken,
@@ -257,7 +257,7 @@ func (k *consumer) failed(failed []api.FailedReceipt, settling bool) {
 		if settling {
 			k.config.Logger.Warn("handled, but not settled: the message comes again", "queue", k.queue,
 				"message", h.delivery.MessageID, "receipt", f.Receipt, "code", f.Code)
-		} else if f.Code != eventstore.AlreadySettled {
+		} else if f.Code != domain.AlreadySettled {
 			k.lose(h)
 		}
 	}

@@ -8,16 +8,16 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Message returns a message and its present state.
-func (c *Client) Message(ctx context.Context, id eventstore.MessageID) (api.StoredMessage, error) {
+func (c *Client) Message(ctx context.Context, id domain.MessageID) (api.StoredMessage, error) {
 	return call[api.StoredMessage](ctx, c, request{method: http.MethodGet, path: []string{"v1", "messages", id.String()}})
 }
 
 // History returns all events of a message in order. It reads as many pages as necessary.
-func (c *Client) History(ctx context.Context, id eventstore.MessageID) ([]api.Event, error) {
+func (c *Client) History(ctx context.Context, id domain.MessageID) ([]api.Event, error) {
 	var events []api.Event
 	query := url.Values{"lineage": {"false"}}
 	for {
@@ -39,7 +39,7 @@ func (c *Client) History(ctx context.Context, id eventstore.MessageID) ([]api.Ev
 // the line from the origin to the message is always complete; 0 means the server's default.
 // With a cursor (NextCopies of an earlier answer), it returns the message with further
 // copies.
-func (c *Client) Lineage(ctx context.Context, id eventstore.MessageID, cursor string, limit int) (api.Lineage, error) {
+func (c *Client) Lineage(ctx context.Context, id domain.MessageID, cursor string, limit int) (api.Lineage, error) {
 	query := url.Values{}
 	set(query, "cursor", cursor)
 	setNumber(query, "limit", int64(limit))
@@ -48,11 +48,11 @@ func (c *Client) Lineage(ctx context.Context, id eventstore.MessageID, cursor st
 
 // EventsFilter selects events of the log. An event has to match all fields.
 type EventsFilter struct {
-	From, To     eventstore.Position // inclusive
-	Since, Until time.Time           // Since inclusive, Until exclusive
+	From, To     domain.Position // inclusive
+	Since, Until time.Time       // Since inclusive, Until exclusive
 	Channel      string
-	Kinds        []eventstore.Kind
-	MessageID    eventstore.MessageID
+	Kinds        []domain.Kind
+	MessageID    domain.MessageID
 	Actor        string
 	RoutingKey   *string // for message.published and other events with a routing key; nil means any key
 	Backwards    bool    // newest events first

@@ -6,7 +6,7 @@ import (
 	"net/url"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // LinksFilter selects links. A zero field does not restrict the selection.
@@ -28,7 +28,7 @@ func (c *Client) Links(ctx context.Context, f LinksFilter) (api.LinkPage, error)
 }
 
 // Link returns a link.
-func (c *Client) Link(ctx context.Context, id eventstore.LinkID) (api.Link, error) {
+func (c *Client) Link(ctx context.Context, id domain.LinkID) (api.Link, error) {
 	return call[api.Link](ctx, c, request{method: http.MethodGet, path: []string{"v1", "links", id.String()}})
 }
 
@@ -38,12 +38,12 @@ func (c *Client) DeclareLink(ctx context.Context, spec api.LinkSpec) (api.Link, 
 }
 
 // AlterLink enables or disables a link, or changes the routing key that it sets.
-func (c *Client) AlterLink(ctx context.Context, id eventstore.LinkID, patch api.LinkPatch) (api.Link, error) {
+func (c *Client) AlterLink(ctx context.Context, id domain.LinkID, patch api.LinkPatch) (api.Link, error) {
 	return call[api.Link](ctx, c, request{method: http.MethodPatch, path: []string{"v1", "links", id.String()}, body: patch})
 }
 
 // DeleteLink deletes a link.
-func (c *Client) DeleteLink(ctx context.Context, id eventstore.LinkID) error {
+func (c *Client) DeleteLink(ctx context.Context, id domain.LinkID) error {
 	_, err := call[struct{}](ctx, c, request{method: http.MethodDelete, path: []string{"v1", "links", id.String()}})
 	return err
 }

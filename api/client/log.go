@@ -6,7 +6,7 @@ import (
 	"net/url"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Log returns the partitions and other properties of the log in the database.
@@ -25,7 +25,7 @@ func (c *Client) NoteArchive(ctx context.Context, r api.ArchivedRange) (api.Arch
 }
 
 // LogTransactions returns the spans of the transactions in a range of the log.
-func (c *Client) LogTransactions(ctx context.Context, from, to eventstore.Position) (api.LogTransactions, error) {
+func (c *Client) LogTransactions(ctx context.Context, from, to domain.Position) (api.LogTransactions, error) {
 	query := url.Values{"from": {from.String()}, "to": {to.String()}}
 	return call[api.LogTransactions](ctx, c, request{method: http.MethodGet, path: []string{"v1", "log", "transactions"}, query: query})
 }

@@ -7,7 +7,7 @@ import (
 	"strconv"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // decodeMessages decodes a frame of messages, the most frequent frame. It reads the
@@ -43,7 +43,7 @@ func (s *scanner) frame() (frame api.MessagesFrame, ok bool) {
 		}
 	}
 	next, ok := s.number(`,"next":`)
-	frame.Next = eventstore.Offset(next)
+	frame.Next = domain.Offset(next)
 	return frame, ok && string(s.rest) == `}`
 }
 
@@ -62,7 +62,7 @@ func (s *scanner) message(m *api.StreamMessage) bool {
 	if !ok1 || !ok2 || !ok3 || !ok4 {
 		return false
 	}
-	m.Offset, m.MessageID, m.OriginMessageID = eventstore.Offset(offset), eventstore.MessageID(id), eventstore.MessageID(origin)
+	m.Offset, m.MessageID, m.OriginMessageID = domain.Offset(offset), domain.MessageID(id), domain.MessageID(origin)
 	m.RoutingKey = string(key)
 	if s.literal(`,"payload":`) {
 		if m.Payload, ok1 = s.value(); !ok1 {

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // order checks the offsets on a connection. Without a pattern, every offset must arrive.
@@ -12,13 +12,13 @@ import (
 type order struct {
 	sparse bool // some offsets may be missing
 	group  bool
-	next   map[eventstore.Lease]eventstore.Offset
+	next   map[domain.Lease]domain.Offset
 }
 
-func newOrder(sparse, group bool, next eventstore.Offset) order {
-	o := order{sparse: sparse || group, group: group, next: map[eventstore.Lease]eventstore.Offset{}}
+func newOrder(sparse, group bool, next domain.Offset) order {
+	o := order{sparse: sparse || group, group: group, next: map[domain.Lease]domain.Offset{}}
 	if !group {
-		o.next[eventstore.Lease{}] = next
+		o.next[domain.Lease{}] = next
 	}
 	return o
 }
@@ -33,19 +33,19 @@ func (o *order) check(m *api.StreamMessage) error {
 
 // end checks the offset after a frame. Without a pattern, it must follow the last message
 // directly.
-func (o *order) end(next eventstore.Offset) error {
+func (o *order) end(next domain.Offset) error {
 	if o.group {
 		return nil // the offset may go back after the group has got another partition
 	}
-	if want := o.next[eventstore.Lease{}]; next < want || (next > want && !o.sparse) {
+	if want := o.next[domain.Lease{}]; next < want || (next > want && !o.sparse) {
 		return &GapError{Want: want, Got: next}
 	}
-	o.next[eventstore.Lease{}] = next
+	o.next[domain.Lease{}] = next
 	return nil
 }
 
 // assign removes leases that the member has lost.
-func (o *order) assign(leases []eventstore.Lease) {
+func (o *order) assign(leases []domain.Lease) {
 	for by := range o.next {
 		if !slices.Contains(leases, by) {
 			delete(o.next, by)

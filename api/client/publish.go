@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -61,7 +61,7 @@ func (c *Client) PublishBatch(ctx context.Context, channel string, batch Batch) 
 
 // slower reports whether the server wants the client to publish more slowly.
 func slower(problem *api.Problem) bool {
-	return problem.Code == eventstore.QueueFull || problem.Code == eventstore.RateExceeded
+	return problem.Code == domain.QueueFull || problem.Code == domain.RateExceeded
 }
 
 // PublishRaw stores one message whose payload is the body. Its fields are query parameters:

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"leat/api"
-	"leat/api/internal/strict"
-	"leat/eventstore"
+	"leat/eventstore/domain"
+	"leat/eventstore/wire"
 )
 
 // PublisherConfig configures a publisher. The zero value is valid.
@@ -170,9 +170,9 @@ func sizeOf(m *api.Message) int {
 func sendable(m *api.Message) error {
 	var bad string
 	switch {
-	case m.Payload != nil && !strict.Valid(m.Payload):
+	case m.Payload != nil && !wire.Valid(m.Payload):
 		bad = "payload is not JSON; other bytes go in payloadBase64"
-	case len(m.Headers) > 0 && !strict.Valid(m.Headers):
+	case len(m.Headers) > 0 && !wire.Valid(m.Headers):
 		bad = "headers are not JSON"
 	case !utf8.ValidString(m.RoutingKey):
 		bad = "routingKey is not UTF-8"
@@ -183,7 +183,7 @@ func sendable(m *api.Message) error {
 	default:
 		return nil
 	}
-	return api.NewProblem(eventstore.InvalidField, bad)
+	return api.NewProblem(domain.InvalidField, bad)
 }
 
 func (p *Publisher) enqueue(mine *publication) error {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -122,9 +122,9 @@ func (p *Publisher) send(ctx context.Context, batch []*publication, partial bool
 
 // sendLater sends the messages of a batch for which the queue had no room.
 func (p *Publisher) sendLater(ctx context.Context, batch []*publication) error {
-	full := api.NewProblem(eventstore.QueueFull, "The queue is full.")
+	full := api.NewProblem(domain.QueueFull, "The queue is full.")
 	if batch = p.failed(batch, full); len(batch) > 0 {
-		supervise.Sleep(ctx, eventstore.RetryFull)
+		supervise.Sleep(ctx, domain.RetryFull)
 		p.deliver(ctx, batch)
 	}
 	return nil
@@ -132,7 +132,7 @@ func (p *Publisher) sendLater(ctx context.Context, batch []*publication) error {
 
 func isFull(err error) bool {
 	problem, ok := errors.AsType[*api.Problem](err)
-	return ok && problem.Code == eventstore.QueueFull
+	return ok && problem.Code == domain.QueueFull
 }
 
 // halve sends the halves of a batch separately. This is necessary if the server refuses the
@@ -156,7 +156,7 @@ func separable(err error) bool {
 	if !ok {
 		return false
 	}
-	if problem.Code == eventstore.QueueFull {
+	if problem.Code == domain.QueueFull {
 		return true // there may be room for some of the messages
 	}
 	switch problem.Status {
@@ -172,7 +172,7 @@ func (p *Publisher) answer(batch []*publication, results []api.Published) (waiti
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, m := range batch {
-		if e := results[i].Error; e != nil && e.Code == eventstore.QueueFull {
+		if e := results[i].Error; e != nil && e.Code == domain.QueueFull {
 			waiting = append(waiting, m)
 		} else {
 			p.end(m, results[i], itemError(e))
@@ -235,7 +235,7 @@ func outcomeOfProblem(problem *api.Problem) outcome {
 		return outcome{temporary: true}
 	case problem.Status == http.StatusServiceUnavailable && problem.Code != "":
 		return outcome{temporary: true, unsure: problem.Uncertain}
-	case problem.Code == eventstore.Internal:
+	case problem.Code == domain.Internal:
 		return outcome{unsure: true}
 	case problem.Status >= http.StatusInternalServerError: // the answer of a proxy
 		return outcome{temporary: true, unsure: true}

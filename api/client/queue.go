@@ -7,7 +7,7 @@ import (
 	"strconv"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Poll takes messages from a queue, with a lease.
@@ -44,17 +44,17 @@ func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
 }
 
 // AlterMessage changes when a waiting message is delivered, or its priority.
-func (c *Client) AlterMessage(ctx context.Context, queue string, id eventstore.MessageID, patch api.MessagePatch) (api.WaitingMessage, error) {
+func (c *Client) AlterMessage(ctx context.Context, queue string, id domain.MessageID, patch api.MessagePatch) (api.WaitingMessage, error) {
 	return call[api.WaitingMessage](ctx, c, request{method: http.MethodPatch, path: messagePath(queue, id), body: patch})
 }
 
 // CancelMessage removes a waiting message from its queue.
-func (c *Client) CancelMessage(ctx context.Context, queue string, id eventstore.MessageID) error {
+func (c *Client) CancelMessage(ctx context.Context, queue string, id domain.MessageID) error {
 	_, err := call[struct{}](ctx, c, request{method: http.MethodDelete, path: messagePath(queue, id)})
 	return err
 }
 
-func messagePath(queue string, id eventstore.MessageID) []string {
+func messagePath(queue string, id domain.MessageID) []string {
 	return []string{"v1", "queues", queue, "messages", id.String()}
 }
 

@@ -7,7 +7,7 @@ import (
 	"strconv"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Republish publishes messages again that a channel contained in a range of the past. If
@@ -19,7 +19,7 @@ func (c *Client) Republish(ctx context.Context, r api.RepublishRequest, progress
 }
 
 // ResumeRepublish continues a republish from its last step.
-func (c *Client) ResumeRepublish(ctx context.Context, id eventstore.Position, progress func(api.Republish)) (api.Republish, error) {
+func (c *Client) ResumeRepublish(ctx context.Context, id domain.Position, progress func(api.Republish)) (api.Republish, error) {
 	return inSteps(ctx, c, request{method: http.MethodPost, path: []string{"v1", "republishes", id.String(), "resume"}}, progress)
 }
 
@@ -37,6 +37,6 @@ func (c *Client) Republishes(ctx context.Context, cursor string, limit int) (api
 }
 
 // RepublishState returns the progress of a republish.
-func (c *Client) RepublishState(ctx context.Context, id eventstore.Position) (api.Republish, error) {
+func (c *Client) RepublishState(ctx context.Context, id domain.Position) (api.Republish, error) {
 	return call[api.Republish](ctx, c, request{method: http.MethodGet, path: []string{"v1", "republishes", id.String()}})
 }

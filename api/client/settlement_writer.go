@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 const (
@@ -204,7 +204,7 @@ func (c *settlementWriter) refused(id int64, problem *api.Problem) {
 		return // an extension, which is repeated anyway
 	}
 	switch code := problem.Code; {
-	case code.Temporary(), code == eventstore.ShuttingDown, code == eventstore.Internal:
+	case code.Temporary(), code == domain.ShuttingDown, code == domain.Internal:
 		c.notBefore = time.Now().Add(settleAgain)
 		c.k.outbox = append(c.k.outbox, s)
 	default:

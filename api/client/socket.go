@@ -12,8 +12,8 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"leat/api"
-	"leat/api/internal/strict"
 	"leat/eventstore/supervise"
+	"leat/eventstore/wire"
 )
 
 const (
@@ -155,7 +155,7 @@ func (s *socket) drop() {
 // decode decodes a frame of a known type.
 func decode[T any](data []byte) (T, error) {
 	var frame T
-	if err := json.Unmarshal(data, &frame, strict.Any); err != nil {
+	if err := json.Unmarshal(data, &frame, wire.Any); err != nil {
 		return frame, fmt.Errorf("read frame: %w", err)
 	}
 	return frame, nil

@@ -7,16 +7,16 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // StatisticsFilter selects statistics. A zero field does not restrict the selection.
 type StatisticsFilter struct {
 	Channel     string
-	From, To    time.Time           // default: the last hour
-	Step        time.Duration       // whole minutes; default: one interval for the whole time
-	Total       bool                // one row for each interval, for all selected channels together
-	MinPosition eventstore.Position // wait until the statistics contain this position of the log
+	From, To    time.Time       // default: the last hour
+	Step        time.Duration   // whole minutes; default: one interval for the whole time
+	Total       bool            // one row for each interval, for all selected channels together
+	MinPosition domain.Position // wait until the statistics contain this position of the log
 }
 
 // Statistics returns counts and rates of channels.
@@ -42,8 +42,8 @@ func (c *Client) Statistics(ctx context.Context, f StatisticsFilter) (api.Statis
 // selection.
 type ActivityFilter struct {
 	Channel     string
-	Limit       int                 // 1 to 1000; default: 100
-	MinPosition eventstore.Position // wait until the statistics contain this position of the log
+	Limit       int             // 1 to 1000; default: 100
+	MinPosition domain.Position // wait until the statistics contain this position of the log
 }
 
 func (f ActivityFilter) query() url.Values {

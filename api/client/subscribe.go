@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
 )
 
@@ -21,7 +21,7 @@ type SubscribeConfig struct {
 	From string
 	// Epoch is the epoch of the offset in From. The server refuses the subscription if the
 	// stream has another epoch. Default: 0, no check.
-	Epoch eventstore.Position
+	Epoch domain.Position
 
 	// Point is the replication point from which the subscription resumes, and to which it
 	// commits. If it does not exist, the server creates it at From. Without a point, the
@@ -85,7 +85,7 @@ func (c SubscribeConfig) withDefaults() SubscribeConfig {
 // Message is a message of a stream, with the epoch of its offset.
 type Message struct {
 	api.StreamMessage
-	Epoch eventstore.Position
+	Epoch domain.Position
 }
 
 // Position returns the permanent position of the message.
@@ -100,7 +100,7 @@ var ErrStop = errors.New("stop")
 // GapError reports that a server skipped or repeated messages, which is a fault of the
 // server.
 type GapError struct {
-	Want, Got eventstore.Offset
+	Want, Got domain.Offset
 }
 
 // Error returns the expected and the received offset.

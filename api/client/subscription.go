@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 type batchHandler func(context.Context, []Message) error
@@ -32,29 +32,29 @@ type subscription struct {
 	mu       sync.Mutex
 	ready    sync.Cond // uses mu; signals new messages or the end
 	closed   bool
-	err      error               // the error of a handler
-	epoch    eventstore.Position // 0 before the first connection
-	sessions int                 // number of connections so far
+	err      error           // the error of a handler
+	epoch    domain.Position // 0 before the first connection
+	sessions int             // number of connections so far
 	group    bool
 	member   string
-	leases   []eventstore.Lease // of a group's member
+	leases   []domain.Lease // of a group's member
 
 	// entries are the received messages in the order of their arrival. The first entry has
 	// the number first. The entries from number taken on wait for a handler.
 	entries      []entry
 	first, taken int
 	// received is the offset after the last received message, without a group.
-	received eventstore.Offset
+	received domain.Offset
 	order    order
 	// done has an offset for each lease: all messages before it were handled. Without a
 	// group, there is only the zero lease.
-	done    map[eventstore.Lease]eventstore.Offset
+	done    map[domain.Lease]domain.Offset
 	handled int // number of handled messages
 	told    int // value of handled at the last ack or commit
 	// since is the first connection whose entries count; before it, the point was moved.
 	// confirmed is the offset after the last confirmed commit.
 	since     int
-	confirmed eventstore.Offset
+	confirmed domain.Offset
 	moved     bool      // the server reported that the point was moved
 	marked    time.Time // when a member of a group last added a mark
 }
@@ -62,12 +62,12 @@ type subscription struct {
 // entry is a message or a mark. A mark is the end of a frame that omitted messages.
 type entry struct {
 	message *api.StreamMessage
-	epoch   eventstore.Position
-	next    eventstore.Offset // the offset after it
+	epoch   domain.Position
+	next    domain.Offset // the offset after it
 	session int
 	done    bool
-	mark    bool               // this entry has no message
-	leases  []eventstore.Lease // for a mark in a group: the leases that have reached it
+	mark    bool           // this entry has no message
+	leases  []domain.Lease // for a mark in a group: the leases that have reached it
 }
 
 func (e *entry) value() Message { return Message{*e.message, e.epoch} }
@@ -75,7 +75,7 @@ func (e *entry) value() Message { return Message{*e.message, e.epoch} }
 func newSubscription(c *Client, stream string, config SubscribeConfig, handle batchHandler) *subscription {
 	s := &subscription{
 		client: c, stream: stream, config: config, handle: handle, member: config.Member,
-		changed: make(chan struct{}, 1), idle: make(chan struct{}), done: map[eventstore.Lease]eventstore.Offset{},
+		changed: make(chan struct{}, 1), idle: make(chan struct{}), done: map[domain.Lease]domain.Offset{},
 	}
 	if s.member == "" && config.Point != "" {
 		s.member = rand.Text()
@@ -96,7 +96,7 @@ func (s *subscription) begin(frame *api.SubscribedFrame) error {
 		s.epoch, s.received = frame.Epoch, frame.Next
 		s.group = frame.Leases != nil
 	case s.group && !frame.Resumed:
-		return &finalError{api.NewProblem(eventstore.PointNotFound, fmt.Sprintf("The point %s was deleted.", s.config.Point))}
+		return &finalError{api.NewProblem(domain.PointNotFound, fmt.Sprintf("The point %s was deleted.", s.config.Point))}
 	case !s.group && s.config.Point == "" && frame.Next != s.received:
 		return &finalError{&GapError{Want: s.received, Got: frame.Next}}
 	}
@@ -143,7 +143,7 @@ func (s *subscription) forget(match func(*entry) bool) {
 }
 
 // accept adds received messages, and the offset after them.
-func (s *subscription) accept(messages []api.StreamMessage, next eventstore.Offset) error {
+func (s *subscription) accept(messages []api.StreamMessage, next domain.Offset) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -201,7 +201,7 @@ func (s *subscription) advance() {
 				s.done[by] = e.next
 			}
 		default:
-			s.done[eventstore.Lease{}] = e.next
+			s.done[domain.Lease{}] = e.next
 		}
 		*e = entry{} // frees the message's memory
 		n++
@@ -232,17 +232,17 @@ const markEvery = time.Second
 
 // assign updates the partitions of a group's member. It removes the waiting messages of
 // lost partitions, because another member gets them.
-func (s *subscription) assign(leases []eventstore.Lease) {
+func (s *subscription) assign(leases []domain.Lease) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.leases = leases
 	s.order.assign(leases)
 	s.forget(func(e *entry) bool { return !slices.Contains(leases, e.message.Lease) })
-	maps.DeleteFunc(s.done, func(by eventstore.Lease, _ eventstore.Offset) bool { return !slices.Contains(leases, by) })
+	maps.DeleteFunc(s.done, func(by domain.Lease, _ domain.Offset) bool { return !slices.Contains(leases, by) })
 }
 
 // partitionsOf returns the partition numbers of the leases.
-func partitionsOf(leases []eventstore.Lease) []int {
+func partitionsOf(leases []domain.Lease) []int {
 	partitions := make([]int, len(leases))
 	for i, by := range leases {
 		partitions[i] = by.Partition

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"leat/api"
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // session serves one connection until it ends.
@@ -42,9 +42,9 @@ func (s *subscription) session(running context.Context, sock *socket) (began boo
 	err = s.listen(sock, p)
 	if problem, ok := errors.AsType[*api.Problem](err); ok {
 		switch {
-		case problem.Code == eventstore.PointMoved:
+		case problem.Code == domain.PointMoved:
 			s.movedAway()
-		case problem.Code == eventstore.PointTaken && s.tookItself(running):
+		case problem.Code == domain.PointTaken && s.tookItself(running):
 			err = problem // without finalError: the client connects again
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"time"
 
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Configuration declares channels, links, relays, mirrors, schedules and users. Settings that it leaves out have their
@@ -20,8 +20,8 @@ type Configuration struct {
 
 // Plan says what has to change, so that everything is as a configuration says.
 type Plan struct {
-	Changes  []Change            `json:"changes" nullable:"false"`
-	Position eventstore.Position `json:"position,omitempty" doc:"of the config.applied event; absent if nothing was applied, or nothing was to be done"`
+	Changes  []Change        `json:"changes" nullable:"false"`
+	Position domain.Position `json:"position,omitempty" doc:"of the config.applied event; absent if nothing was applied, or nothing was to be done"`
 }
 
 // Actions of a Change.
@@ -51,25 +51,25 @@ type SettingChange struct {
 
 // Applied describes the configuration that was applied last.
 type Applied struct {
-	Position eventstore.Position `json:"position" doc:"of its config.applied event, which holds the configuration"`
-	At       time.Time           `json:"at"`
-	Actor    string              `json:"actor,omitempty"`
-	Drift    int                 `json:"drift" doc:"how many channels, links, relays, mirrors, schedules and users differ from it now"`
+	Position domain.Position `json:"position" doc:"of its config.applied event, which holds the configuration"`
+	At       time.Time       `json:"at"`
+	Actor    string          `json:"actor,omitempty"`
+	Drift    int             `json:"drift" doc:"how many channels, links, relays, mirrors, schedules and users differ from it now"`
 }
 
 // ProblemItem is one thing that is wrong with a request.
 type ProblemItem struct {
-	Index  *int            `json:"index,omitempty" doc:"index of the message or receipt in the request, from 0"`
-	Line   int             `json:"line,omitempty" doc:"line in a configuration file, from 1"`
-	Field  string          `json:"field,omitempty" doc:"path of the field, such as policy.retry.jitter"`
-	Code   eventstore.Code `json:"code"`
-	Detail string          `json:"detail"`
+	Index  *int        `json:"index,omitempty" doc:"index of the message or receipt in the request, from 0"`
+	Line   int         `json:"line,omitempty" doc:"line in a configuration file, from 1"`
+	Field  string      `json:"field,omitempty" doc:"path of the field, such as policy.retry.jitter"`
+	Code   domain.Code `json:"code"`
+	Detail string      `json:"detail"`
 }
 
 // Catalog is everything that is declared, in the form that plans compare.
 type Catalog struct {
 	Configuration                        // declares everything, without defaults
-	LinkIDs       []eventstore.LinkID    // of Links
+	LinkIDs       []domain.LinkID        // of Links
 	Defaults      map[string]PolicyPatch // of new channels, by kind followed by mode
 	Applied       *Applied               // nil if no configuration was applied; without Drift
 	AppliedData   json.RawMessage        // payload of its event

@@ -3,13 +3,8 @@ package spec
 import (
 	"cmp"
 	"encoding/json"
-	"mime"
-	"strings"
-	"unicode/utf8"
 
-	"github.com/go-json-experiment/json/jsontext"
-
-	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // Default content types of the fields payload and payloadBase64.
@@ -32,24 +27,5 @@ func Payload(payload json.RawMessage, payloadBase64 []byte, contentType string) 
 	default:
 		field, rule = "payload", "is missing: give payload for JSON, or payloadBase64 for any bytes"
 	}
-	return nil, "", &eventstore.Error{Code: eventstore.InvalidField, Field: field, Message: rule, Index: -1}
+	return nil, "", &domain.Error{Code: domain.InvalidField, Field: field, Message: rule, Index: -1}
 }
-
-// IsJSON reports whether a content type stands for JSON: application/json or a +json suffix,
-// with or without parameters.
-func IsJSON(contentType string) bool {
-	if contentType == ContentJSON || contentType == "" {
-		return true
-	}
-	media, _, err := mime.ParseMediaType(contentType)
-	return err == nil && (media == ContentJSON || strings.HasSuffix(media, "+json"))
-}
-
-// Embeddable reports whether the bytes stay the same inside another JSON document. A decoder
-// drops white space around a value, and replaces bytes that are not UTF-8.
-func Embeddable(payload []byte, contentType string) bool {
-	return IsJSON(contentType) && len(payload) > 0 && !isSpace(payload[0]) && !isSpace(payload[len(payload)-1]) &&
-		utf8.Valid(payload) && jsontext.Value(payload).IsValid(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
-}
-
-func isSpace(c byte) bool { return c == ' ' || c == '\t' || c == '\r' || c == '\n' }

@@ -15,7 +15,10 @@ import (
 
 	jsonv2 "github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
+
 	jsonv1 "github.com/go-json-experiment/json/v1"
+
+	"leat/eventstore/wire"
 )
 
 // Settings are the values of a declaration in JSON, by their paths, such as policy.retry.jitter.
@@ -99,7 +102,7 @@ func (s ScheduleSpec) Settings() Settings {
 	if s.PayloadBase64 != nil {
 		s.ContentType = cmp.Or(s.ContentType, ContentBytes)
 	}
-	if s.Payload == nil && Embeddable(s.PayloadBase64, ContentJSON) { // the database does not know which field had the bytes
+	if s.Payload == nil && wire.NewContent(s.PayloadBase64, ContentJSON, nil).Payload != nil { // the database does not know which field had the bytes
 		s.Payload, s.PayloadBase64 = s.PayloadBase64, nil
 	}
 	payload, headers := canonical(s.Payload), canonical(s.Headers)

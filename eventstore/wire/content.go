@@ -6,6 +6,8 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	jsonv2 "github.com/go-json-experiment/json"
+
 	"github.com/go-json-experiment/json/jsontext"
 )
 
@@ -54,7 +56,13 @@ func IsJSON(contentType string) bool {
 // drops white space around a value, and replaces bytes that are not UTF-8.
 func embeddable(payload []byte) bool {
 	return len(payload) > 0 && !isSpace(payload[0]) && !isSpace(payload[len(payload)-1]) &&
-		utf8.Valid(payload) && jsontext.Value(payload).IsValid(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+		Valid(payload)
 }
 
 func isSpace(c byte) bool { return c == ' ' || c == '\t' || c == '\r' || c == '\n' }
+
+// Valid reports whether a payload is JSON in UTF-8.
+func Valid(data []byte) bool { return utf8.Valid(data) && jsontext.Value(data).IsValid(Any) }
+
+// Any has the options for JSON that is passed on without changes.
+var Any = jsonv2.JoinOptions(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))

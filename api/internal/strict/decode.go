@@ -11,6 +11,7 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/literal"
+	"leat/eventstore/wire"
 )
 
 var (
@@ -69,12 +70,6 @@ func decode(data []byte, v any, with json.Options) (at jsontext.Pointer, err err
 	return "", err
 }
 
-// Valid reports whether a payload is JSON in UTF-8.
-func Valid(data []byte) bool { return utf8.Valid(data) && jsontext.Value(data).IsValid(Any) }
-
-// Any has the options for JSON that is passed on without changes.
-var Any = json.JoinOptions(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
-
 func raw(from *jsontext.Decoder, into *stdjson.RawMessage) error {
 	return json.UnmarshalDecode(from, (*jsontext.Value)(into), Any)
 }
@@ -88,3 +83,9 @@ func notNull[T any](from *jsontext.Decoder, _ *T) error {
 	}
 	return errors.ErrUnsupported // then the library reads the value itself
 }
+
+// Valid is wire.Valid.
+func Valid(data []byte) bool { return wire.Valid(data) }
+
+// Any is wire.Any.
+var Any = wire.Any

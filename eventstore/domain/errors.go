@@ -1,4 +1,4 @@
-package eventstore
+package domain
 
 import (
 	"fmt"
@@ -149,3 +149,10 @@ func (e *Error) Is(target error) bool {
 func NewError(code Code, format string, args ...any) *Error {
 	return &Error{Code: code, Message: fmt.Sprintf(format, args...), Index: -1}
 }
+
+// RetryFull is the RetryAfter of a queue that is full.
+const RetryFull = time.Second
+
+// FromDriver converts errors of the database driver to an *Error. Package eventstore sets it to FromPg when it is
+// linked, so that api.ProblemOf recognizes such errors without importing the driver.
+var FromDriver = func(err error) error { return err }

@@ -1,4 +1,4 @@
-package eventstore
+package domain
 
 import (
 	"fmt"
@@ -83,3 +83,6 @@ func parseNumber(s string) (int64, error) {
 	}
 	return n, nil
 }
+
+// Kind says what happened, in the past tense. Kinds are never renamed.
+type Kind string

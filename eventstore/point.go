@@ -1,0 +1,33 @@
+package eventstore
+
+import "time"
+
+// Point is a replication point.
+type Point struct {
+	Stream     string
+	Name       string
+	Next       StreamPosition // the first message that was not committed; in a group, the lowest of all partitions
+	Partitions []PointPartition
+	Paused     string // why its readers get no messages now; "": they get them
+	CreatedAt  time.Time
+	End        Offset        // offset of the next message that will be published
+	Lag        int64         // messages from Next on that are still in the stream
+	Age        time.Duration // age of the oldest of these messages; 0 if there are none
+	Members    []PointMember
+	Lost       int64 // messages from Next on that retention has removed
+}
+
+// PointPartition is the position of a point in one partition. A point without a group has
+// one partition.
+type PointPartition struct {
+	Partition   int
+	Next        Offset
+	CommittedAt time.Time
+	Member      string // name of the member that reads the partition now; "" if there is none
+}
+
+// PointMember is a consumer that reads with a point now.
+type PointMember struct {
+	Name   string
+	Broker string // the id of the broker that it is connected to
+}
