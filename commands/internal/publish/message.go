@@ -32,8 +32,8 @@ func (m *Message) weight() int { return len(m.Payload) + len(m.Headers) + len(m.
 
 // CheckMessage notes the errors of message i.
 func CheckMessage(m *Message, f *check.Faults, i int, ch core.Channel, now time.Time, maxPayload int) {
-	if len(m.Payload) > check.MaxPayload {
-		f.Add(eventstore.PayloadTooLarge, i, "payload", "is %d bytes, more than %d", len(m.Payload), check.MaxPayload)
+	if len(m.Payload) > maxPayload {
+		f.Add(eventstore.PayloadTooLarge, i, "payload", "is %d bytes, more than %d", len(m.Payload), maxPayload)
 	}
 	f.Key(i, "routingKey", m.RoutingKey)
 	f.Text(i, "contentType", m.ContentType, check.MaxLabel)
