@@ -70,12 +70,12 @@ type connection struct {
 	mu        sync.Mutex
 	blocked   int                             // how much work waits for the database
 	exclusive map[string]eventstore.ChannelID // queues that end with the connection
-	targets   map[string]string               // exchanges: their channels
+	targets   map[target]string               // their channels
 }
 
 func newConnection(s *Server, conn net.Conn) *connection {
 	c := &connection{
-		server: s, conn: conn, out: newOutput(conn), channels: map[uint16]*channel{}, targets: map[string]string{}, frameMax: mostFrame,
+		server: s, conn: conn, out: newOutput(conn), channels: map[uint16]*channel{}, targets: map[target]string{}, frameMax: mostFrame,
 		name: fmt.Sprintf("%v -> %v", conn.RemoteAddr(), conn.LocalAddr()), exclusive: map[string]eventstore.ChannelID{}, id: rand.Text(), release: func() {},
 	}
 	c.account = s.Budget.Account()
@@ -403,14 +403,6 @@ func (c *connection) can(capability string) bool {
 	capabilities, _ := c.properties.Get("capabilities").(codec.Table)
 	able, _ := capabilities.Get(capability).(bool)
 	return able
-}
-
-// allow returns a fault if the user lacks a right on a channel.
-func (c *connection) allow(need access.Right, channel string) error {
-	c.mu.Lock()
-	identity := c.identity
-	c.mu.Unlock()
-	return c.server.Access.Check(identity, need, channel)
 }
 
 // finish ends everything that the client has begun. Consumers may still write to a client that does not read.

@@ -405,7 +405,7 @@ func (ch *channel) cancel(m *codec.BasicCancel) error {
 		ch.mu.Unlock()
 		ch.retire()
 		c.leave()
-		if c.queue == ch.connection.prefix+ch.replies {
+		if ch.connection.queueName(c.queue) == ch.replies {
 			ch.replies, ch.last = "", lastContent{}
 		}
 	}

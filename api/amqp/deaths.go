@@ -2,7 +2,6 @@ package amqp
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"leat/api/amqp/internal/codec"
@@ -64,7 +63,7 @@ func (c *connection) deathOf(death codec.Table, queue, exchange string) codec.Ta
 	return codec.Table{
 		{Name: "count", Value: count},
 		{Name: "reason", Value: reason},
-		{Name: "queue", Value: strings.TrimPrefix(queue, c.prefix)},
+		{Name: "queue", Value: c.queueName(queue)},
 		{Name: "time", Value: codec.Timestamp(at.Unix())},
 		{Name: "exchange", Value: exchange},
 		{Name: "routing-keys", Value: death.Get("keys")},

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync"
 
-	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
 	"leat/eventstore"
@@ -218,7 +217,7 @@ func (c *connection) store(t target, group []*publishing) {
 func (c *connection) storeOnce(ctx context.Context, t target, group []*publishing) error {
 	channel, err := c.channelOf(ctx, t)
 	if err == nil {
-		err = c.allow(access.Publish, channel)
+		err = c.allowPublish(t, channel)
 	}
 	if err != nil {
 		return err
@@ -288,40 +287,13 @@ func (c *connection) missing(ctx context.Context, t target, left []*publishing) 
 		}
 		return eventstore.NewError(eventstore.Busy, "The exchange %s was declared again a moment ago.", t.exchange)
 	}
+	if c.forgetTarget(target{queue: t.queue}) {
+		return eventstore.NewError(eventstore.Busy, "The queue %s may have been declared again as another channel.", t.queue)
+	}
 	for _, p := range left {
 		p.done, p.unrouted = true, true
 	}
 	return nil
-}
-
-// channelOf returns the channel of a target.
-func (c *connection) channelOf(ctx context.Context, t target) (string, error) {
-	if t.exchange == "" {
-		return c.prefix + t.queue, nil
-	}
-	c.mu.Lock()
-	name := c.targets[t.exchange]
-	c.mu.Unlock()
-	if name != "" {
-		return name, nil
-	}
-	found, err := c.exchange(ctx, t.exchange)
-	if err != nil {
-		return "", err
-	}
-	if attributesOf(found.AMQP).Internal {
-		return "", refuse(accessRefused, "cannot publish to internal exchange '%s' in vhost '%s'", t.exchange, c.vhost)
-	}
-	c.mu.Lock()
-	c.targets[t.exchange] = found.Name
-	c.mu.Unlock()
-	return found.Name, nil
-}
-
-func (c *connection) forgetExchange(name string) {
-	c.mu.Lock()
-	delete(c.targets, name)
-	c.mu.Unlock()
 }
 
 // answer returns messages without a route, and confirms the others. One confirm stands for all messages of a channel, which

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"leat/commands"
+	"leat/commands/internal/catalog"
 	"leat/commands/internal/check"
 	"leat/eventstore/spec"
 )
@@ -37,19 +37,19 @@ func Queue(vhost string, arguments map[string]any) (channel spec.ChannelSpec, fa
 // Match translates the routing key and arguments of a binding to an exchange of this type.
 func Match(exchangeType, key string, arguments map[string]json.RawMessage) (m spec.Match, err error) {
 	switch exchangeType {
-	case commands.Direct:
-		return spec.Match{Type: commands.MatchExact, Pattern: &key}, nil
-	case commands.Topic:
-		return spec.Match{Type: commands.MatchTopic, Pattern: &key}, nil
-	case commands.Fanout:
-		return spec.Match{Type: commands.MatchAll}, nil
+	case catalog.Direct:
+		return spec.Match{Type: catalog.MatchExact, Pattern: &key}, nil
+	case catalog.Topic:
+		return spec.Match{Type: catalog.MatchTopic, Pattern: &key}, nil
+	case catalog.Fanout:
+		return spec.Match{Type: catalog.MatchAll}, nil
 	}
-	given := commands.AllHeaders
+	given := catalog.AllHeaders
 	if text := arguments["x-match"]; text != nil {
 		err = json.Unmarshal(text, &given)
 	}
 	mode, withX := strings.CutSuffix(given, "-with-x")
-	if err != nil || mode != commands.AllHeaders && mode != commands.AnyHeader {
+	if err != nil || mode != catalog.AllHeaders && mode != catalog.AnyHeader {
 		return m, fmt.Errorf("invalid x-match field value %s; expected all, any, all-with-x or any-with-x", arguments["x-match"])
 	}
 	wanted := map[string]json.RawMessage{}
@@ -59,7 +59,7 @@ func Match(exchangeType, key string, arguments map[string]json.RawMessage) (m sp
 		}
 	}
 	headers, err := json.Marshal(wanted)
-	return spec.Match{Type: commands.MatchHeaders, Mode: mode, Headers: headers}, err
+	return spec.Match{Type: catalog.MatchHeaders, Mode: mode, Headers: headers}, err
 }
 
 // ParseAge reads an age as RabbitMQ writes it: 7D, for example.
@@ -127,7 +127,7 @@ func (s *settings) queue(vhost string) (c spec.ChannelSpec, fallback string) {
 	kind := *cmp.Or(s.text("x-queue-type"), new("classic"))
 	switch kind {
 	case "stream":
-		c.Kind, c.Policy.Retention = commands.Stream, s.retention()
+		c.Kind, c.Policy.Retention = catalog.Stream, s.retention()
 		return c, ""
 	case "classic", "quorum":
 	default:
@@ -148,7 +148,7 @@ func (s *settings) policy(p *spec.PolicyPatch, kind string) {
 		p.MaxDeliveries = new(21)
 	}
 	p.MaxPriority = new(0)
-	if most := s.number("x-max-priority", 1, 255); most != nil {
+	if most := s.number("x-max-priority", 0, 255); most != nil {
 		p.MaxPriority = new(min(int(*most), check.MaxPriority))
 	}
 	p.MessageTTL = s.milliseconds("x-message-ttl", 0)
@@ -156,12 +156,12 @@ func (s *settings) policy(p *spec.PolicyPatch, kind string) {
 	p.DeadLetterRetention = new(deadLetterRetention)
 	p.Limit.Messages, p.Limit.Bytes = s.number("x-max-length", 0, 1<<53), s.number("x-max-length-bytes", 0, 1<<53)
 	if p.Limit.Messages != nil || p.Limit.Bytes != nil {
-		p.Limit.Overflow = new(commands.DropOldest)
+		p.Limit.Overflow = new("dropOldest")
 	}
 	switch overflow := s.text("x-overflow"); {
 	case overflow == nil || *overflow == "drop-head":
 	case *overflow == "reject-publish":
-		p.Limit.Overflow = new(commands.Reject)
+		p.Limit.Overflow = new("reject")
 	default:
 		s.fail("x-overflow", "must be drop-head or reject-publish")
 	}
