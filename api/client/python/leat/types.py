@@ -336,7 +336,7 @@ class Database(TypedDict):
 class DeadLetterGroup(TypedDict):
     channel: str
     detail: NotRequired[str]
-    """reason that the last consumer gave"""
+    """reason that the last consumer gave; if the reasons differ in their ids, each id is a *"""
     errorClass: NotRequired[str]
     """error class that the last consumer gave"""
     firstAt: str
@@ -368,7 +368,7 @@ class DeadLetterPage(TypedDict):
 
 class DeadLettersFilter(TypedDict):
     detail: NotRequired[str]
-    """reason that the last consumer gave; \"\": it gave none"""
+    """reason that the last consumer gave, or the detail of a group; \"\": it gave none"""
     diedAfter: NotRequired[str]
     """dead letters that died at this time or later"""
     diedBefore: NotRequired[str]
@@ -951,7 +951,7 @@ class NackRequest(TypedDict):
 class Permission(TypedDict):
     channels: str
     """pattern of channel names: words with dots between them, where * is one word and # is any number of words"""
-    rights: list[str]
+    rights: list[Literal["configure", "publish", "consume", "recover", "read"]]
     """some of configure, publish, consume, recover and read"""
 
 
@@ -1496,6 +1496,26 @@ class RetryPatch(TypedDict):
     """longest delay before a retry; default 30s"""
     strategy: NotRequired[Literal["exponential", "fixed"]]
     """exponential doubles the delay after each attempt, fixed keeps it; default exponential"""
+
+
+class Revision(TypedDict):
+    action: Literal["create", "change", "delete", "apply"]
+    """apply follows the changes that a configuration made"""
+    actor: NotRequired[str]
+    at: str
+    kind: Literal["channel", "link", "relay", "mirror", "schedule", "user", "token", "config"]
+    name: str
+    """of a link: its channels and its match; of a configuration: the start of its digest"""
+    position: int
+    """of its event"""
+    settings: NotRequired[list[SettingChange]]
+    """settings that changed; from is absent for a new object, and if the log no longer has the previous state"""
+
+
+class RevisionPage(TypedDict):
+    nextCursor: NotRequired[str]
+    """absent on the last page"""
+    revisions: list[Revision]
 
 
 class Schedule(TypedDict):
