@@ -57,7 +57,7 @@ var homes = map[string][]string{
 	"github.com/rabbitmq/":                   {},
 	"pgregory.net/rapid":                     {},
 	"github.com/santhosh-tekuri/jsonschema/": {},
-	"testing":                                {"migrations/dbtest"},
+	"testing":                                {"migrations/dbtest", "migrations/fuzztest"},
 }
 
 // goPackage is what go list says of a package.

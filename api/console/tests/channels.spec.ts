@@ -66,5 +66,4 @@ test('the history of a channel tells who changed what', async ({ page, broker })
     /Created channel.*Max deliveries: 3/,
   ])
   await expectAccessible(page)
-  await page.screenshot({ path: '/tmp/layout-history.png' })
 })
