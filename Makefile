@@ -109,6 +109,10 @@ torture: postgres ## load brokers, break everything at random, check every answe
 test-full: wal2json ## run all tests in full, with long random runs, which takes most of an hour
 	go test -vet=off -short=false -count=1 -p=1 -timeout=1h $(PARALLEL) $(RACE) $(TESTFLAGS) $(PKG)
 
+.PHONY: test-hostile
+test-hostile: wal2json ## run the guarantee tests on databases with unusual settings and a publication for all tables
+	LEAT_TEST_HOSTILE=1 go test -vet=off -run 'G[1-9]' $(PARALLEL) $(RACE) $(TESTFLAGS) $(PKG)
+
 .PHONY: faults
 faults: wal2json ## plant faults, one at a time, and show that make test finds each
 	.ci/faults $(FAULTS)

@@ -202,7 +202,7 @@ func (c *committer) flush(batch []*commit) error {
 		switch v.Code {
 		case eventstore.Busy:
 			busy = append(busy, one)
-			one.pause = min(max(2*one.pause, busyAgain), busyRarely)
+			one.pause = supervise.Backoff{Min: busyAgain, Max: busyRarely}.Next(one.pause)
 			pause = min(pause, one.pause)
 			continue
 		case "":

@@ -15,6 +15,7 @@ import (
 	"leat/api"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 	"leat/queries"
 )
 
@@ -45,6 +46,7 @@ type Guard struct {
 	looking sync.Mutex // held while the state is read; protects the next two fields
 	looked  time.Time  // when the last look began
 	failed  error      // of the last look
+	task    supervise.Task
 
 	issuer     *issuer // nil: none
 	passwords  passwords
@@ -76,6 +78,7 @@ func New(config Config) *Guard {
 		config.Logger = slog.Default()
 	}
 	g := &Guard{
+		task:   supervise.Task{Name: "users and tokens", Logger: config.Logger},
 		config: config, began: time.Now(), passwords: newPasswords(), holds: map[*hold]struct{}{},
 		denials: make(chan commands.Denial, 100), denied: newLimiter(5, 10*time.Second), deniedEver: newLimiter(20, time.Second),
 	}
@@ -104,8 +107,8 @@ func (g *Guard) Refresh(ctx context.Context) error {
 func (g *Guard) refresh(ctx context.Context) error {
 	g.looked = time.Now()
 	err := g.read(ctx)
-	if err != nil && g.failed == nil && !errors.Is(ctx.Err(), context.Canceled) {
-		g.config.Logger.WarnContext(ctx, "users and tokens may be out of date", "error", err)
+	if !errors.Is(ctx.Err(), context.Canceled) {
+		g.task.Report(err)
 	}
 	g.failed = err
 	return err
