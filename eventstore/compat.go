@@ -7,6 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"leat/eventstore/pgsession"
 )
 
 // Replay is the former name of Republish.
@@ -88,3 +90,9 @@ func (s *Sealer) Run(ctx context.Context) error {
 		return s.Store.SealAll(ctx, s.Interval)
 	})
 }
+
+// Survive is [pgsession.Survive].
+func Survive(config *pgconn.Config) { pgsession.Survive(config) }
+
+// Writable is [pgsession.Writable].
+func Writable(config *pgconn.Config) { pgsession.Writable(config) }

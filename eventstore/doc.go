@@ -171,5 +171,5 @@
 // sqlstate.go, locks.sql, append.sql, stream.sql, streams.sql, times.sql, store.go, holder.go,
 // notifier.go, notifier.sql, head.go, tasks.go, partitions.go, exclusive.go, gaps.go, gaps.sql,
 // restore.go, restore.sql, erase.sql, erase.go, chain.go, canonical.go, seal.go, verify.go, retention.go,
-// retention.sql, archive.go, replica.go, recovery.go.
+// retention.sql, archive.go, replica.go. Connections are in pgsession, retries in supervise.
 package eventstore

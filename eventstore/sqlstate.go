@@ -13,6 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/puddle/v2"
+
+	"leat/eventstore/pgsession"
 )
 
 // RetryAfter of temporary errors.
@@ -199,7 +201,7 @@ func Unreachable(err error) bool {
 		case "25006", "57014", "57P01", "57P02", "57P03", "57P04", "57P05": // read-only, cancelled, shutdown, crash, starting up, ...
 			return true
 		default:
-			return strings.HasPrefix(pg.Code, "08") || strings.HasPrefix(pg.Code, "53") || pg.Code == "58030" || recovering(pg)
+			return strings.HasPrefix(pg.Code, "08") || strings.HasPrefix(pg.Code, "53") || pg.Code == "58030" || pgsession.Recovering(pg)
 		}
 	}
 	if _, ok := errors.AsType[net.Error](err); ok {

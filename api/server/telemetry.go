@@ -4,11 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"os"
 	"strconv"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -20,6 +19,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace"
 
 	"leat/commands"
+	"leat/eventstore/supervise"
 )
 
 // telemetryWithin bounds the time to export the last spans and metrics at a stop.
@@ -60,7 +60,7 @@ func newTelemetry(ctx context.Context, config Config) (*telemetry, error) {
 		if err != nil {
 			return nil, fmt.Errorf("export metrics: %w", err)
 		}
-		reader := metric.NewPeriodicReader(&loggedMetrics{exporter, exportLog{logger: config.Logger, signal: "metrics"}},
+		reader := metric.NewPeriodicReader(&loggedMetrics{exporter, exportLog{task: supervise.Task{Name: "OTLP metrics", Logger: config.Logger}}},
 			metric.WithProducer(bridge.NewMetricProducer(bridge.WithGatherer(t.metrics))))
 		t.stops = append(t.stops, metric.NewMeterProvider(metric.WithResource(about), metric.WithReader(reader)).Shutdown)
 	}
@@ -77,7 +77,7 @@ func (t *telemetry) exportTraces(ctx context.Context, env otelEnv, about *resour
 		if err != nil {
 			return err
 		}
-		options = append(options, trace.WithBatcher(&loggedSpans{exporter, exportLog{logger: env.logger, signal: "traces"}}))
+		options = append(options, trace.WithBatcher(&loggedSpans{exporter, exportLog{task: supervise.Task{Name: "OTLP traces", Logger: env.logger}}}))
 	}
 	provider := trace.NewTracerProvider(options...)
 	t.stops = append(t.stops, provider.Shutdown)
@@ -106,9 +106,8 @@ func (t *telemetry) stop(ctx context.Context) {
 
 // exportLog logs when the export of a signal begins to fail, and when it works again.
 type exportLog struct {
-	logger  *slog.Logger
-	signal  string
-	failing atomic.Bool
+	mu   sync.Mutex
+	task supervise.Task
 }
 
 // note returns no error, because OpenTelemetry would write it to standard error.
@@ -116,12 +115,9 @@ func (l *exportLog) note(err error) error {
 	if errors.Is(err, context.Canceled) {
 		return nil // the broker stops, and exports once more
 	}
-	switch failed := l.failing.Swap(err != nil); {
-	case err != nil && !failed:
-		l.logger.Warn("the export by OTLP fails: "+l.signal+" are lost until it works", "error", err)
-	case err == nil && failed:
-		l.logger.Info(l.signal + " are exported again")
-	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.task.Report(err)
 	return nil
 }
 

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	collected "go.opentelemetry.io/proto/otlp/collector/metrics/v1"
@@ -90,15 +91,15 @@ func TestMetricsAreExported(t *testing.T) {
 	t.Setenv("OTEL_METRIC_EXPORT_INTERVAL", "100")
 	_, database := dbtest.NewURL(t)
 	broker := serveProcess(t, "--database-url", database)
-	broker.awaitLine("the export by OTLP fails: metrics are lost until it works")
+	require.Eventually(t, func() bool { return strings.Contains(broker.text(), `"task":"OTLP metrics","error"`) }, patience, 20*time.Millisecond)
 	collector.refuses.Store(false)
-	broker.awaitLine("metrics are exported again")
+	require.Eventually(t, func() bool { return strings.Contains(broker.text(), `works again","task":"OTLP metrics"`) }, patience, 20*time.Millisecond)
 	broker.leat("channel", "declare", "q")
 	broker.leat("publish", "q", "1")
 	scraped := string(broker.get("/metrics"))
 	require.Equal(t, exitOK, broker.stop(syscall.SIGTERM))
 	require.Empty(t, collector.got("/v1/traces"))
-	require.Equal(t, 1, strings.Count(broker.text(), "are lost until it works"))
+	require.Equal(t, 1, strings.Count(broker.text(), `"task":"OTLP metrics","error"`))
 
 	all := collector.got("/v1/metrics")
 	var last collected.ExportMetricsServiceRequest

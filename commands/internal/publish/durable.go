@@ -115,7 +115,7 @@ func (b *Broker) AppendDurable(ctx context.Context, a DurableAppend) (s DurableS
 		return s, err
 	}
 	defer leave()
-	deadline, delay := time.Now().Add(b.wait), minHeldDelay
+	deadline, delay := time.Now().Add(b.wait), heldBackoff.Min
 	for {
 		s, err = b.tryDurable(ctx, &a)
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Now().After(deadline) {
@@ -124,7 +124,7 @@ func (b *Broker) AppendDurable(ctx context.Context, a DurableAppend) (s DurableS
 		if err := b.env.Pause(ctx, delay); err != nil {
 			return s, err
 		}
-		delay = min(2*delay, maxHeldDelay)
+		delay = heldBackoff.Next(delay)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"leat/commands/internal/check"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/supervise"
 )
 
 // PublishRequest is a batch of messages for one channel.
@@ -170,16 +171,13 @@ func (b *Broker) checkBatch(req PublishRequest) error {
 }
 
 // Delays between two tries while another transaction holds a key, a stream or a dedupId.
-const (
-	minHeldDelay = 5 * time.Millisecond
-	maxHeldDelay = 100 * time.Millisecond
-)
+var heldBackoff = supervise.Backoff{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 
 // publish sends the pending messages until each of them has an outcome.
 func (b *Broker) publish(ctx context.Context, p *submission) (PublishResult, error) {
 	var (
 		deadline  = time.Now().Add(b.wait)
-		delay     = minHeldDelay
+		delay     = heldBackoff.Min
 		refreshed = false
 		held      = false
 	)
@@ -222,7 +220,7 @@ func (b *Broker) publish(ctx context.Context, p *submission) (PublishResult, err
 		if err := b.env.Pause(ctx, delay); err != nil {
 			return p.fail(err)
 		}
-		delay = min(2*delay, maxHeldDelay)
+		delay = heldBackoff.Next(delay)
 	}
 	return p.result()
 }
