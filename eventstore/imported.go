@@ -14,6 +14,7 @@ import (
 type ImportedLog struct {
 	Begin, End ChainPoint // as the manifest has them
 	Format1End Position   // seals up to here have the form of format 1; 0: none
+	SealEnds   []Position // of the seals before End whose events the archive lacks, if it states them
 	// Guessed lists the channels whose ids the archive does not state, by position.
 	Guessed []GuessedChannel
 	// Progress gets the position up to which the log is verified.
@@ -72,13 +73,21 @@ func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail Seal) error 
 	if err != nil {
 		return err
 	}
-	var seals []Seal
-	for last := (Seal{To: tail.From - 1, Digest: tail.Previous}); last.To < tail.To; {
-		last = Seal{From: last.To + 1, Previous: last.Digest, Algorithm: sealAlgorithm}
-		if err := cover(&last, logRows(ctx, tx), erased, tail.Position <= l.Format1End, tail.To); err != nil {
+	format1 := tail.Position <= l.Format1End
+	seals, err := resealRange(tail, l.SealEnds, logRows(ctx, tx), erased, format1)
+	if err != nil {
+		return err
+	}
+	if len(seals) == 1 && seals[0].Digest != tail.Digest {
+		s := sealSearch{seal: tail, format1: format1, budget: searchBudget}
+		if err := s.load(ctx, tx); err != nil {
 			return err
 		}
-		seals = append(seals, last)
+		if s.split(1, tail.To) || s.split(2, tail.To) {
+			if seals, err = resealRange(tail, s.ends, s.renumbered, erased, format1); err != nil {
+				return err
+			}
+		}
 	}
 	for i, seal := range seals {
 		data, err := json.Marshal(seal)
@@ -90,4 +99,19 @@ func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail Seal) error 
 		}
 	}
 	return nil
+}
+
+// resealRange computes the seals of whole's range. They end at ends, and where they are full.
+func resealRange(whole Seal, ends []Position, rows rowSource, erased erasures, format1 bool) (seals []Seal, err error) {
+	last := Seal{To: whole.From - 1, Digest: whole.Previous}
+	for _, end := range append(slices.Clip(ends), whole.To) {
+		for last.To < min(end, whole.To) {
+			last = Seal{From: last.To + 1, Previous: last.Digest, Algorithm: sealAlgorithm}
+			if err := cover(&last, rows, erased, format1, end); err != nil {
+				return nil, err
+			}
+			seals = append(seals, last)
+		}
+	}
+	return seals, nil
 }

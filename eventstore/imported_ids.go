@@ -13,7 +13,8 @@ import (
 
 // Archives of formats 1 and 2 name channels, but seals and policies refer to their ids. The ids are
 // consecutive, except where a rollback or a crash skipped some. Such gaps are found by trying
-// them until the events have the sealed digest.
+// them until the events have the sealed digest. So are the ends of the last seals, which
+// these archives do not state either.
 
 // GuessedChannel is a channel that was imported with the next free id.
 type GuessedChannel struct {
@@ -26,10 +27,10 @@ type GuessedChannel struct {
 var widestGaps = []ChannelID{0, 256, 40, 8}
 
 // searchBudget bounds the bytes that are digested for one seal.
-const searchBudget = 4 << 30
+const searchBudget = 2 << 30
 
-// idSearch finds the ids of the guessed channels, seal by seal.
-type idSearch struct {
+// sealSearch finds the ids of the guessed channels, seal by seal.
+type sealSearch struct {
 	guessed []GuessedChannel
 	ids     map[ChannelID]ChannelID // the id to try for each guess
 
@@ -37,6 +38,7 @@ type idSearch struct {
 	format1 bool
 	rows    [][][]byte // of the seal
 	erased  erasures
+	ends    []Position // where to divide its range into several seals
 	budget  int64
 }
 
@@ -56,7 +58,7 @@ where e.channel_id = m.guess`
 
 // correctIDs stops at the first seal that it cannot match. The verification then reports that seal.
 func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) error {
-	s := idSearch{guessed: l.Guessed, ids: map[ChannelID]ChannelID{}}
+	s := sealSearch{guessed: l.Guessed, ids: map[ChannelID]ChannelID{}}
 	for _, g := range l.Guessed {
 		s.ids[g.ID] = g.ID
 	}
@@ -92,7 +94,7 @@ func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) erro
 	return err
 }
 
-func (s *idSearch) load(ctx context.Context, tx pgx.Tx) (err error) {
+func (s *sealSearch) load(ctx context.Context, tx pgx.Tx) (err error) {
 	if s.erased, err = readErasures(ctx, tx, s.seal.From-1, s.seal.To); err != nil {
 		return err
 	}
@@ -108,7 +110,7 @@ func (s *idSearch) load(ctx context.Context, tx pgx.Tx) (err error) {
 }
 
 // try places gaps before channels of guessed[first:end], and keeps them if the seal then matches.
-func (s *idSearch) try(first, end, gaps int, widest ChannelID) bool {
+func (s *sealSearch) try(first, end, gaps int, widest ChannelID) bool {
 	if gaps == 0 {
 		return s.matches()
 	}
@@ -125,32 +127,53 @@ func (s *idSearch) try(first, end, gaps int, widest ChannelID) bool {
 }
 
 // shift moves the id of a channel, and of those that were numbered on from it.
-func (s *idSearch) shift(first int, by ChannelID) {
+func (s *sealSearch) shift(first int, by ChannelID) {
 	for i := first; i < len(s.guessed) && (i == first || s.guessed[i].ID == s.guessed[i-1].ID+1); i++ {
 		s.ids[s.guessed[i].ID] += by
 	}
 }
 
-func (s *idSearch) matches() bool {
-	rest := s.rows
+// split places more ends before a position, and keeps them if the last seal then matches.
+func (s *sealSearch) split(more int, before Position) bool {
+	if more == 0 {
+		return s.matches()
+	}
+	for end := before - 1; end >= max(s.seal.From, before-sealEvents) && s.budget > 0; end-- {
+		if s.ends = slices.Insert(s.ends, 0, end); s.split(more-1, end) {
+			return true
+		}
+		s.ends = s.ends[1:]
+	}
+	return false
+}
+
+func (s *sealSearch) matches() bool {
+	const overhead = 4 << 10 // of a trial, in bytes that take as long to digest
+	seals, err := resealRange(s.seal, s.ends, s.renumbered, s.erased, s.format1)
+	var last Seal
+	for _, last = range seals {
+		s.budget -= last.Bytes + overhead
+	}
+	// An erasure changes the size that the digest covers, but not the blocks.
+	return err == nil && (last.Digest == s.seal.Digest || slices.Equal(last.Blocks, s.seal.Blocks))
+}
+
+// renumbered is a rowSource for the loaded rows, with the ids that are being tried.
+func (s *sealSearch) renumbered(after, to Position, limit int, visit func([][]byte) error) error {
+	index := func(after Position) int {
+		return sort.Search(len(s.rows), func(i int) bool { return Position(binary.BigEndian.Uint64(s.rows[i][positionColumn])) > after })
+	}
 	var row [columnCount][]byte
 	var channel [4]byte
-	renumbered := func(_, _ Position, limit int, visit func([][]byte) error) error {
-		for ; limit > 0 && len(rest) > 0; limit, rest = limit-1, rest[1:] {
-			if copy(row[:], rest[0]); row[channelColumn] != nil {
-				if id, guessed := s.ids[ChannelID(binary.BigEndian.Uint32(row[channelColumn]))]; guessed {
-					row[channelColumn] = binary.BigEndian.AppendUint32(channel[:0], uint32(id))
-				}
-			}
-			if err := visit(row[:]); err != nil {
-				return err
+	for _, loaded := range s.rows[index(after):min(index(to), index(after)+limit)] {
+		if copy(row[:], loaded); row[channelColumn] != nil {
+			if id, guessed := s.ids[ChannelID(binary.BigEndian.Uint32(row[channelColumn]))]; guessed {
+				row[channelColumn] = binary.BigEndian.AppendUint32(channel[:0], uint32(id))
 			}
 		}
-		return nil
+		if err := visit(row[:]); err != nil {
+			return err
+		}
 	}
-	trial := Seal{From: s.seal.From, Previous: s.seal.Previous, Algorithm: sealAlgorithm}
-	err := cover(&trial, renumbered, s.erased, s.format1, s.seal.To)
-	s.budget -= trial.Bytes + 1
-	// An erasure changes the size that the digest covers, but not the blocks.
-	return err == nil && (trial.Digest == s.seal.Digest || slices.Equal(trial.Blocks, s.seal.Blocks))
+	return nil
 }

@@ -58,8 +58,8 @@ func (s logSource) Note(ctx context.Context, r eventstore.ArchivedRange) error {
 	return failure(s.NoteArchive(ctx, "", r))
 }
 
-func (logSource) Erasures(context.Context, eventstore.Position) iter.Seq2[wire.Event, error] {
-	return func(func(wire.Event, error) bool) {} // each archive is new
+func (logSource) Events(context.Context, eventstore.Kind, eventstore.Position) iter.Seq2[wire.Event, error] {
+	return func(func(wire.Event, error) bool) {} // nothing is erased, and no seal lags
 }
 
 func (s logSource) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position) error {

@@ -56,8 +56,8 @@ func (s archiveSource) Transactions(ctx context.Context, from, to eventstore.Pos
 	return got.Spans, err
 }
 
-func (s archiveSource) Erasures(ctx context.Context, from eventstore.Position) iter.Seq2[api.Event, error] {
-	return s.broker.StreamEvents(ctx, client.EventsFilter{From: from, Kinds: []eventstore.Kind{eventstore.MessageErased}})
+func (s archiveSource) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {
+	return s.broker.StreamEvents(ctx, client.EventsFilter{From: from, Kinds: []eventstore.Kind{kind}})
 }
 
 func (s archiveSource) Note(ctx context.Context, r eventstore.ArchivedRange) error {

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/klauspost/compress/zstd"
 	"github.com/stretchr/testify/require"
 
@@ -162,11 +163,46 @@ func TestRestoreVerifiesTheArchive(t *testing.T) {
 	require.Contains(t, restoreExits(t, exitFailed, dir, "--database-url", url), m.Files[0].Name)
 
 	m.Files[0].Size, m.Files[0].SHA256 = int64(len(changed)), sha256.Sum256(changed)
-	manifest, err := json.Marshal(m)
-	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "manifest.json"), manifest, 0o600))
+	saveManifest(t, dir, m)
 	require.Contains(t, restoreExits(t, exitFailed, dir, "--database-url", url), "do not match their seal")
 	require.Contains(t, restoreExits(t, exitOK, dir, "--database-url", url, "--reseal"), "seals from there on were dropped")
+}
+
+func saveManifest(t *testing.T, dir string, m archive.Manifest) {
+	t.Helper()
+	text, err := json.Marshal(m)
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "manifest.json"), text, 0o600))
+}
+
+// Open transactions keep a seal from covering the event of the one before, so an archive of a busy
+// broker lacks several seals.
+func TestRestoreWithLaggingSeals(t *testing.T) {
+	t.Parallel()
+	pool, url := dbtest.NewURL(t)
+	broker, dir := serveProcess(t, "--database-url", url), t.TempDir()
+	broker.leat("channel", "declare", "jobs")
+	var open []pgx.Tx
+	for range 2 {
+		tx, err := pool.Begin(t.Context())
+		require.NoError(t, err)
+		defer func() { _ = tx.Rollback(t.Context()) }()
+		_, err = tx.Exec(t.Context(), `set local idle_in_transaction_session_timeout = 0; select leat.publish('jobs', '1')`)
+		require.NoError(t, err)
+		open = append(open, tx)
+	}
+	broker.leat("log", "seal")
+	require.NoError(t, open[0].Commit(t.Context()))
+	broker.leat("log", "seal")
+	require.NoError(t, open[1].Rollback(t.Context()))
+	m := value[archive.Manifest](broker, "archive", "--to", dir)
+	require.Len(t, m.Files[0].SealEnds, 1)
+	restoreArchive(t, dir)
+
+	m.Files[0].SealEnds = nil // as earlier releases wrote it
+	saveManifest(t, dir, m)
+	restored, _ := restoreArchive(t, dir)
+	verifyRestored(t, restored, "--expect", m.Files[0].Digest.String())
 }
 
 // dropBeginning fills a database, and lets retention drop all declarations. serve starts a broker on it.

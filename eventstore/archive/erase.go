@@ -52,7 +52,7 @@ func (m *Manifest) erase(ctx context.Context, from Source, dir string, since eve
 			return err
 		}
 	}
-	for e, err := range from.Erasures(ctx, max(since, m.Erased)+1) {
+	for e, err := range from.Events(ctx, eventstore.MessageErased, max(since, m.Erased)+1) {
 		if err != nil {
 			return fmt.Errorf("ask which messages were erased: %w", err)
 		}

@@ -45,6 +45,8 @@ type File struct {
 	// The positions after which a transaction continues, as a PostgreSQL multirange. A restore
 	// does not end there. Empty if the broker could not tell.
 	Transactions string `json:"transactions,omitempty"`
+	// Where the other seals end whose events come after the file. A restore computes them again.
+	SealEnds []eventstore.Position `json:"sealEnds,omitempty"`
 }
 
 // cursor returns the point of the chain after the file.

@@ -74,6 +74,7 @@ func (r *Restore) faults(ctx context.Context, tx pgx.Tx) ([]eventstore.ChainFaul
 	begin, end := r.result.From-1, r.manifest.end()
 	current := eventstore.ImportedLog{
 		Begin: eventstore.ChainPoint{To: begin, Digest: r.manifest.Files[0].Previous}, End: end, Guessed: r.guessed,
+		SealEnds: r.manifest.Files[len(r.manifest.Files)-1].SealEnds,
 		Progress: func(to eventstore.Position) { r.config.Progress("verifying", int64(to-begin), int64(end.To-begin)) },
 	}
 	format1 := current

@@ -38,7 +38,7 @@ func (l log) Verify(_ context.Context, after eventstore.ChainPoint) (eventstore.
 	}, nil
 }
 
-func (l log) Erasures(context.Context, eventstore.Position) iter.Seq2[wire.Event, error] {
+func (l log) Events(context.Context, eventstore.Kind, eventstore.Position) iter.Seq2[wire.Event, error] {
 	return func(func(wire.Event, error) bool) {} // nothing was erased
 }
 

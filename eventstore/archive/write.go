@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -25,8 +26,8 @@ type Source interface {
 	Copy(ctx context.Context, w io.Writer, from, to eventstore.Position) error
 	// Transactions is eventstore.Store.Transactions, or nil if the broker is too old for it.
 	Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error)
-	// Erasures yields the message.erased events from a position on.
-	Erasures(ctx context.Context, from eventstore.Position) iter.Seq2[wire.Event, error]
+	// Events yields the events of a kind from a position on.
+	Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[wire.Event, error]
 	// Note is eventstore.Store.NoteArchive.
 	Note(ctx context.Context, r eventstore.ArchivedRange) error
 }
@@ -134,8 +135,25 @@ func writeFile(ctx context.Context, from Source, dir string, format Format, page
 		}
 		f.Transactions = "{" + strings.Join(ranges, ",") + "}"
 	}
+	if f.SealEnds, err = sealEnds(ctx, from, &f); err != nil {
+		return f, err
+	}
 	err = f.pack(dir, page.Events, func(w io.Writer) error { return from.Copy(ctx, w, f.From, f.To) })
 	return f, err
+}
+
+func sealEnds(ctx context.Context, from Source, f *File) (ends []eventstore.Position, err error) {
+	for e, err := range from.Events(ctx, eventstore.LogSealed, f.To+1) {
+		if err != nil || e.Position >= f.Seal {
+			return ends, err
+		}
+		var seal eventstore.Seal
+		if err := json.Unmarshal(e.Data, &seal); err != nil {
+			return nil, err
+		}
+		ends = append(ends, seal.To)
+	}
+	return ends, nil
 }
 
 // pack writes the file. lines must write this number of events, each on a line.
