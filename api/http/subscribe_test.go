@@ -151,7 +151,7 @@ func TestSubscribeSSE(t *testing.T) {
 	l.block()
 	require.Regexp(t, `^id: 7:2\n`, l.block())
 	s.stream.Assign(eventstore.Lease{Partition: 1, Generation: 17})
-	require.Equal(t, "event: assigned\ndata: {\"type\":\"assigned\",\"leases\":[\"1:17\"]}\n", l.block())
+	require.Equal(t, "event: assigned\ndata: {\"type\":\"assigned\",\"leases\":[\"1:17\"],\"partitions\":[1]}\n", l.block())
 
 	// With a filter, heartbeats contain the position.
 	filtered := s.open("/v1/streams/s/subscribe?key=a.%23", "text/event-stream")

@@ -193,6 +193,9 @@ func (u *Subscription) take() (batch eventstore.StreamBatch, ready bool, changed
 		batch.Messages = append(batch.Messages, u.s.messages[u.next])
 	}
 	batch.Assigned, batch.Held, u.assigned = u.assigned, u.leases, false
+	for _, lease := range batch.Held {
+		batch.Partitions = append(batch.Partitions, lease.Partition)
+	}
 	batch.Next = eventstore.StreamPosition{Epoch: u.s.epoch, Offset: u.next}
 	batch.End = end
 	return batch, len(batch.Messages) > 0 || batch.Assigned, u.s.changed
