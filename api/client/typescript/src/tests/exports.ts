@@ -56,7 +56,7 @@ function callable(before: ts.Type, after: ts.Type): boolean {
 }
 
 function* breaks(name: string, before: ts.Type, after: ts.Type): Generator<string> {
-  const isInput = name.endsWith('Options') || before.isUnion()
+  const isInput = name.endsWith('Options') || (before.isUnion() && before.types.every((type) => type.isLiteral()))
   if (!callable(before, after) || (isInput && !checker.isTypeAssignableTo(before, after))) yield `${name}: changed`
   for (const member of before.getProperties().filter(isPublic)) {
     const successor = after.getProperty(member.name)
