@@ -44,6 +44,7 @@ const ballast = 32 << 20
 func Run(ctx context.Context, config Config) error {
 	if debug.SetMemoryLimit(-1) == math.MaxInt64 { // GOMEMLIMIT would count the ballast
 		defer runtime.KeepAlive(make([]byte, ballast))
+		debug.SetMemoryLimit(heapLimit(os.DirFS("/")))
 	}
 	config = config.withDefaults()
 	if err := config.Issuer.Check(); err != nil {
