@@ -71,7 +71,9 @@ func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec Relay
 
 // DeleteRelay deletes a relay and its position. The table and the channel stay as they are.
 func (d Declarations) DeleteRelay(ctx context.Context, actor, name string) error {
-	_, err := d.Change(ctx, actor, existing{op: "delete_relay", name: name, missing: eventstore.RelayNotFound})
+	var f check.Faults
+	f.Name("name", name)
+	_, err := d.change(ctx, &f, actor, existing{op: "delete_relay", name: name, missing: eventstore.RelayNotFound})
 	return err
 }
 
