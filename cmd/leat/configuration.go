@@ -1,8 +1,10 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -237,6 +239,9 @@ func configImportCommand(c *cli) *cobra.Command {
 				convert = sintropy.Convert
 			}
 			made, notes, err := convert(data)
+			if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
+				return fmt.Errorf("line %d is not JSON: %w", 1+bytes.Count(data[:syntax.Offset], []byte("\n")), syntax)
+			}
 			if err != nil {
 				return err
 			}

@@ -24,8 +24,8 @@ var spellings = json.JoinUnmarshalers(
 
 // fileSpellings apply to files, where the field decides the type of a scalar, not its quotes.
 var fileSpellings = json.JoinUnmarshalers(
-	spelled(`"`, "", literal.Int),
-	spelled(`"`, "", func(text string) (int, error) { n, err := literal.Int(text); return int(n), err }),
+	spelled(`"0`, "", whole[int64]),
+	spelled(`"0`, "", whole[int]),
 	spelled(`"`, "", literal.Float),
 	spelled(`"0`, "", literal.Bool),
 	spelled("0", "", func(text string) (spec.Duration, error) {
@@ -40,6 +40,12 @@ var fileSpellings = json.JoinUnmarshalers(
 )
 
 func reason(text string) (string, error) { return literal.Reason(text), nil }
+
+// whole also accepts 12.0, as templates write integers. 12.000 could be twelve thousand.
+func whole[T int | int64](text string) (T, error) {
+	n, err := literal.Int(strings.TrimSuffix(text, ".0"))
+	return T(n), err
+}
 
 // ruleError is an error whose text is ready for the user.
 type ruleError struct{ error }
