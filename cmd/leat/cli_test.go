@@ -76,7 +76,7 @@ func TestWrongUsage(t *testing.T) {
 		{"consume q --concurrency 2", exitUsage, "--exec"},
 		{"consume q --prefetch 1001", exitUsage, "1 to 1000"},
 		{"consume q --url http://127.0.0.1:1", exitFailed, "no broker answers"},
-		{"bench drain", exitUsage, `unknown command "drain" for "leat bench"`},
+		{"bench flood", exitUsage, "flood"},
 		{"bench publish orders", exitUsage, `does not take "orders"`},
 		{"bench publish --workers 0", exitUsage, "1 to 256"},
 		{"bench publish --batch 1001", exitUsage, "1 to 1000"},

@@ -1,30 +1,92 @@
 package literal
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"crypto/tls"
+	"encoding/binary"
+	"errors"
 	"io"
 	"os"
-
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
+	"unicode/utf16"
+	"unicode/utf8"
 )
 
 // Text returns the content of a text file without its byte order mark, converted to UTF-8 if the mark says UTF-16.
 // Data without a mark is returned as it is.
 func Text(data []byte) []byte {
-	if bytes.HasPrefix(data, []byte("\xff\xfe")) || bytes.HasPrefix(data, []byte("\xfe\xff")) {
-		if text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), data); err == nil {
+	if orderOf(data) != nil {
+		if text, err := io.ReadAll(TextReader(bytes.NewReader(data))); err == nil {
 			return text
 		}
 	}
-	return bytes.TrimPrefix(data, []byte("\ufeff"))
+	return bytes.TrimPrefix(data, []byte(mark))
 }
 
-// TextReader is Text for a stream.
+const mark = "\ufeff"
+
+// orderOf returns the byte order of text that begins with a UTF-16 mark, or nil.
+func orderOf(data []byte) binary.ByteOrder {
+	switch string(data[:min(2, len(data))]) {
+	case "\xff\xfe":
+		return binary.LittleEndian
+	case "\xfe\xff":
+		return binary.BigEndian
+	default:
+		return nil
+	}
+}
+
+// TextReader is Text for a stream. It waits for the first bytes.
 func TextReader(r io.Reader) io.Reader {
-	return transform.NewReader(r, unicode.BOMOverride(transform.Nop))
+	from := bufio.NewReader(r)
+	head, err := from.Peek(len(mark))
+	if order := orderOf(head); order != nil {
+		_, _ = from.Discard(2) // they are buffered
+		return &textReader{from: from, order: order, err: err}
+	}
+	if err != nil {
+		return &textReader{text: head, err: err}
+	}
+	if string(head) == mark {
+		_, _ = from.Discard(len(mark))
+	}
+	return from
+}
+
+// textReader converts UTF-16 until an error, which it returns after the text before it.
+type textReader struct {
+	from  *bufio.Reader
+	order binary.ByteOrder
+	unit  [2]byte
+	text  []byte
+	err   error
+}
+
+func (t *textReader) Read(p []byte) (int, error) {
+	for t.err == nil && (len(t.text) == 0 || len(t.text) < len(p) && t.from.Buffered() > 0) {
+		r := t.next()
+		if t.err == nil && utf16.IsSurrogate(r) {
+			if r = utf16.DecodeRune(r, t.next()); r == utf8.RuneError {
+				t.err = errors.New("the UTF-16 text has half a character")
+			}
+		}
+		if t.err == nil {
+			t.text = utf8.AppendRune(t.text, r)
+		}
+	}
+	if len(t.text) == 0 {
+		return 0, t.err
+	}
+	n := copy(p, t.text)
+	t.text = t.text[n:]
+	return n, nil
+}
+
+func (t *textReader) next() rune {
+	_, t.err = io.ReadFull(t.from, t.unit[:])
+	return rune(t.order.Uint16(t.unit[:]))
 }
 
 // KeyPair is tls.LoadX509KeyPair for files that may have a byte order mark.

@@ -73,7 +73,8 @@ func TestTimes(t *testing.T) {
 func TestText(t *testing.T) {
 	t.Parallel()
 	for file, want := range map[string]string{
-		"\ufeffé": "é", "\xff\xfe\xe9\x00": "é", "\xfe\xff\x00\xe9": "é", "a": "a", "": "", "caf\xe9": "caf\xe9", "\ufeffcaf\xe9": "caf\xe9",
+		"\ufeffé": "é", "\xff\xfe\xe9\x00": "é", "\xfe\xff\x00\xe9": "é", "a": "a",
+		"\xfe\xff\xd8\x3d\xdd\x11": "🔑", "\xff\xfe": "", "": "", "caf\xe9": "caf\xe9", "\ufeffcaf\xe9": "caf\xe9",
 	} {
 		require.Equal(t, want, string(literal.Text([]byte(file))))
 		streamed, err := io.ReadAll(literal.TextReader(strings.NewReader(file)))

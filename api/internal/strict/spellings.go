@@ -1,6 +1,7 @@
 package strict
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"reflect"
@@ -107,13 +108,13 @@ func isSection(t reflect.Type) bool {
 	return (t.Kind() == reflect.Map || t.Kind() == reflect.Slice) && t.Elem().Kind() == reflect.Struct
 }
 
-// respell gives the strings below v that have an enum tag their canonical spelling. tag is that of v.
+// respell gives the strings below v that have keywords their canonical spelling. tag is that of v.
 func respell(v reflect.Value, tag reflect.StructTag) {
 	switch kind := v.Kind(); {
 	case kind == reflect.Pointer && !v.IsNil():
 		respell(v.Elem(), tag)
 	case kind == reflect.String:
-		if choices := strings.Split(tag.Get("enum"), ","); choices[0] != "" && !slices.Contains(choices, v.String()) {
+		if choices := strings.Split(keywordsOf(tag), ","); choices[0] != "" && !slices.Contains(choices, v.String()) {
 			v.SetString(literal.Keyword(v.String(), choices...))
 		}
 	case kind == reflect.Struct:
@@ -122,7 +123,7 @@ func respell(v reflect.Value, tag reflect.StructTag) {
 				respell(field, v.Type().Field(i).Tag)
 			}
 		}
-	case kind == reflect.Slice && (isSection(v.Type()) || tag.Get("enum") != ""):
+	case kind == reflect.Slice && (isSection(v.Type()) || keywordsOf(tag) != ""):
 		for i := range v.Len() {
 			respell(v.Index(i), tag)
 		}
@@ -135,3 +136,6 @@ func respell(v reflect.Value, tag reflect.StructTag) {
 		}
 	}
 }
+
+// keywordsOf returns the values of a field. Unlike enum, the tag keywords does not narrow the generated client types.
+func keywordsOf(tag reflect.StructTag) string { return cmp.Or(tag.Get("enum"), tag.Get("keywords")) }
