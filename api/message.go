@@ -20,11 +20,15 @@ type Message struct {
 	TTL           Duration        `json:"ttl,omitempty" doc:"time from now after which the message expires; default 0s: never"`
 	ExpiresAt     *time.Time      `json:"expiresAt,omitempty" doc:"time at which the message expires; instead of ttl"`
 	DedupID       string          `json:"dedupId,omitempty" doc:"names the message, so that a repeated publish does not store it again; the channel remembers the id for its dedupWindow"`
+
+	ExpectedVersion *int64 `json:"expectedVersion,omitempty" minimum:"0" doc:"versioned streams: the version that the routing key must have before this message, 0 for a new key; otherwise the response is version_conflict"`
 }
 
 // PublishRequest is the body of a publish.
 type PublishRequest struct {
 	Messages []Message `json:"messages" nullable:"false" minItems:"1" maxItems:"10000"`
+
+	ExpectedVersions map[string]int64 `json:"expectedVersions,omitempty" doc:"versioned streams: versions that up to 1000 routing keys must have before this request"`
 }
 
 // Published is the answer for one message of a publish.
@@ -37,6 +41,7 @@ type Published struct {
 	DeadLetteredIn  []string         `json:"deadLetteredIn,omitempty" nullable:"false" doc:"channels of routedTo where the copy became a dead letter at once, because the circuit of its routing key is not closed"`
 	RoutedTo        []string         `json:"routedTo" nullable:"false" doc:"channels that got a copy through links"`
 	Error           *ProblemItem     `json:"error,omitempty" doc:"with partial=true: why this message was not stored"`
+	Version         int64            `json:"version,omitempty" doc:"versioned streams: number of the message among those of its routing key, from 1"`
 }
 
 // PublishResult is the answer to a publish. It has one element for each message, in the same order.

@@ -44,6 +44,8 @@ type Problem struct { //nolint:errname // the name is that of RFC 9457
 
 	// RetryAfter is the value of the header Retry-After, if the client has read one.
 	RetryAfter time.Duration `json:"-"`
+
+	Current *KeyVersion `json:"current,omitempty" doc:"version_conflict: the key and its current version"`
 }
 
 // Error formats the code and the detail.
@@ -94,6 +96,7 @@ var statuses = map[domain.Code]CodeStatus{
 	domain.OffsetAhead:         {http.StatusConflict, "The offset is beyond the end of the stream"},
 	domain.StreamIsClosed:      {http.StatusConflict, "The stream is closed"},
 	domain.SequenceConflict:    {http.StatusConflict, "The request is not the next one of its producer"},
+	domain.VersionConflict:     {http.StatusConflict, "The routing key is not at the expected version"},
 	domain.EventsGone:          {http.StatusGone, "The log no longer has these events"},
 	domain.PositionAhead:       {http.StatusConflict, "The log has not reached this position"},
 	domain.PointNotFound:       {http.StatusNotFound, "There is no such replication point"},

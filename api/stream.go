@@ -48,6 +48,7 @@ type StreamMessage struct {
 	RoutingKey      string           `json:"routingKey"`
 	Content
 	PublishedAt time.Time `json:"publishedAt" doc:"for a copy, when the copy was made"`
+	Version     int64     `json:"version,omitempty" doc:"versioned streams: number of the message among those of its routing key, from 1"`
 }
 
 // StreamPage is a page of messages of a stream.
@@ -76,6 +77,9 @@ type Point struct {
 	Lost       int64            `json:"lost,omitempty" doc:"number of messages from next on that retention has removed; readers get offset_gone until the point is reset"`
 
 	Age Duration `json:"age" deprecated:"true" doc:"deprecated: use lagSeconds"`
+
+	MaxAttempts int    `json:"maxAttempts,omitempty" doc:"reported failures after which the point gives up on a message"`
+	ParkIn      string `json:"parkIn,omitempty" doc:"queue for such messages; absent: the point stops at them"`
 }
 
 // PointPartition is the place of a group in one partition.
@@ -112,7 +116,10 @@ type PointStart struct {
 
 // PointPatch changes a point.
 type PointPatch struct {
-	Paused *string `json:"paused" maxLength:"255" doc:"why the readers get no messages from now on; \"\": they get them again"`
+	Paused *string `json:"paused,omitempty" maxLength:"255" doc:"why the readers get no messages from now on; \"\": they get them again"`
+
+	MaxAttempts *int    `json:"maxAttempts,omitempty" minimum:"1" maximum:"1000" doc:"reported failures after which the point gives up on a message; 5 for a new point"`
+	ParkIn      *string `json:"parkIn,omitempty" doc:"queue that gets a copy of such a message, while the point moves on; \"\": the point stops instead"`
 }
 
 // PointCommit commits an offset to a point.

@@ -22,6 +22,7 @@ func StreamMessageOf(m *domain.StreamMessage) StreamMessage {
 		OriginMessageID: m.OriginMessageID,
 		RoutingKey:      m.RoutingKey,
 		Content:         NewContent(m.Payload, m.ContentType, headers),
+		Version:         m.Version,
 		PublishedAt:     m.PublishedAt.UTC(),
 	}
 }

@@ -22,6 +22,7 @@ import (
 	"leat/commands/internal/republish"
 	"leat/commands/internal/scheduler"
 	"leat/commands/internal/telemetry"
+	"leat/commands/internal/transact"
 	"leat/commands/internal/usage"
 	"leat/eventstore"
 )
@@ -66,6 +67,7 @@ type Broker struct {
 	*erasing
 	*channelUsage
 	*auditing
+	*transacting
 	env *core.Env
 }
 
@@ -110,7 +112,9 @@ func New(cfg Config) *Broker {
 		env:          env,
 	}
 	b.Declarations = b.newDeclarations()
-	b.publishing = publish.New(env, b.Declarations, cmp.Or(cfg.PublishWait, 30*time.Second))
+	wait := cmp.Or(cfg.PublishWait, 30*time.Second)
+	b.publishing = publish.New(env, b.Declarations, wait)
+	b.transacting = transact.New(env, b.publishing, b.delivering, wait)
 	b.channelUsage = usage.New(tracker, b.Declarations)
 	return b
 }

@@ -184,14 +184,20 @@ $$;
 create function leat_core.alter_channel(name text, patch jsonb, actor text, precondition jsonb default '{}') returns leat.channels
 language plpgsql set search_path = '' set lock_timeout = '2s' set enable_seqscan = off as $$
 declare
-    channel leat.channels;
+    channel  leat.channels;
+    indexing boolean := patch @> '{"versioned": true}' and not (leat_core.live_channel(name)).versioned;
 begin
     -- Every transaction takes this lock before it locks the row of the channel
     -- (eventstore/locks.sql).
     if patch ? 'dead_letter_to' then
         perform leat_core.lock_topology();
     end if;
-    channel := leat_core.hold_channel(name, precondition, false, actor);
+    channel := leat_core.hold_channel(name, precondition, indexing, actor);
+    if channel.versioned and patch @> '{"versioned": false}' then
+        raise exception 'cannot be switched off, because writers rely on the versions' using errcode = 'LE003', column = 'versioned';
+    elsif channel.kind = 'stream' and not channel.versioned and patch @> '{"versioned": true}' then
+        perform leat_core.index_stream(channel.id, actor);
+    end if;
     patch := (select coalesce(jsonb_object_agg(s.name, patch -> s.name), '{}') from leat_core.channel_settings() s where patch ? s.name);
     channel := jsonb_populate_record(channel, leat_core.check_policy(channel.kind, channel.mode, patch));
     perform leat_core.record_catalog('channel.altered', channel.id, actor, leat_core.channel_data(channel));

@@ -178,15 +178,16 @@ func TestAlterEveryField(t *testing.T) {
 		require.Equal(t, policy, stored.Policy)
 		setFields(reflect.ValueOf(policy), "", covered)
 	}
-	stream := commands.Policy{DedupWindow: time.Hour, Retention: commands.Retention{Age: time.Hour, Bytes: 7, Messages: 8}}
+	stream := commands.Policy{Versioned: true, DedupWindow: time.Hour, Retention: commands.Retention{Age: time.Hour, Bytes: 7, Messages: 8}}
 	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Kind: commands.Stream})
 	require.NoError(t, err)
-	_, err = b.AlterChannel(ctx, "", "s", commands.PolicyPatch{DedupWindow: &stream.DedupWindow, Retention: commands.RetentionPatch{
+	_, err = b.AlterChannel(ctx, "", "s", commands.PolicyPatch{DedupWindow: &stream.DedupWindow, Versioned: &stream.Versioned, Retention: commands.RetentionPatch{
 		Age: &stream.Retention.Age, Bytes: &stream.Retention.Bytes, Messages: &stream.Retention.Messages,
 	}})
 	require.NoError(t, err)
 	stored, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "s", Kind: commands.Stream})
 	require.NoError(t, err)
+	require.True(t, stored.Policy.Versioned)
 	require.Equal(t, stream.Retention, stored.Policy.Retention)
 	require.Equal(t, stream.DedupWindow, stored.Policy.DedupWindow)
 	setFields(reflect.ValueOf(stream), "", covered)

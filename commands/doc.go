@@ -13,6 +13,7 @@
 //	configure   Configure
 //	publish     Publish, PublishTx, and Durable Streams
 //	deliver     Poll, Consume, Ack, Nack, Extend, Release
+//	transact    Transact, and the failure policy of replication points
 //	deadletter  Recover, PurgeDeadLetters, OpenCircuit, CloseCircuit
 //	backlog     Purge, changes of waiting messages, Sweeper
 //	republish   Republish
@@ -96,6 +97,9 @@
 // time. A broker sends the publishes of a stream in one batch at a time. For publishes of other
 // brokers it waits in line (leat_core.hold_keys). leat_core.trim_streams removes messages that exceed the
 // retention.
+//
+// Versions: the same lock orders the version checks of a versioned stream (projections/versions.sql;
+// TestVersionsAreLinearizable, in cmd/leat).
 //
 // Durable Streams: a request whose producer numbers it has a transaction of its own, which holds the stream. So the check
 // of the number, the messages and the new number in leat.stream_producers belong together (durable.go).

@@ -68,6 +68,8 @@ func TestRights(t *testing.T) {
 		leat_core.declare_channel('f', 'queue', 'fifo', '{}', 'test')`)
 	exec(t, pool, `select leat.declare_link('f', 'r', 'exact', 'nothing')`)
 	exec(t, pool, `select leat.publish('q', 'secret')`)
+	exec(t, pool, `select leat_core.declare_channel('s', 'stream', 'stream', '{"versioned": true}', 'test');
+		select leat.publish('s', 'secret'); select leat.create_point('s', 'p')`)
 	const (
 		publisher = "leat_publisher"
 		consumer  = "leat_consumer"
@@ -86,6 +88,15 @@ func TestRights(t *testing.T) {
 		{`select leat.nack('q', array(select receipt from leat.poll('q')), 'deadLetter')`, []string{consumer}},
 		{`select leat.extend('q', array(select receipt from leat.poll('q')), '1 min')`, []string{consumer}},
 		{`select leat.release('q', array(select receipt from leat.poll('q')))`, []string{consumer}},
+		{`select leat.append_message('s', '', 'x', 1)`, []string{publisher}},
+		{`select leat.append_messages('s', '', array['x'], 1)`, []string{publisher}},
+		{`select leat.key_version('s', '')`, []string{publisher, consumer}},
+		{`select leat.wait_for_point('s', 'p', 0, '0')`, []string{publisher, consumer}},
+		{`select leat.read_key('s', '')`, []string{consumer}},
+		{`select leat.create_point('s', 'other')`, []string{consumer}},
+		{`select leat.read_point('s', 'p')`, []string{consumer}},
+		{`select leat.commit_point('s', 'p', 0, 0)`, []string{consumer}},
+		{`select leat.fail_point('s', 'p', 0, 'bad')`, []string{consumer}},
 		{`select leat.recover('q', '{1}')`, []string{operator}},
 		{`select leat.recover_all('q')`, []string{operator}},
 		{`select leat.redrive('q', 'r', '{1}')`, []string{operator}},

@@ -75,7 +75,11 @@ begin
     if conflict is not null then
         raise exception '%dedupId was used for a message with other content', case when cardinality(w.ids) > 1 then format('message %s: ', conflict) else '' end
             using errcode = 'LE006', column = 'dedupId', constraint = conflict;
-    elsif 4 = any (w.statuses) then
+    elsif 9 = any (w.statuses) then
+        conflict := array_position(w.statuses, 9::smallint);
+        raise exception 'The key % is at version %, not at the expected one.', to_json(w.notes[conflict]), w.versions[conflict]
+            using errcode = 'LE039', detail = w.versions[conflict];
+    elsif w.statuses && '{4,10}' then -- 10: another channel has taken the name since it was checked
         raise exception 'There is no channel %.', to_json(channel) using errcode = 'LE002';
     elsif 8 = any (w.statuses) then
         raise exception 'Channel % does not take messages of the producer %.', channel, split_part(actor, '/', 1) using errcode = 'LE090';
@@ -115,7 +119,9 @@ create function leat_core.publish_batch(
     deliver_ats   timestamptz[] default null,
     expires_ats   timestamptz[] default null,
     dedup_ids     text[] default null,
-    actor         text default null
+    actor         text default null,
+    expected      bigint[] default null,
+    unchanged     jsonb[] default null
 ) returns bigint[]
 language plpgsql set search_path = '' as $$
 declare
@@ -169,7 +175,7 @@ begin
 
     routing_keys := array_replace(routing_keys || array_fill(null::text, array[count - coalesce(cardinality(routing_keys), 0)]), null, '');
     return leat_core.confirm(leat_core.write_messages(entry.id, true, routing_keys, bytes, array_fill(actor, array[count]), headers,
-        content_types, priorities, deliver_ats, expires_ats, dedup_ids), channel, actor);
+        content_types, priorities, deliver_ats, expires_ats, dedup_ids, expected => expected, unchanged => unchanged), channel, actor);
 end
 $$;
 

@@ -29,6 +29,7 @@ type (
 	StreamPosition   = domain.StreamPosition
 	Lease            = domain.Lease
 	StreamMessage    = domain.StreamMessage
+	KeyVersion       = domain.KeyVersion
 	StartKind        = domain.StartKind
 	Start            = domain.Start
 	SubscribeRequest = domain.SubscribeRequest
@@ -69,6 +70,7 @@ const (
 	OffsetAhead         = domain.OffsetAhead
 	StreamIsClosed      = domain.StreamIsClosed
 	SequenceConflict    = domain.SequenceConflict
+	VersionConflict     = domain.VersionConflict
 	EventsGone          = domain.EventsGone
 	PositionAhead       = domain.PositionAhead
 	PointNotFound       = domain.PointNotFound

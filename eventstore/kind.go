@@ -36,6 +36,7 @@ const (
 	LinkDeleted         Kind = "link.deleted"          // a link was deleted
 	StreamTrimmed       Kind = "stream.trimmed"        // a stream's retention removed its oldest messages
 	StreamClosed        Kind = "stream.closed"         // a client of Durable Streams has closed a stream: it takes no more messages
+	StreamIndexed       Kind = "stream.indexed"        // a stream became versioned; the event has the versions of a page of its earlier messages
 	PointCreated        Kind = "point.created"         // a replication point was made
 	PointCommitted      Kind = "point.committed"       // a consumer has processed all messages up to an offset
 	PointReset          Kind = "point.reset"           // an operator moved a replication point
@@ -94,7 +95,7 @@ var kinds = []Kind{
 	MessageRouted, MessageCopied, MessageRecovered, MessageRedriven, MessageErased,
 	CircuitOpened, CircuitHalfOpened, CircuitClosed,
 	LinkDeclared, LinkAltered, LinkDeleted,
-	StreamTrimmed, StreamClosed, PointCreated, PointCommitted, PointReset, PointAltered, PointDeleted,
+	StreamTrimmed, StreamClosed, StreamIndexed, PointCreated, PointCommitted, PointReset, PointAltered, PointDeleted,
 	LogSealed, LogResealed, LogArchived, LogDropped, LogRestored,
 	RepublishStarted, RepublishResumed, RepublishAdvanced, RepublishFinished,
 	RelayDeclared, RelaySkipped, RelayDeleted,

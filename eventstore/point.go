@@ -15,6 +15,9 @@ type Point struct {
 	Age        time.Duration // age of the oldest of these messages; 0 if there are none
 	Members    []PointMember
 	Lost       int64 // messages from Next on that retention has removed
+
+	MaxAttempts int    // failed attempts after which the point gives up on a message
+	ParkIn      string // the queue for such messages; "": the point stops
 }
 
 // PointPartition is the position of a point in one partition. A point without a group has

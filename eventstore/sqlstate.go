@@ -50,6 +50,7 @@ var raised = map[string]Code{
 	"LE036": CommitBehind,
 	"LE037": PointMoved,
 	"LE038": StreamIsClosed,
+	"LE039": VersionConflict,
 	"LE040": ProjectionNotFound,
 	"LE060": RelayNotFound,
 	"LE061": RelayConflict,

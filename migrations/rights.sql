@@ -3,7 +3,7 @@
 -- roles survive, but further grants to these roles do not.
 --
 --   leat_publisher  publishes messages
---   leat_consumer   polls and settles messages
+--   leat_consumer   polls and settles messages, and reads streams
 --   leat_operator   lists messages, recovers dead letters, and changes circuits and links
 --   leat_auditor    reads the log with all payloads
 --   leat_broker     runs leat serve: it changes all data, but no table, function or right
@@ -29,8 +29,8 @@ begin
         union all
         select to_regrole(prefix || g.role), format('execute on routine %s', p.oid::regprocedure)
         from (values
-            ('_publisher', '{publish,publish_batch}'::text[]),
-            ('_consumer', '{poll,ack,nack,extend,release}'),
+            ('_publisher', '{publish,publish_batch,append_message,append_messages,key_version,wait_for_point}'::text[]),
+            ('_consumer', '{poll,ack,nack,extend,release,key_version,read_key,create_point,read_point,commit_point,fail_point,wait_for_point}'),
             ('_operator', '{recover,recover_all,redrive,redrive_all,open_circuit,close_circuit,declare_link,alter_link,delete_link,sweep,make_partitions}')
         ) g (role, names)
         join pg_catalog.pg_proc p on p.proname = any (g.names) and p.pronamespace = 'leat'::regnamespace

@@ -36,7 +36,8 @@ language sql immutable as $$
         ('circuit_threshold', 'fifo', '1'),
         ('retention_age', 'stream', '"00:00:00"'),
         ('retention_bytes', 'stream', '0'),
-        ('retention_messages', 'stream', '0')
+        ('retention_messages', 'stream', '0'),
+        ('versioned', 'stream', 'false')
 $$;
 
 -- Returns the value of each column of leat.channels that an event may leave out.

@@ -106,5 +106,11 @@ begin
         array_agg(case when m.status = 1 then (select e.stream_offset from leat.events e where e.position = m.id) else m.place end)
     into w.notes, w.offsets
     from unnest(w.ids, w.statuses, w.notes, w.offsets, dedup_ids) m (id, status, note, place, dedup_id);
+    if w.versions is not null then
+        w.versions := array(
+            select case when m.status = 1 then (
+                select leat_core.version_of(channel, e.stream_offset, e.data) from leat.events e where e.position = m.id) else m.version end
+            from unnest(w.ids, w.statuses, w.versions) m (id, status, version));
+    end if;
 end
 $$;

@@ -205,5 +205,6 @@ begin
     delete from leat.stream_producers p where p.channel_id = channel;
     delete from leat.stream_heads h where h.channel_id = channel;
     delete from leat.streams s where s.channel_id = channel;
+    delete from leat.stream_keys k where k.channel_id = channel;
 end
 $$;

@@ -95,6 +95,7 @@ create function leat_core.log_base(to_position bigint) returns jsonb
 language sql stable set search_path = '' as $$
     select jsonb_build_object(
         'streams', coalesce((select jsonb_agg(to_jsonb(s) - 'bytes') from leat_core.fold_streams(false, to_position) s), '[]'),
+        'keyVersions', leat_core.trimmed_versions(),
         'points', coalesce((select jsonb_agg(to_jsonb(p)) from leat_core.fold_points(to_position) p), '[]'),
         -- This includes channels that were deleted later, because a query about the past may ask
         -- for their circuits.

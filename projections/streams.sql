@@ -79,13 +79,14 @@ create function leat_core.fold_points(upto bigint default 9223372036854775807) r
     partition    smallint,
     next_offset  bigint,
     committed_at timestamptz,
-    paused       text
+    paused       text,
+    failures     jsonb
 )
 language sql stable set search_path = '' as $$
     with before as materialized (
         select d.*
         from jsonb_to_recordset((select s.data -> 'points' from leat.dropped_state s)) d (channel_id integer, name text, partitions smallint,
-            created_at timestamptz, generation bigint, partition smallint, next_offset bigint, committed_at timestamptz, paused text)
+            created_at timestamptz, generation bigint, partition smallint, next_offset bigint, committed_at timestamptz, paused text, failures jsonb)
         join leat.channels c on c.id = d.channel_id and c.deleted_at is null
     ), told as materialized (
         select e.channel_id, e.data ->> 'point' as name, e.kind, e.position, e.at, e.data
@@ -95,7 +96,8 @@ language sql stable set search_path = '' as $$
           and leat_core.is_rare(e.kind, e.data)
           and e.position <= upto
         union all -- the state before the log begins, as events with the same effect
-        select b.channel_id, b.name, 'point.created', 0, b.created_at, jsonb_build_object('partitions', b.partitions, 'paused', b.paused)
+        select b.channel_id, b.name, 'point.created', 0, b.created_at, jsonb_build_object('partitions', b.partitions, 'paused', b.paused,
+            'failures', coalesce(b.failures, '{}'))
         from before b
         where b.partition = 0
         union all
@@ -121,6 +123,11 @@ language sql stable set search_path = '' as $$
         from told t
         where t.kind in ('point.created', 'point.altered')
         order by t.channel_id, t.name, t.position desc
+    ), failed as (
+        select distinct on (t.channel_id, t.name) t.channel_id, t.name, t.data -> 'failures' as failures
+        from told t
+        where t.kind = 'point.created' or t.data ? 'failures'
+        order by t.channel_id, t.name, t.position desc
     ), committed as (
         select t.channel_id, t.name, l.partition, t.position, t.at, l.last
         from told t
@@ -134,9 +141,10 @@ language sql stable set search_path = '' as $$
         where t.kind = 'point.committed'
     )
     select m.channel_id, m.name, (m.data ->> 'partitions')::smallint, m.at, p.position, g.partition::smallint,
-        coalesce(c.next_offset, (p.data ->> 'next')::bigint), coalesce(c.at, p.at), coalesce(s.reason, '')
+        coalesce(c.next_offset, (p.data ->> 'next')::bigint), coalesce(c.at, p.at), coalesce(s.reason, ''), coalesce(f.failures, '{}')
     from made m
     join placed p on p.channel_id = m.channel_id and p.name = m.name
+    join failed f on f.channel_id = m.channel_id and f.name = m.name
     join paused s on s.channel_id = m.channel_id and s.name = m.name
     cross join lateral generate_series(0, (m.data ->> 'partitions')::integer - 1) g (partition)
     left join lateral (
@@ -147,7 +155,7 @@ language sql stable set search_path = '' as $$
     where m.kind = 'point.created'
 $$;
 
--- Compares the log with the streams, their epochs and their points, and with the republishes. Returns
+-- Compares the log with the streams, their epochs, keys and points, and with the republishes. Returns
 -- the rows that differ. The last event of a republish has its whole state.
 create function leat_core.verify_streams() returns table (
     message_id bigint,
@@ -194,6 +202,8 @@ language sql stable set search_path = '' as $$
         where r.id >= coalesce((select b.first_position from leat.log_begin b), 1)
     ) v on v.id = f.id and v.what_of = f.what_of
     where f.what is distinct from v.what
+    union all
+    select k.* from leat_core.verify_keys() k
 $$;
 
 -- Trims streams to their retention, at most page messages in all. Keeps what a mirror still needs.
@@ -252,6 +262,7 @@ begin
         where s.channel_id = stream.channel_id;
         perform leat_core.append('stream.trimmed', stream.channel_id, 'leat', null,
             jsonb_build_object('firstOffset', trimmed.first_offset, 'bytes', stream.first_bytes + trimmed.bytes));
+        perform leat_core.trim_keys(stream.channel_id, trimmed.first_offset);
         room := room - (trimmed.first_offset - stream.first_offset);
         exit when room <= 0;
     end loop;

@@ -88,7 +88,7 @@ select count(*)
 from leat_core.verify_streams()`
 	// The locks exclude publishes to streams and commits of points.
 	lockStreamsSQL = `-- projections.lockStreams
-lock table leat.points, leat.point_cursors, leat.streams, leat.stream_heads, leat.epochs, leat.republishes in share row exclusive mode`
+lock table leat.points, leat.point_cursors, leat.streams, leat.stream_heads, leat.stream_keys, leat.epochs, leat.republishes in share row exclusive mode`
 	clearStreamsSQL = `-- projections.clearStreams
 with points as (
     delete from leat.points
@@ -117,8 +117,8 @@ select f.channel_id, f.next_offset, f.bytes, f.closed from folded f`
 with folded as materialized (
     select f.* from leat_core.fold_points() f
 ), points as (
-    insert into leat.points (channel_id, name, partitions, created_at, generation, paused)
-    select f.channel_id, f.name, f.partitions, f.created_at, f.generation, f.paused from folded f where f.partition = 0
+    insert into leat.points (channel_id, name, partitions, created_at, generation, paused, failures)
+    select f.channel_id, f.name, f.partitions, f.created_at, f.generation, f.paused, f.failures from folded f where f.partition = 0
 )
 insert into leat.point_cursors (channel_id, name, partition, next_offset, committed_at)
 select f.channel_id, f.name, f.partition, f.next_offset, f.committed_at from folded f`
@@ -128,6 +128,8 @@ select r.*
 from leat_core.verify_streams() v
 cross join lateral jsonb_populate_record(null::leat.republishes, v.log) r
 where v.log ? 'target_id'`
+	restoreKeysSQL = `-- projections.restoreKeys
+select leat_core.rebuild_keys()`
 	restoreDedupSQL = `-- projections.restoreDedup
 select leat_core.rebuild_dedup()`
 	checkCheckpointSQL = `-- projections.checkCheckpoint
@@ -180,7 +182,7 @@ func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) 
 }
 
 // streamTables are the tables that restoreStreams writes.
-var streamTables = []string{"leat.points", "leat.point_cursors", "leat.streams", "leat.stream_heads", "leat.epochs", "leat.republishes"}
+var streamTables = []string{"leat.points", "leat.point_cursors", "leat.streams", "leat.stream_heads", "leat.stream_keys", "leat.epochs", "leat.republishes"}
 
 // restoreStreams waits for open transactions only if there is something to restore.
 func (v *Views) restoreStreams(ctx context.Context, wait time.Duration) error {
@@ -196,7 +198,7 @@ func (v *Views) restoreStreams(ctx context.Context, wait time.Duration) error {
 			return err
 		}
 		v.logger.Warn("streams, replication points or republishes differ from the log, and are restored", "differences", wrong)
-		for _, sql := range []string{clearStreamsSQL, restoreStreamsSQL, restorePointsSQL, restoreRepublishesSQL} {
+		for _, sql := range []string{clearStreamsSQL, restoreStreamsSQL, restoreKeysSQL, restorePointsSQL, restoreRepublishesSQL} {
 			if _, err := tx.Exec(ctx, sql); err != nil {
 				return err
 			}

@@ -12,6 +12,7 @@
 --   0 stored       1 duplicate          2 dedup id used for other content
 --   3 busy         4 no such channel    5 refused with its request
 --   6 queue full   7 request larger than the queue's limit    8 producer not allowed
+--   9 version conflict    10 a version is expected, but the channel has none
 --
 -- With wait, the function waits for locks. Otherwise a message is busy if another transaction holds
 -- its channel or key. Streams and queues with a limit are held all the time, so it waits up to
@@ -42,7 +43,9 @@ create function leat_core.write_messages(
     cause         text default null,          -- of copies: dead_letter, redrive or republish
     source        integer default null,       -- of copies: their former channel,
     parents       bigint[] default null,      -- their ids there,
-    origins       bigint[] default null       -- and the messages that hold the payloads
+    origins       bigint[] default null,      -- and the messages that hold the payloads
+    expected      bigint[] default null,      -- the version that the message's key must have
+    unchanged     jsonb[] default null        -- of the first message of a request: versions by key
 ) returns leat.written
 language plpgsql
 set search_path = ''
@@ -62,6 +65,7 @@ declare
     fifos    integer[];       -- the targets that are FIFO queues,
     streams  integer[];       -- streams,
     limited  integer[];       -- and queues with a limit
+    indexed  integer[];       -- the streams that are versioned
     reached  integer[];       -- the targets of links
     names    text[];          -- of reached
     ids      bigint[];
@@ -127,6 +131,9 @@ begin
                 fifos := fifos || target.id;
             elsif target.mode = 'stream' then
                 streams := streams || target.id;
+                if target.versioned then
+                    indexed := indexed || target.id;
+                end if;
             end if;
             if target.limit_messages + target.limit_bytes > 0 then
                 limited := limited || target.id;
@@ -146,7 +153,7 @@ begin
     end loop;
 
     -- Admit.
-    if cause is null and (dedup_ids is not null or limited is not null or entry.producers <> '{}') then
+    if cause is null and (num_nonnulls(dedup_ids, limited, indexed, expected, unchanged) > 0 or entry.producers <> '{}') then
         if entry.producers <> '{}' then -- before dedup, so that a refused producer cannot use up an id
             statuses := leat_core.check_producers(entry.producers, size, actors, statuses);
         end if;
@@ -165,6 +172,13 @@ begin
                 leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses));
             statuses := step.statuses;
             w.notes := step.refusers;
+        end if;
+        if entry.versioned or expected is not null or unchanged is not null then -- last: a later refusal would leave a gap
+            step := leat_core.take_versions(entry, routing_keys, ids, requests, expected, unchanged,
+                leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses), w.notes);
+            statuses := step.statuses;
+            w.notes := step.notes;
+            w.versions := step.versions;
         end if;
     end if;
 
@@ -194,6 +208,9 @@ begin
         end if;
         if entry.kind = 'stream' and cause is null then
             offsets := leat_core.take_offsets(channel, payloads, statuses);
+            if entry.versioned then
+                data := leat_core.index_messages(channel, routing_keys, w.versions, offsets, ids, dedup_ids);
+            end if;
         end if;
         if ns is not null and (offsets is null or names is not null) then
             step := leat_core.pack(now_, targets, case when cause is null then channel end, ns, channels, keys, coalesce(origins, ids),
@@ -227,7 +244,7 @@ begin
         done := leat_core.place_standard(now_, parcels, lost is not true);
     elsif parcels is not null then
         if cause is not null or names is not null then
-            done := leat_core.log_copies(now_, coalesce(cause, 'link'), coalesce(source, channel), parcels);
+            done := leat_core.log_copies(now_, coalesce(cause, 'link'), coalesce(source, channel), parcels, indexed);
         end if;
         if fifos is not null then
             w.dead := leat_core.place_fifo(now_, parcels, fifos, coalesce(arrived, ids), lost is not true, wait);
@@ -245,7 +262,7 @@ begin
             done := leat_core.wake(coalesce(channels, array[channel]));
         end if;
     end if;
-    w := row(ids, statuses, offsets, w.notes, ns, channels, w.dead, reached, names, w.stale)::leat.written;
+    w := row(ids, statuses, offsets, w.notes, ns, channels, w.dead, reached, names, w.stale, w.versions)::leat.written;
     if dedup_ids is not null and (w.dead is not null or 1 = any (statuses)) then
         return leat_core.answer_duplicates(w, channel, targets, dedup_ids);
     end if;

@@ -112,7 +112,7 @@ begin
         undone := array(
             select ids[n]
             from generate_series(1, size) n
-            where statuses[n] in (0, 6, 7) and dedup_ids[n] is not null and (requests[n] in (select unnest(refused))) is true);
+            where statuses[n] in (0, 6, 7, 9, 10) and dedup_ids[n] is not null and (requests[n] in (select unnest(refused))) is true);
         delete from leat.dedup d
         where undone <> '{}' and d.channel_id = channel and d.dedup_id = any (dedup_ids) and (d.message_id in (select unnest(undone))) is true;
         statuses := array(

@@ -176,7 +176,7 @@ $$;
 
 -- Appends a message.copied event for each parcel of copies, and for each actor a message.routed event
 -- that names the parents and these events.
-create function leat_core.log_copies(now_ timestamptz, cause text, source integer, parcels leat.parcel[]) returns void
+create function leat_core.log_copies(now_ timestamptz, cause text, source integer, parcels leat.parcel[], versioned integer[]) returns void
 language plpgsql as $$
 declare
     one    leat.parcel;
@@ -185,9 +185,10 @@ declare
     copies leat.parcel[];
     froms  bigint[]; -- of each parcel of copies: the position of its actor's event,
     places bigint[]; -- and that of its own
+    numbers jsonb[]; -- the versions of its copies
 begin
     one := parcels[cardinality(parcels)];
-    if cause = 'link' and one.origins is not null and parcels[cardinality(parcels) - 1].origins is null then
+    if cause = 'link' and versioned is null and one.origins is not null and parcels[cardinality(parcels) - 1].origins is null then
         -- A single parcel of copies needs no grouping.
         places := array[nextval('leat.position_seq'), nextval('leat.position_seq')];
         insert into leat.events (position, at, kind, channel_id, actor, message_ids, data,
@@ -207,6 +208,9 @@ begin
         copies := copies || one;
         froms := froms || routed[array_position(actors, one.actor)];
         places := places || nextval('leat.position_seq');
+        if one.channel_id = any (versioned) then
+            numbers[cardinality(places)] := jsonb_build_object('keyVersions', leat_core.index_copies(one, places[cardinality(places)]));
+        end if;
     end loop;
     insert into leat.events (position, at, kind, channel_id, actor, message_ids, data,
         stream_offset, routing_key, priority, due_at, expires_at, headers, origin_ids)
@@ -216,7 +220,7 @@ begin
     from (select a, array_positions(froms, routed[a]) as own from (select generate_subscripts(routed, 1) as a) s) r
     union all
     select places[p.ordinality], now_, 'message.copied', p.channel_id, p.actor, p.ids,
-        leat_core.copied_data(froms[p.ordinality], p.parents, p.routing_key, p.keys),
+        leat_core.copied_data(froms[p.ordinality], p.parents, p.routing_key, p.keys) || coalesce(numbers[p.ordinality], '{}'),
         p.first_offset, p.routing_key, p.priority, p.due_at, p.expires_at, p.headers, p.origins
     from unnest(copies) with ordinality p;
 end

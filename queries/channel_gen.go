@@ -43,6 +43,7 @@ type Channel struct {
 	RetentionAge        time.Duration // how long a stream keeps messages; 0s: for ever
 	RetentionBytes      int64         // how many bytes of payloads a stream keeps; 0: no bound
 	RetentionMessages   int64         // how many messages a stream keeps; 0: no bound
+	Versioned           bool          // whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off
 	LimitMessages       int64         // how many messages may wait in a queue; 0: no limit
 	LimitBytes          int64         // how many bytes of payloads may wait in a queue; 0: no limit
 	Overflow            string        // what a full queue does: reject refuses publishes; deadLetterOldest makes dead letters of its oldest messages; dropOldest removes them, or sends them to deadLetterTo
@@ -82,6 +83,7 @@ const policyColumns = `c.lease,
        c.retention_age,
        c.retention_bytes,
        c.retention_messages,
+       c.versioned,
        c.limit_messages,
        c.limit_bytes,
        c.overflow,
@@ -119,6 +121,7 @@ func (p *Channel) fields() []any {
 		&p.RetentionAge,
 		&p.RetentionBytes,
 		&p.RetentionMessages,
+		&p.Versioned,
 		&p.LimitMessages,
 		&p.LimitBytes,
 		&p.Overflow,
@@ -141,6 +144,9 @@ func (p *Channel) Policy() *spec.Policy {
 	s.Audited = p.Audited
 	if kind == "stream" {
 		s.Retention = new(spec.Retention{Age: spec.Duration(p.RetentionAge), Bytes: p.RetentionBytes, Messages: p.RetentionMessages})
+	}
+	if kind == "stream" {
+		s.Versioned = new(p.Versioned)
 	}
 	s.Producers = append([]string{}, p.Producers...)
 	s.PublishRate = p.PublishRate

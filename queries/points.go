@@ -29,7 +29,9 @@ select c.name,
        o.committed,
        o.holders,
        o.brokers,
-       coalesce(clock_timestamp() - e.at, interval '0')
+       coalesce(clock_timestamp() - e.at, interval '0'),
+       coalesce((p.failures ->> 'maxAttempts')::integer, 5),
+       coalesce(p.failures ->> 'parkIn', '')
 from leat.channels c
 join leat.points p on p.channel_id = c.id
 join leat.streams s on s.channel_id = c.id
@@ -113,7 +115,8 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 		holders   []string
 		brokers   []string // of the holders
 	)
-	err = row.Scan(&p.Stream, &p.Name, &p.Next.Epoch, &p.Paused, &p.CreatedAt, &p.End, &first, &nexts, &committed, &holders, &brokers, &p.Age)
+	err = row.Scan(&p.Stream, &p.Name, &p.Next.Epoch, &p.Paused, &p.CreatedAt, &p.End, &first, &nexts, &committed, &holders, &brokers, &p.Age,
+		&p.MaxAttempts, &p.ParkIn)
 	if err != nil {
 		return p, err
 	}

@@ -52,7 +52,9 @@ select m.stream_offset,
        m.payload,
        coalesce(m.content_type, 'application/json'),
        coalesce(m.own_headers, '{}') || coalesce(m.headers, '{}'),
-       m.at
+       m.at,
+       coalesce(case when (select c.versioned from leat.channels c where c.id = $1) then (
+           select k.version from leat.stream_keys k where k.channel_id = $1 and k.stream_offset = m.stream_offset) end, 0)
 from (
     select m.*, o.payload, o.content_type, o.headers as own_headers,
            sum(octet_length(o.payload) + coalesce(pg_column_size(o.headers), 0))
@@ -125,6 +127,6 @@ func findStream(ctx context.Context, tx querier, name string, start eventstore.S
 
 func scanStreamMessage(row pgx.CollectableRow) (*eventstore.StreamMessage, error) {
 	m := &eventstore.StreamMessage{}
-	err := row.Scan(&m.Offset, &m.MessageID, &m.OriginMessageID, &m.RoutingKey, &m.Payload, &m.ContentType, &m.Headers, &m.PublishedAt)
+	err := row.Scan(&m.Offset, &m.MessageID, &m.OriginMessageID, &m.RoutingKey, &m.Payload, &m.ContentType, &m.Headers, &m.PublishedAt, &m.Version)
 	return m, err
 }

@@ -55,6 +55,7 @@ type row struct {
 	contentType []byte // empty means application/json
 	headers     []byte // empty means {}
 	payload     []byte
+	version     int64
 	origin      eventstore.MessageID // 0 means the message itself
 	copies      int                  // number of copies in a row of copies; -1 for a message
 }
@@ -71,6 +72,7 @@ func (r *row) pass(to receiver) {
 		OriginMessageID: r.origin,
 		RoutingKey:      string(r.key),
 		ContentType:     "application/json",
+		Version:         r.version,
 		PublishedAt:     r.at,
 		Payload:         append(make([]byte, 0, len(r.payload)), r.payload...),
 	}

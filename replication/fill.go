@@ -153,22 +153,21 @@ func (h *Hub) look(ctx context.Context, channels []int32) error {
 	return nil
 }
 
-// Messages are erased in one transaction after the other, so these events commit in order.
+// Erasures run one after the other, and so does the indexing of streams. So the events of each kind commit in order.
 const erasedSQL = `-- replication.erased
-select max(e.position)
-from leat.events e
-where e.kind = 'message.erased'
-  and leat_core.is_rare(e.kind, e.data)
-  and e.position > $1`
+select (select coalesce(max(e.position), $1) from leat.events e
+        where e.kind = 'message.erased' and leat_core.is_rare(e.kind, e.data) and e.position > $1),
+       (select coalesce(max(e.position), $2) from leat.events e
+        where e.kind = 'stream.indexed' and leat_core.is_rare(e.kind, e.data) and e.position > $2)`
 
 // forgetErased empties the rings after messages were erased, because the rings may have their
-// payloads. Subscriptions then read the table, until new messages come.
+// payloads, and after messages got versions. Subscriptions then read the table, until new messages come.
 func (h *Hub) forgetErased(ctx context.Context) error {
-	var last *eventstore.Position
-	if err := h.config.Pool.QueryRow(ctx, erasedSQL, h.erased).Scan(&last); err != nil || last == nil {
+	var erased, indexed eventstore.Position
+	if err := h.config.Pool.QueryRow(ctx, erasedSQL, h.erased, h.indexed).Scan(&erased, &indexed); err != nil || erased == h.erased && indexed == h.indexed {
 		return err
 	}
-	h.erased = *last
+	h.erased, h.indexed = erased, indexed
 	h.mu.Lock()
 	rings := h.allRings()
 	h.mu.Unlock()

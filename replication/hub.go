@@ -86,7 +86,8 @@ type Hub struct {
 	queue      []*ring // rings that wait for a filler
 	stopped    bool
 
-	erased eventstore.Position // the last message.erased event that look has seen; only watch uses it
+	erased  eventstore.Position // the last message.erased event that look has seen; only watch uses it
+	indexed eventstore.Position // the same for stream.indexed
 
 	// Only the tail's goroutine uses these fields.
 	dirty   []*ring

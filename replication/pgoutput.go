@@ -31,6 +31,7 @@ const (
 	columnMessages
 	columnOrigins
 	columnPayload
+	columnData
 	columns // the number of columns
 )
 
@@ -44,6 +45,7 @@ var columnNames = map[string]column{
 	"headers":       columnHeaders,
 	"message_ids":   columnMessages,
 	"origin_ids":    columnOrigins,
+	"data":          columnData,
 	"payload":       columnPayload,
 }
 
@@ -188,6 +190,7 @@ func insertRow(values *[columns]value, to receiver) error {
 	r.at = in.time(values[columnAt])
 	r.key, r.contentType = values[columnKey].data, values[columnContentType].data
 	r.headers = in.json(values[columnHeaders])
+	r.version = in.version(values[columnData])
 	r.payload = in.bytes(values[columnPayload])
 	if origins := values[columnOrigins]; origins.data != nil {
 		r.origin = eventstore.MessageID(in.first(origins))
@@ -316,6 +319,16 @@ func (s *scanner) json(v value) []byte {
 		return nil
 	}
 	return v.data[1:]
+}
+
+// version finds the version of a message in the data of its event, or returns 0. The text that it
+// searches cannot occur inside a string, where quotes are escaped.
+func (s *scanner) version(v value) int64 {
+	_, rest, found := bytes.Cut(v.data, []byte(`"keyVersion": `))
+	if !found {
+		return 0
+	}
+	return s.integer(value{data: rest[:max(0, bytes.IndexAny(rest, ",}"))]})
 }
 
 // bytes reads a bytea. Its text format is hexadecimal.

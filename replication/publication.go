@@ -35,7 +35,7 @@ left join (
            pg_catalog.pg_get_expr(r.prqual, r.prrelid) as filter,
            pg_catalog.array_to_string(array(
                select n.name
-               from unnest('{position,at,stream_offset,channel_id,routing_key,content_type,headers,message_ids,origin_ids,payload}'::text[]) n (name)
+               from unnest('{position,at,stream_offset,channel_id,routing_key,content_type,headers,message_ids,origin_ids,data,payload}'::text[]) n (name)
                where not exists (
                    select
                    from pg_catalog.pg_attribute a

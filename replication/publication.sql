@@ -11,7 +11,7 @@ begin
     end if;
     drop publication if exists leat_streams;
     create publication leat_streams
-        for table leat.events (position, at, stream_offset, channel_id, routing_key, content_type, headers, message_ids, origin_ids, payload)
+        for table leat.events (position, at, stream_offset, channel_id, routing_key, content_type, headers, message_ids, origin_ids, data, payload)
         where (stream_offset is not null)
         with (publish = 'insert', publish_via_partition_root = true);
 end

@@ -70,7 +70,7 @@ func TestF32PublicationAltered(t *testing.T) {
 		},
 		{
 			"filter", `alter publication leat_streams set table
-				leat.events (position, at, stream_offset, channel_id, routing_key, content_type, headers, message_ids, origin_ids, payload)
+				leat.events (position, at, stream_offset, channel_id, routing_key, content_type, headers, message_ids, origin_ids, data, payload)
 				where (stream_offset > 1000)`,
 			"altered: its row filter is (stream_offset > 1000)",
 		},
@@ -81,7 +81,7 @@ func TestF32PublicationAltered(t *testing.T) {
 		{
 			"made again", `drop publication leat_streams;
 				create publication leat_streams for table
-				leat.events (position, at, stream_offset, channel_id, routing_key, content_type, headers, message_ids, origin_ids, payload)
+				leat.events (position, at, stream_offset, channel_id, routing_key, content_type, headers, message_ids, origin_ids, data, payload)
 				where (stream_offset is not null) with (publish = 'insert', publish_via_partition_root = true)`,
 			"was altered, or made again",
 		},

@@ -138,6 +138,9 @@ select p.stream_offset,
        p.message_ids,
        p.origin_ids,
        p.data -> 'keys',
+       case when p.data ? 'keyVersion' then array[(p.data ->> 'keyVersion')::bigint]
+           when (select c.versioned from leat.channels c where c.id = $1)
+           then leat_core.versions_at($1, p.stream_offset, coalesce(cardinality(p.message_ids), 1)) end,
        (select s.first_offset from leat.streams s where s.channel_id = $1)
 from (
     select e.stream_offset,
@@ -173,12 +176,13 @@ type streamRow struct {
 	ids         []int64
 	origins     []int64
 	keys        []byte
+	versions    []int64
 	first       *eventstore.Offset
 }
 
 func (r *streamRow) targets() []any {
 	return []any{
-		&r.offset, &r.position, &r.at, &r.key, &r.contentType, &r.headers, &r.payload, &r.ids, &r.origins, &r.keys, &r.first,
+		&r.offset, &r.position, &r.at, &r.key, &r.contentType, &r.headers, &r.payload, &r.ids, &r.origins, &r.keys, &r.versions, &r.first,
 	}
 }
 
@@ -296,6 +300,9 @@ func (b *builder) message(offset eventstore.Offset, id eventstore.MessageID) *ev
 	m := &b.slab[0]
 	b.slab = b.slab[1:]
 	m.Offset, m.MessageID, m.PublishedAt = offset, id, b.row.at
+	if b.row.versions != nil {
+		m.Version = b.row.versions[offset-b.row.offset]
+	}
 	b.page.messages = append(b.page.messages, m)
 	b.cursor.next = offset + 1
 	return m

@@ -53,7 +53,11 @@ func (s *sink) Wants(channel eventstore.ChannelID, _ eventstore.Offset) bool {
 }
 
 func (s *sink) Message(channel eventstore.ChannelID, m *eventstore.StreamMessage) {
-	s.take(taken{Channel: channel, Offset: m.Offset, Text: fmt.Sprintf("%d %d %q %q %s %s %q", m.MessageID, m.OriginMessageID,
+	var version string
+	if m.Version > 0 {
+		version = fmt.Sprintf("v%d ", m.Version)
+	}
+	s.take(taken{Channel: channel, Offset: m.Offset, Text: version + fmt.Sprintf("%d %d %q %q %s %s %q", m.MessageID, m.OriginMessageID,
 		m.RoutingKey, m.ContentType, m.Headers, m.PublishedAt.Format(time.RFC3339Nano), m.Payload)})
 }
 

@@ -241,31 +241,6 @@ func (ch *channel) qos(m *codec.BasicQos) error {
 	return ch.reply(false, &codec.BasicQosOK{})
 }
 
-// commit publishes and settles what the transaction has gathered. The two are not one unit, as in RabbitMQ.
-func (ch *channel) commit() error {
-	if ch.tx == nil {
-		return refuse(preconditionFailed, "channel is not transactional")
-	}
-	done := *ch.tx
-	defer ch.discharge()
-	ch.connection.pending.published = done.published
-	ch.connection.flush()
-	for _, p := range done.published {
-		switch {
-		case p.fault != nil:
-			return nil //nolint:nilerr // the client knows it, and the deliveries go back
-		case p.refused:
-			return refuse(preconditionFailed, "partial tx completion: a full queue has refused a message")
-		}
-	}
-	ch.tx = &transaction{}
-	for _, s := range done.settled {
-		s.from.add(s.settling)
-	}
-	ch.finish()
-	return ch.reply(false, &codec.TxCommitOK{})
-}
-
 func (ch *channel) rollback() error {
 	if ch.tx == nil {
 		return refuse(preconditionFailed, "channel is not transactional")

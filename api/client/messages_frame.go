@@ -84,6 +84,9 @@ func (s *scanner) message(m *api.StreamMessage) bool {
 		}
 	}
 	at, ok := s.text(`,"publishedAt":"`)
+	if ok && bytes.HasPrefix(s.rest, []byte(",")) {
+		m.Version, ok = s.number(`,"version":`)
+	}
 	if !ok || !s.literal(`}`) {
 		return false
 	}

@@ -63,6 +63,7 @@ GET /v1/links/{id}: operator auditor configure publish consume recover read
 PATCH /v1/links/{id}: operator auditor configure publish consume recover read
 DELETE /v1/links/{id}: operator auditor configure publish consume recover read
 POST /v1/channels/{name}/messages: operator publish
+POST /v1/transactions: operator auditor configure publish consume recover read
 POST /v1/queues/{name}/poll: operator consume
 GET /v1/queues/{name}/consume: operator consume
 POST /v1/queues/{name}/ack: operator consume
@@ -78,6 +79,8 @@ GET /v1/queues/{name}/dead-letters: operator auditor recover read
 POST /v1/queues/{name}/dead-letters/recover: operator recover
 POST /v1/queues/{name}/dead-letters/purge: operator recover
 GET /v1/streams/{name}/messages: operator auditor consume read
+GET /v1/streams/{name}/keys: operator auditor consume read
+GET /v1/streams/{name}/keys/{key}: operator auditor consume read
 GET /v1/streams/{name}/subscribe: operator auditor consume read
 GET /v1/streams/{name}/points: operator auditor consume read
 PUT /v1/streams/{name}/points/{point}: operator consume
@@ -85,6 +88,7 @@ GET /v1/streams/{name}/points/{point}: operator auditor consume read
 PATCH /v1/streams/{name}/points/{point}: operator consume
 DELETE /v1/streams/{name}/points/{point}: operator consume
 POST /v1/streams/{name}/points/{point}/commit: operator consume
+POST /v1/streams/{name}/points/{point}/fail: operator consume
 POST /v1/streams/{name}/points/{point}/reset: operator consume
 GET /v1/relays: operator auditor
 PUT /v1/relays/{name}: operator

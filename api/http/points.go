@@ -54,13 +54,19 @@ func (s *server) declarePoint(c *call) error {
 
 var getPointDoc = operation{
 	id: "getPoint", summary: "Get a replication point, with lag and readers",
+	query:   waitParameters,
 	answers: ok[api.Point]("The point."),
 }
 
-func (s *server) getPoint(c *call) error { return s.answerPoint(c, http.StatusOK) }
+func (s *server) getPoint(c *call) error {
+	if c.query.has("minOffset") {
+		return s.awaitPoint(c)
+	}
+	return s.answerPoint(c, http.StatusOK)
+}
 
 var alterPointDoc = operation{
-	id: "alterPoint", summary: "Pause a replication point, so that its readers get no messages, or resume it",
+	id: "alterPoint", summary: "Pause or resume a replication point, or change its failure policy",
 	bodies:  takes[api.PointPatch](),
 	answers: ok[api.Point]("The point as it is now."),
 }
@@ -70,10 +76,7 @@ func (s *server) alterPoint(c *call) error {
 	if err := c.decode(&patch); err != nil {
 		return err
 	}
-	if patch.Paused == nil {
-		return invalid("paused", "must be given")
-	}
-	if err := s.Points.Pause(c.ctx(), c.actor, c.name(), c.param("point"), *patch.Paused); err != nil {
+	if err := s.patchPoint(c, patch); err != nil {
 		return err
 	}
 	return s.answerPoint(c, http.StatusOK)
@@ -152,7 +155,7 @@ func (s *server) answerPoint(c *call, status int) error {
 func pointOf(p *eventstore.Point) api.Point {
 	wire := api.Point{
 		Stream: p.Stream, Point: p.Name, Epoch: p.Next.Epoch, Next: p.Next.Offset, End: p.End, Lag: p.Lag, Lost: p.Lost,
-		LagSeconds: api.SecondsOf(p.Age), Age: api.Duration(p.Age),
+		LagSeconds: api.SecondsOf(p.Age), Age: api.Duration(p.Age), MaxAttempts: p.MaxAttempts, ParkIn: p.ParkIn,
 		Paused: p.Paused, CreatedAt: p.CreatedAt.UTC(), Members: make([]api.PointMember, len(p.Members)),
 	}
 	if len(p.Partitions) > 1 {

@@ -42,6 +42,7 @@ type publishBody struct {
 	indexes  []int // index of each message in the request
 	faults   []eventstore.Error
 	size     int // number of messages in the request, bad ones included
+	versions map[string]*int64
 }
 
 // add adds the next message, or its fault.
@@ -76,7 +77,7 @@ func (s *server) publish(c *call) error {
 		return refusal(p.faults)
 	}
 	result, err := s.Messages.Publish(c.ctx(), commands.PublishRequest{
-		Channel: c.name(), Actor: c.actor, Messages: p.messages, Partial: partial,
+		Channel: c.name(), Actor: c.actor, Messages: p.messages, Partial: partial, ExpectedVersions: expectedVersions(p.versions).given(),
 	})
 	if err != nil {
 		return p.reindex(err)
@@ -128,7 +129,7 @@ func (s *server) unpack(c *call) (*publishBody, error) {
 // as text/plain. The broker would store the whole request as the payload of one message.
 func wrapped(data []byte) bool {
 	n := 0
-	err := strict.DecodeMessages(data, func(*json.RawMessage) error {
+	err := strict.DecodeMessages(data, new(map[string]*int64), func(*json.RawMessage) error {
 		if n++; n > strict.MaxMessages {
 			return strict.ErrTooManyMessages
 		}
@@ -172,7 +173,7 @@ func isMalformed(err error) bool {
 
 func unpackEach[T any](c *call, data []byte, convert func(*T) (commands.Message, error)) (*publishBody, error) {
 	p := &publishBody{}
-	return p, strict.DecodeMessages(data, func(item *T) error {
+	return p, strict.DecodeMessages(data, &p.versions, func(item *T) error {
 		if err := p.admit(c); err != nil {
 			return err
 		}
@@ -233,6 +234,8 @@ func messageOf(m *api.Message) (commands.Message, error) {
 		TTL:         time.Duration(m.TTL),
 		ExpiresAt:   timeOf(m.ExpiresAt),
 		DedupID:     m.DedupID,
+
+		ExpectedVersion: m.ExpectedVersion,
 	}, nil
 }
 
@@ -294,10 +297,7 @@ func (p *publishBody) answer(result commands.PublishResult) (api.PublishResult, 
 			p.faults = append(p.faults, fault)
 			continue
 		}
-		wire.Messages[at] = api.Published{
-			MessageID: m.MessageID, OriginMessageID: m.OriginMessageID, Offset: m.Offset, Duplicate: m.Duplicate,
-			DeadLettered: m.DeadLettered, DeadLetteredIn: m.DeadLetteredIn, RoutedTo: append(wire.Messages[at].RoutedTo, m.RoutedTo...),
-		}
+		wire.Messages[at] = publishedOf(m)
 	}
 	slices.SortFunc(p.faults, func(a, b eventstore.Error) int { return a.Index - b.Index })
 	if len(p.faults) == p.size && p.size > 0 {
@@ -308,4 +308,11 @@ func (p *publishBody) answer(result commands.PublishResult) (api.PublishResult, 
 		wire.Messages[p.faults[i].Index].Error = &item
 	}
 	return wire, nil
+}
+
+func publishedOf(m commands.Published) api.Published {
+	return api.Published{
+		MessageID: m.MessageID, OriginMessageID: m.OriginMessageID, Offset: m.Offset, Version: m.Version, Duplicate: m.Duplicate,
+		DeadLettered: m.DeadLettered, DeadLetteredIn: m.DeadLetteredIn, RoutedTo: append([]string{}, m.RoutedTo...),
+	}
 }

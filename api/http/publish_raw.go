@@ -44,6 +44,11 @@ var rawFields = []struct {
 	{"expiresAt", "Leat-Expires-At", "time at which the message expires", func(m *api.Message, text string) error {
 		return setTime(&m.ExpiresAt, text)
 	}},
+	{"expectedVersion", "Leat-Expected-Version", "version that the routing key must have in a versioned stream", func(m *api.Message, text string) error {
+		version, err := literal.Int(text)
+		m.ExpectedVersion = &version
+		return err
+	}},
 	{"dedupId", "Leat-Dedup-Id", "names the message, so that a repeated publish does not store it again", func(m *api.Message, text string) error {
 		m.DedupID = text
 		return nil

@@ -33,6 +33,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{remove, "/v1/links/{id}", access.SignedIn, s.deleteLink, deleteLinkDoc},
 
 		{post, "/v1/channels/{name}/messages", access.Publish, s.publish, publishDoc},
+		{post, "/v1/transactions", access.SignedIn, s.transact, transactDoc},
 
 		{post, "/v1/queues/{name}/poll", access.Consume, s.poll, pollDoc},
 		{get, "/v1/queues/{name}/consume", access.Consume, s.consume, consumeDoc},
@@ -50,6 +51,8 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/queues/{name}/dead-letters/purge", access.Recover, s.purgeDeadLetters, purgeDeadLettersDoc},
 
 		{get, "/v1/streams/{name}/messages", access.Consume | access.Read, s.readStream, readStreamDoc},
+		{get, "/v1/streams/{name}/keys", access.Consume | access.Read, s.listKeys, listKeysDoc},
+		{get, "/v1/streams/{name}/keys/{key}", access.Consume | access.Read, s.readKey, readKeyDoc},
 		{get, "/v1/streams/{name}/subscribe", access.Consume | access.Read, s.subscribe, subscribeDoc},
 		{get, "/v1/streams/{name}/points", access.Consume | access.Read, s.listPoints, listPointsDoc},
 		{put, "/v1/streams/{name}/points/{point}", access.Consume, s.declarePoint, declarePointDoc},
@@ -57,6 +60,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{patch, "/v1/streams/{name}/points/{point}", access.Consume, s.alterPoint, alterPointDoc},
 		{remove, "/v1/streams/{name}/points/{point}", access.Consume, s.deletePoint, deletePointDoc},
 		{post, "/v1/streams/{name}/points/{point}/commit", access.Consume, s.commitPoint, commitPointDoc},
+		{post, "/v1/streams/{name}/points/{point}/fail", access.Consume, s.failPoint, failPointDoc},
 		{post, "/v1/streams/{name}/points/{point}/reset", access.Consume, s.resetPoint, resetPointDoc},
 
 		{get, "/v1/relays", access.Read, s.listRelays, listRelaysDoc},

@@ -24,6 +24,9 @@ var sqlExceptions = []string{
 	"eventstore/retention.go snapshot_catalog",
 	"eventstore/archive/restore_finish.go purge_erased",
 	"queries/relays.go relay_rows",
+	// A transaction moves a point together with its other work.
+	"commands/points.sql commit_points",
+	"commands/points.sql declare_point",
 }
 
 var (

@@ -18,7 +18,7 @@ func pointCommand(c *cli) *cobra.Command {
 	}
 	cmd.AddCommand(
 		pointListCommand(c), pointShowCommand(c), pointCreateCommand(c), pointCommitCommand(c), pointResetCommand(c),
-		pointDeleteCommand(c),
+		pointDeleteCommand(c), pointAlterCommand(c), pointWaitCommand(c),
 	)
 	return cmd
 }
@@ -149,6 +149,9 @@ func (c *call) point(p *api.Point, err error) error {
 		t.row("age", age(p.LagSeconds))
 		if p.Paused != "" {
 			t.row("paused", plain(p.Paused))
+		}
+		if p.ParkIn != "" {
+			t.row("parks in", fmt.Sprintf("%s, after %d attempts", p.ParkIn, p.MaxAttempts))
 		}
 		t.row("created at", p.CreatedAt)
 		for _, q := range p.Partitions {

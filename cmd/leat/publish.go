@@ -29,6 +29,7 @@ type publishFlags struct {
 	deliverAt   instant
 	expiresAt   instant
 	dedupID     string
+	expected    int64
 	contentType string
 	file        string
 	ndjson      bool
@@ -61,6 +62,7 @@ func publishCommand(c *cli) *cobra.Command {
 	flags.Var(&f.deliverAt, "deliver-at", "time before which the message is not delivered")
 	flags.Var(&f.expiresAt, "expires-at", "time at which the message expires")
 	flags.StringVar(&f.dedupID, "dedup-id", "", "names the message, so that a repeated publish does not store it again")
+	flags.Int64Var(&f.expected, "expected-version", 0, "version that the key must have in a versioned stream; 0 for a new key")
 	flags.BoolVar(&f.ndjson, "ndjson", false, "publish many messages: each line, also of --file, is a JSON object")
 	flags.BoolVar(&f.partial, "partial", false, "with --ndjson: store the good messages even if others are refused")
 	cmd.RunE = c.remote(func(c *call) error {
@@ -93,7 +95,7 @@ func (f *publishFlags) addContent(flags *pflag.FlagSet) {
 
 // notWithLines are flags that --ndjson excludes, because the lines have these fields.
 var notWithLines = []string{
-	"key", "header", "headers", "priority", "delay", "deliver-at", "ttl", "expires-at", "dedup-id", "content-type",
+	"key", "header", "headers", "priority", "delay", "deliver-at", "ttl", "expires-at", "dedup-id", "content-type", "expected-version",
 }
 
 func (f *publishFlags) check(c *call) error {
@@ -143,6 +145,9 @@ func (f *publishFlags) publish(c *call, in io.Reader) error {
 	if err != nil {
 		return &usageError{c.cmd, err}
 	}
+	if c.cmd.Flags().Changed("expected-version") {
+		message.ExpectedVersion = &f.expected
+	}
 	result, err := c.broker.PublishBatch(c.ctx(), c.args[0], client.Batch{Messages: []api.Message{message}})
 	if err != nil {
 		return err
@@ -154,6 +159,8 @@ func (f *publishFlags) publish(c *call, in io.Reader) error {
 				t.row(fmt.Sprintf("message %d was published before, with the same dedup id and content", m.MessageID))
 			case m.DeadLettered:
 				t.row(fmt.Sprintf("published message %d into the dead letters: the circuit of its routing key is not closed", m.MessageID))
+			case m.Version > 0:
+				t.row(fmt.Sprintf("published message %d at offset %d, version %d", m.MessageID, *m.Offset, m.Version))
 			case m.Offset != nil:
 				t.row(fmt.Sprintf("published message %d at offset %d", m.MessageID, *m.Offset))
 			default:

@@ -43,6 +43,7 @@ const (
 	OffsetAhead         Code = "offset_ahead"         // the offset is beyond the end of the stream
 	StreamIsClosed      Code = "stream_closed"        // the stream takes no more messages, and its readers have reached its end
 	SequenceConflict    Code = "sequence_conflict"    // the number of a producer's request is not the next one
+	VersionConflict     Code = "version_conflict"     // a routing key is not at the expected version
 	EventsGone          Code = "events_gone"          // retention has dropped the events: the log begins later
 	PositionAhead       Code = "position_ahead"       // the log has not reached the position
 	PointNotFound       Code = "point_not_found"      //
@@ -85,7 +86,7 @@ var codes = []Code{
 	LinkNotFound, LinkConflict, LinkCycle, OrderLost, MessageNotFound, MessageNotDead, MessageNotWaiting, Unroutable,
 	DedupConflict, ProducerRefused, QueueFull, RateExceeded, EpochChanged, OffsetGone, OffsetAhead, StreamIsClosed, SequenceConflict, EventsGone, PositionAhead, PointNotFound, PointConflict, PointTaken, PointMoved, CommitBehind,
 	ProjectionNotFound, RelayNotFound, RelayConflict, MirrorNotFound, ScheduleNotFound,
-	RepublishNotFound, RepublishTaken,
+	RepublishNotFound, RepublishTaken, VersionConflict,
 	UserNotFound, UserConflict, TokenNotFound, NoAdmin, ConfigRefused,
 	ViewsRebuilding, DatabaseUnavailable, DiskFull, DiskLow, Busy, Overloaded, ShuttingDown,
 	MethodNotAllowed, NotFound, Internal,
@@ -117,6 +118,8 @@ type Error struct {
 	Resume *StreamPosition
 	First  Position // for EventsGone: the first position that is still in the log
 	Cause  error    // the underlying error, for logs; not for clients
+
+	Current *KeyVersion // for VersionConflict
 }
 
 // Error formats the code, the bad item and the message.

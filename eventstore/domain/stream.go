@@ -91,6 +91,7 @@ type StreamMessage struct {
 	ContentType     string          // never ""
 	Headers         json.RawMessage // nil means {}
 	PublishedAt     time.Time       // of a copy: the time of copying
+	Version         int64           // among the messages of its routing key, from 1; 0 unless the stream is versioned
 
 	encoded atomic.Pointer[[]byte]
 }
@@ -109,6 +110,12 @@ func (m *StreamMessage) Encoded(encode func(*StreamMessage) []byte) []byte {
 // Size is the approximate memory of the message in bytes, with its encoded form.
 func (m *StreamMessage) Size() int {
 	return 2*(len(m.Payload)+len(m.Headers)+len(m.RoutingKey)+len(m.ContentType)) + 400
+}
+
+// KeyVersion is the version of a routing key in a versioned stream.
+type KeyVersion struct {
+	RoutingKey string `json:"routingKey"`
+	Version    int64  `json:"version" doc:"number of messages that the key has had"`
 }
 
 // StartKind says where a subscription begins.

@@ -27,6 +27,7 @@ type PolicyPatch struct {
 	Paused  *string `json:"paused,omitempty" maxLength:"255" doc:"why the queue delivers no messages now, such as the bank is down; default \"\": it delivers them"`
 
 	Retention RetentionPatch `json:"retention,omitzero" topic:"Retention" for:"stream" doc:"bounds of a stream; the oldest messages that exceed a bound are removed"`
+	Versioned *bool          `json:"versioned,omitempty" topic:"Publishing" for:"stream" doc:"whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off; default false"`
 
 	Limit          LimitPatch `json:"limit,omitzero" topic:"Limits" doc:"bounds of the messages that wait in a queue"`
 	Producers      *[]string  `json:"producers,omitempty" topic:"Publishing" for:"queue,stream,exchange" rule:"producers" nullable:"false" doc:"names that may publish to the channel: users, or else names that clients give themselves; default none: everybody"`

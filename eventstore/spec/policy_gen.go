@@ -9,6 +9,7 @@ type Policy struct {
 	DeleteAfter *Duration  `json:"deleteAfter,omitempty" doc:"the queue or stream is deleted after this time without use; 0s: never"`
 	Audited     bool       `json:"audited" doc:"whether the log has events of requests that read messages without taking them; only operators may change this"`
 	Retention   *Retention `json:"retention,omitempty" doc:"bounds of a stream; the oldest messages that exceed a bound are removed"`
+	Versioned   *bool      `json:"versioned,omitempty" doc:"whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off"`
 	Producers   []string   `json:"producers" nullable:"false" doc:"names that may publish to the channel: users, or else names that clients give themselves; none: everybody"`
 	PublishRate float64    `json:"publishRate" doc:"messages per second that each producer may publish to the channel; 0: no limit"`
 }
@@ -73,6 +74,7 @@ func (p *Policy) Patch() (patch PolicyPatch) {
 		patch.Retention.Bytes = &p.Retention.Bytes
 		patch.Retention.Messages = &p.Retention.Messages
 	}
+	patch.Versioned = p.Versioned
 	patch.Producers = &p.Producers
 	patch.PublishRate = &p.PublishRate
 	if p.QueuePolicy == nil {

@@ -41,13 +41,15 @@ func Cost(data []byte) int64 { return 32 * int64(commas(data)) }
 func commas(data []byte) int { return bytes.Count(data, []byte{','}) }
 
 // DecodeMessages reads {"messages":[...]} and calls each for one message at a time, so that the caller can stop it
-// early. The pointer is valid during the call only.
-func DecodeMessages[T any](data []byte, each func(*T) error) error {
+// early. The pointer is valid during the call only. versions gets the member expectedVersions.
+func DecodeMessages[T any](data []byte, versions *map[string]*int64, each func(*T) error) error {
 	var request struct {
-		Messages streamed[T] `json:"messages"`
+		Messages         streamed[T]       `json:"messages"`
+		ExpectedVersions map[string]*int64 `json:"expectedVersions"`
 	}
 	request.Messages.each = each
 	_, err := decode(data, &request, options)
+	*versions = request.ExpectedVersions
 	if request.Messages.stopped != nil {
 		return request.Messages.stopped
 	}

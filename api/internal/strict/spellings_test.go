@@ -84,7 +84,7 @@ func BenchmarkMessages(b *testing.B) {
 		})
 		b.Run(fmt.Sprint("each/", n), func(b *testing.B) {
 			for b.Loop() {
-				_ = strict.DecodeMessages(data, func(*api.Message) error { return nil })
+				_ = strict.DecodeMessages(data, new(map[string]*int64), func(*api.Message) error { return nil })
 			}
 		})
 	}

@@ -28,6 +28,7 @@ type Policy struct {
 	Audited             bool          // whether the log has events of requests that read messages without taking them; only operators may change this
 	Paused              string        // why the queue delivers no messages now, such as the bank is down; "": it delivers them
 	Retention           Retention     // bounds of a stream; the oldest messages that exceed a bound are removed
+	Versioned           bool          // whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off
 	Limit               Limit         // bounds of the messages that wait in a queue
 	Producers           []string      // names that may publish to the channel: users, or else names that clients give themselves; none: everybody
 	PublishRate         float64       // messages per second that each producer may publish to the channel; 0: no limit
@@ -55,6 +56,7 @@ type Patch struct {
 	Audited             *bool
 	Paused              *string
 	Retention           RetentionPatch
+	Versioned           *bool
 	Limit               LimitPatch
 	Producers           *[]string
 	PublishRate         *float64
@@ -146,6 +148,7 @@ const SelectList = `c.lease,
     c.retention_age,
     c.retention_bytes,
     c.retention_messages,
+    c.versioned,
     c.limit_messages,
     c.limit_bytes,
     c.overflow,
@@ -182,6 +185,7 @@ func Targets(p *Policy) []any {
 		&p.Retention.Age,
 		&p.Retention.Bytes,
 		&p.Retention.Messages,
+		&p.Versioned,
 		&p.Limit.Messages,
 		&p.Limit.Bytes,
 		&p.Limit.Overflow,
@@ -220,6 +224,7 @@ func (p Patch) pointers() []any {
 		p.Retention.Age,
 		p.Retention.Bytes,
 		p.Retention.Messages,
+		p.Versioned,
 		p.Limit.Messages,
 		p.Limit.Bytes,
 		p.Limit.Overflow,
@@ -257,6 +262,7 @@ func PatchOf(s spec.PolicyPatch) (p Patch) {
 	p.Retention.Age = (*time.Duration)(s.Retention.Age)
 	p.Retention.Bytes = s.Retention.Bytes
 	p.Retention.Messages = s.Retention.Messages
+	p.Versioned = s.Versioned
 	p.Limit.Messages = s.Limit.Messages
 	p.Limit.Bytes = s.Limit.Bytes
 	p.Limit.Overflow = s.Limit.Overflow
@@ -315,6 +321,9 @@ func (p Policy) Spec(kind, mode string) *spec.Policy {
 	s.Audited = p.Audited
 	if kind == "stream" {
 		s.Retention = new(spec.Retention{Age: spec.Duration(p.Retention.Age), Bytes: p.Retention.Bytes, Messages: p.Retention.Messages})
+	}
+	if kind == "stream" {
+		s.Versioned = new(p.Versioned)
 	}
 	s.Producers = append([]string{}, p.Producers...)
 	s.PublishRate = p.PublishRate

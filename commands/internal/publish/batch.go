@@ -16,8 +16,9 @@ import (
 )
 
 const publishSQL = `-- commands.publish
-select w.ids, w.statuses, w.offsets, w.notes, w.ns, w.channels, w.dead, w.target_ids, w.names, w.stale is true
-from leat_core.write_messages($1, $2, $3, $4, $5, $6::text[]::jsonb[], $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19) w`
+select w.ids, w.statuses, w.offsets, w.notes, w.ns, w.channels, w.dead, w.target_ids, w.names, w.stale is true, w.versions
+from leat_core.write_messages($1, $2, $3, $4, $5, $6::text[]::jsonb[], $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19,
+    expected => $20, unchanged => $21::text[]::jsonb[]) w`
 
 // publishJob is a submission in a batch, with the answers to its pending messages.
 type publishJob struct {
@@ -64,7 +65,7 @@ func publishAll(jobs []*publishJob, way publishWay) stmt.Statement {
 	c := newPublishColumns(jobs)
 	var w written
 	return stmt.OneRow(publishSQL, c.args(way), &w.ids, &w.statuses, &w.offsets, &w.notes, &w.ns, &w.channels, &w.dead,
-		&w.targets, &w.names, &w.stale).Then(func() error {
+		&w.targets, &w.names, &w.stale, &w.versions).Then(func() error {
 		answers, err := w.answers(len(c.keys))
 		if err != nil {
 			return err
@@ -88,6 +89,7 @@ type written struct {
 	targets      []int32 // ascending
 	names        []string
 	stale        bool
+	versions     pgtype.FlatArray[pgtype.Int8]
 }
 
 // answers returns the result message by message.
@@ -96,6 +98,7 @@ func (w *written) answers(messages int) ([]publishAnswer, error) {
 	for i := range answers {
 		a := &answers[i]
 		a.id, a.status, a.offset = eventstore.MessageID(get(w.ids, i)), publishStatus(get(w.statuses, i)), get(w.offsets, i)
+		a.version = get(w.versions, i).Int64
 		if note := get(w.notes, i); a.status != duplicate {
 			a.refuser = note.String
 		} else if note.Valid {

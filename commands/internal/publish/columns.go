@@ -25,6 +25,8 @@ type publishColumns struct {
 	delays, ttls     pgtype.FlatArray[pgtype.Interval]
 	dues, expires    pgtype.FlatArray[pgtype.Timestamptz]
 	dedupIDs, actors pgtype.FlatArray[pgtype.Text]
+	expected         pgtype.FlatArray[pgtype.Int8]
+	unchanged        pgtype.FlatArray[pgtype.Text]
 }
 
 func newPublishColumns(jobs []*publishJob) *publishColumns {
@@ -44,6 +46,9 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 		for _, to := range p.copies {
 			to.message += len(c.keys)
 			c.copies = append(c.copies, to)
+		}
+		if p.unchanged != "" {
+			set(&c.unchanged, n, len(c.keys), stmt.Text(p.unchanged))
 		}
 		request++
 		for _, i := range p.pending {
@@ -90,6 +95,9 @@ func (c *publishColumns) add(n int, request int32, actor string, m *Message) {
 	if m.DedupID != "" {
 		set(&c.dedupIDs, n, i, stmt.Text(m.DedupID))
 	}
+	if m.ExpectedVersion != nil {
+		set(&c.expected, n, i, pgtype.Int8{Int64: *m.ExpectedVersion, Valid: true})
+	}
 	if actor != "" {
 		set(&c.actors, n, i, stmt.Text(actor))
 	}
@@ -130,6 +138,6 @@ func (c *publishColumns) args(way publishWay) []any {
 	}
 	return []any{
 		int32(c.channel), way.wait, c.keys, c.payloads, c.actors, c.headers, c.contentTypes, c.priorities, c.dues, c.expires, c.dedupIDs,
-		c.delays, c.ttls, c.requests, way.patience.Milliseconds(), version, ns, targets, keys,
+		c.delays, c.ttls, c.requests, way.patience.Milliseconds(), version, ns, targets, keys, c.expected, c.unchanged,
 	}
 }

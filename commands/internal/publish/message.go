@@ -25,6 +25,8 @@ type Message struct {
 	TTL         time.Duration   // do not deliver the message after this time; 0: no limit; not in a stream
 	ExpiresAt   time.Time       // do not deliver the message from then on; not in a stream
 	DedupID     string          // a message with the same id, within the channel's window, is a duplicate
+	// ExpectedVersion is the version that the routing key must have in a versioned stream: 0 if it is new. nil: any.
+	ExpectedVersion *int64
 }
 
 // weight is roughly the size of the message on the wire.
@@ -46,6 +48,9 @@ func CheckMessage(m *Message, f *check.Faults, i int, ch core.Channel, now time.
 	if m.Priority < 0 || m.Priority > check.MaxPriority {
 		f.Invalid(i, "priority", "must be from 0 to %d", check.MaxPriority)
 	}
+	if m.ExpectedVersion != nil && *m.ExpectedVersion < 0 {
+		f.Invalid(i, "expectedVersion", "must not be negative")
+	}
 	m.checkTimes(f, i, now)
 	m.checkMode(f, i, ch)
 }
@@ -54,6 +59,9 @@ func CheckMessage(m *Message, f *check.Faults, i int, ch core.Channel, now time.
 func (m *Message) checkMode(f *check.Faults, i int, ch core.Channel) {
 	if ch.FIFO && m.Priority > 0 && m.Priority <= check.MaxPriority {
 		f.Invalid(i, "priority", "must be 0 in a FIFO queue")
+	}
+	if m.ExpectedVersion != nil && !ch.Stream {
+		f.Invalid(i, "expectedVersion", needsVersioned)
 	}
 	if field := m.notOfStreams(); ch.Stream && field != "" {
 		f.Invalid(i, field, notInStream)

@@ -27,6 +27,8 @@ type PublishRequest struct {
 	Partial bool
 	// MaxPayload is the greatest size of a payload in bytes. 0 is 1 MiB.
 	MaxPayload int
+	// ExpectedVersions has versions that routing keys of a versioned stream must have before the request.
+	ExpectedVersions map[string]int64
 }
 
 // Published is the outcome of one message.
@@ -41,6 +43,7 @@ type Published struct {
 	RoutedTo       []string          // channels that got a copy through links
 	DeadLetteredIn []string          // channels in RoutedTo where the copy went to the dead letters at once
 	Err            *eventstore.Error // why the message was not stored; only in a partial request
+	Version        int64             // of the message in a versioned stream; otherwise 0
 }
 
 // PublishResult has the outcomes in the order of the request.
@@ -127,6 +130,7 @@ func (b *Broker) preparePublish(ctx context.Context, db stmt.Querier, req Publis
 			break
 		}
 	}
+	p.unchanged = checkExpected(&f, ch, req)
 	if err := f.Err(); err != nil {
 		return nil, err
 	}

@@ -20,6 +20,7 @@ type submission struct {
 	actor       string
 	messages    []Message
 	partial     bool
+	unchanged   string // ExpectedVersions as JSON
 	outcomes    []Published
 	pending     []int // indexes of messages that have no outcome yet
 	items       int   // number of pending messages
@@ -44,6 +45,8 @@ const (
 	queueFull
 	overLimit
 	producerRefused
+	versionConflict
+	notVersioned
 )
 
 // publishAnswer is what one transaction did with a message.
@@ -53,7 +56,8 @@ type publishAnswer struct {
 	dead     bool               // the message went to the dead letters
 	offset   *eventstore.Offset // in a stream
 	routedTo []routed
-	refuser  string // of queueFull and overLimit: the name of the queue
+	refuser  string // of queueFull and overLimit: the name of the queue; of versionConflict: the key
+	version  int64  // of the message; of versionConflict: of the key
 }
 
 // routed is a channel that got a copy.
@@ -128,6 +132,7 @@ func (p *submission) settleOne(i int, a publishAnswer) bool {
 		}
 		outcome := Published{
 			MessageID: a.id, OriginMessageID: a.id, Offset: a.offset, Duplicate: a.status == duplicate, DeadLettered: a.dead,
+			Version: a.version,
 		}
 		for _, to := range a.routedTo {
 			outcome.RoutedTo = append(outcome.RoutedTo, to.name)
@@ -144,6 +149,12 @@ func (p *submission) settleOne(i int, a publishAnswer) bool {
 			Message: "was used for message " + a.id.String() + ", which has other content",
 		})
 		p.outcomes[i].MessageID, p.outcomes[i].OriginMessageID = a.id, a.id
+		return true
+	case versionConflict:
+		p.refuse(i, conflictOf(i, a.refuser, a.version))
+		return true
+	case notVersioned:
+		p.refuse(i, eventstore.Error{Code: eventstore.InvalidField, Index: i, Field: "expectedVersion", Message: needsVersioned})
 		return true
 	case queueFull:
 		e := eventstore.NewError(eventstore.QueueFull, "The queue %s is full.", a.refuser)

@@ -1,0 +1,157 @@
+package amqp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"leat/api/access"
+	"leat/api/amqp/internal/codec"
+	"leat/commands"
+	"leat/eventstore"
+)
+
+// commit stores the publishes and acks of the transaction atomically. Its rejections follow.
+func (ch *channel) commit() error {
+	if ch.tx == nil {
+		return refuse(preconditionFailed, "channel is not transactional")
+	}
+	done, c := *ch.tx, ch.connection
+	defer ch.discharge()
+	u := unit{parts: partsOf(done.published), acks: c.acksOf(done.settled)}
+	switch err := c.patiently(func(ctx context.Context) error { return c.transact(ctx, &u) }); {
+	case isCode(err, eventstore.QueueFull):
+		return refuse(preconditionFailed, "transaction rolled back: a full queue has refused a message")
+	case isCode(err, eventstore.LeaseLost), isCode(err, eventstore.AlreadySettled):
+		return refuse(preconditionFailed, "transaction rolled back: an acknowledged delivery no longer belongs to this channel")
+	case err != nil:
+		return err
+	}
+	c.answer(done.published)
+	ch.tx = &transaction{}
+	for _, s := range done.settled {
+		if !s.acksInQueue() {
+			s.from.add(s.settling)
+		} else if s.from.handle != nil {
+			s.from.handle.free(s.delivered)
+		}
+	}
+	ch.finish()
+	return ch.reply(false, &codec.TxCommitOK{})
+}
+
+// unit is what a transaction stores atomically.
+type unit struct {
+	parts []*txPart
+	acks  []commands.SettleRequest
+}
+
+// txPart has messages of one target that fit into a request.
+type txPart struct {
+	target
+	of    []*publishing
+	bytes int
+}
+
+func partsOf(published []*publishing) (parts []*txPart) {
+	open := map[target]*txPart{}
+	for _, p := range published {
+		p.unrouted = true // until a part arrives somewhere
+		queues := []string{""}
+		if p.exchange == "" {
+			queues = slices.Compact(slices.Sorted(slices.Values(append([]string{p.key}, p.copies...))))
+		}
+		for _, queue := range queues {
+			t := target{p.exchange, queue}
+			part := open[t]
+			if part == nil || len(part.of) == mostMessages || part.bytes+p.bytes() > mostBatch {
+				part = &txPart{target: t}
+				open[t], parts = part, append(parts, part)
+			}
+			part.of, part.bytes = append(part.of, p), part.bytes+p.bytes()
+		}
+	}
+	return parts
+}
+
+// acksInQueue is false for the ack of a stream's message, which only grants credit.
+func (s settling) acksInQueue() bool { return s.how == acked && s.receipt != eventstore.Receipt{} }
+
+func (c *connection) acksOf(list []settled) (acks []commands.SettleRequest) {
+	by := map[*source][]settling{}
+	for _, s := range list {
+		if s.acksInQueue() {
+			by[s.from] = append(by[s.from], s.settling)
+		}
+	}
+	for from, all := range by {
+		for some := range slices.Chunk(all, mostReceipts) {
+			acks = append(acks, commands.SettleRequest{Queue: from.queue, Actor: c.actor, Receipts: textsOf(some)})
+		}
+	}
+	return acks
+}
+
+// transact stores a unit. It drops the parts whose queue is gone, which is no error in AMQP.
+func (c *connection) transact(ctx context.Context, u *unit) error {
+	for len(u.parts)+len(u.acks) > 0 {
+		requests, err := c.requestsOf(ctx, u.parts)
+		if err != nil {
+			return err
+		}
+		result, err := c.server.Commands.Transact(ctx, commands.Transaction{Publish: requests, Ack: u.acks})
+		if i, gone := gonePart(err, "ack"); gone {
+			u.acks = slices.Delete(u.acks, i, i+1)
+			continue
+		}
+		if i, gone := gonePart(err, "publish"); gone {
+			if err := c.missing(ctx, u.parts[i].target, nil); err != nil {
+				return err
+			}
+			u.parts = slices.Delete(u.parts, i, i+1)
+			continue
+		}
+		if err == nil {
+			u.markRouted(result)
+		}
+		return err
+	}
+	return nil
+}
+
+func (u *unit) markRouted(result commands.TransactionResult) {
+	for i, part := range u.parts {
+		for n, p := range part.of {
+			p.unrouted = !result.Duplicate && part.exchange != "" && len(result.Publish[i].Messages[n].RoutedTo) == 0
+		}
+	}
+}
+
+func (c *connection) requestsOf(ctx context.Context, parts []*txPart) ([]commands.PublishRequest, error) {
+	requests := make([]commands.PublishRequest, len(parts))
+	for i, part := range parts {
+		channel, err := c.channelOf(ctx, part.target)
+		if err == nil {
+			err = c.allow(access.Publish, channel)
+		}
+		if err != nil {
+			return nil, err
+		}
+		requests[i] = commands.PublishRequest{Channel: channel, Actor: c.actor, MaxPayload: mostBody}
+		for _, p := range part.of {
+			requests[i].Messages = append(requests[i].Messages, p.message)
+		}
+	}
+	return requests, nil
+}
+
+// gonePart returns the index in a list of the part whose channel was deleted, or declared again.
+func gonePart(err error, list string) (i int, gone bool) {
+	e, ok := errors.AsType[*eventstore.Error](err)
+	if !ok || e.Code != eventstore.ChannelNotFound && e.Code != eventstore.ReceiptUnknown {
+		return 0, false
+	}
+	n, _ := fmt.Sscanf(e.Field, list+"[%d]", &i)
+	return i, n == 1
+}

@@ -1,0 +1,135 @@
+package httpapi
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"leat/api"
+	"leat/api/access"
+	"leat/api/internal/strict"
+	"leat/commands"
+	"leat/eventstore"
+)
+
+const maxTransactionParts = 100
+
+var transactDoc = operation{
+	id: "transact", summary: "Publish, ack and commit replication points atomically", hot: true,
+	about: "Each part needs the right that its own route needs. A transaction with an ack or a commit is idempotent; " +
+		"one that only publishes is idempotent if its messages have a dedupId.",
+	bodies: takes[api.Transaction](), answers: ok[api.TransactionResult]("The transaction is committed."),
+}
+
+// transactionBody is api.Transaction with messages that are decoded one by one, within the memory budget.
+type transactionBody struct {
+	Publish []struct {
+		Channel          string            `json:"channel"`
+		Messages         []json.RawMessage `json:"messages"`
+		ExpectedVersions expectedVersions  `json:"expectedVersions"`
+	} `json:"publish"`
+	Ack    []api.TransactionAck    `json:"ack"`
+	Commit []api.TransactionCommit `json:"commit"`
+}
+
+// expectedVersions has pointers, so that null is not read as version 0.
+type expectedVersions map[string]*int64
+
+// given leaves out null, which means no check, as it does in expectedVersion.
+func (e expectedVersions) given() map[string]int64 {
+	if len(e) == 0 {
+		return nil
+	}
+	versions := make(map[string]int64, len(e))
+	for key, version := range e {
+		if version != nil {
+			versions[key] = *version
+		}
+	}
+	return versions
+}
+
+func (s *server) transact(c *call) error {
+	data, err := c.read(s.PublishBody)
+	if err == nil {
+		err = c.account.Take(strict.Cost(data))
+	}
+	var body transactionBody
+	if err == nil {
+		err = strict.Decode(data, &body)
+	}
+	if err != nil {
+		return err
+	}
+	if len(body.Publish)+len(body.Ack)+len(body.Commit) > maxTransactionParts {
+		return eventstore.NewError(eventstore.BatchTooLarge, "A transaction has at most %d parts.", maxTransactionParts)
+	}
+	t, err := s.inputsOf(c, body)
+	if err != nil {
+		return err
+	}
+	if t.Publish, err = s.publishesOf(c, body); err != nil {
+		return err
+	}
+	result, err := s.Commands.Transact(c.ctx(), t)
+	if err != nil {
+		return err
+	}
+	wire := api.TransactionResult{Duplicate: result.Duplicate, Publish: make([]api.PublishResult, len(result.Publish))}
+	for i, p := range result.Publish {
+		wire.Publish[i].Position = p.Position
+		for _, m := range p.Messages {
+			wire.Publish[i].Messages = append(wire.Publish[i].Messages, publishedOf(m))
+		}
+	}
+	return c.answer(http.StatusOK, wire)
+}
+
+func (s *server) inputsOf(c *call, body transactionBody) (t commands.Transaction, err error) {
+	for _, ack := range body.Ack {
+		if err := s.allow(c, access.Consume, ack.Queue); err != nil {
+			return t, err
+		}
+		t.Ack = append(t.Ack, commands.SettleRequest{Queue: ack.Queue, Actor: c.actor, Receipts: ack.Receipts})
+	}
+	for i, commit := range body.Commit {
+		if err := s.allow(c, access.Consume, commit.Stream); err != nil {
+			return t, err
+		}
+		if commit.Offset == nil {
+			return t, invalid(fmt.Sprintf("commit[%d].offset", i), "must be given: the last one that was processed")
+		}
+		t.Commit = append(t.Commit, commands.PointCommit{
+			Stream: commit.Stream, Point: commit.Point, Actor: c.actor, From: *cmp.Or(commit.From, commit.Offset),
+			Last: eventstore.StreamPosition{Epoch: commit.Epoch, Offset: *commit.Offset}, Lease: commit.Lease,
+		})
+	}
+	return t, nil
+}
+
+func (s *server) publishesOf(c *call, body transactionBody) (requests []commands.PublishRequest, err error) {
+	var all publishBody // the parts share the limits of one publish
+	for i, part := range body.Publish {
+		if err := s.allow(c, access.Publish, part.Channel); err != nil {
+			return nil, err
+		}
+		before := all.size
+		for n, item := range part.Messages {
+			if err := errors.Join(all.admit(c), all.add(messageFrom(item))); err != nil {
+				return nil, err
+			}
+			if len(all.faults) > 0 {
+				e := &all.faults[0]
+				e.Index, e.Field = n, strings.TrimSuffix(fmt.Sprintf("publish[%d].%s", i, e.Field), ".")
+				return nil, e
+			}
+		}
+		requests = append(requests, commands.PublishRequest{
+			Channel: part.Channel, Actor: c.actor, Messages: all.messages[before:], ExpectedVersions: part.ExpectedVersions.given(),
+		})
+	}
+	return requests, nil
+}

@@ -1,0 +1,54 @@
+package httpapi_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/eventstore"
+)
+
+func TestTransactionTakesEffectOnce(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.declare("s", versionedStream)
+	s.declare("in", `{"policy":{"lease":"1h"}}`)
+	s.declare("out", `{}`)
+	s.publish("in", `{"payload":1},{"payload":2}`)
+	s.publish("s", `{"routingKey":"a","payload":1}`)
+	s.must(201, "PUT", "/v1/streams/s/points/p", `{"from":"earliest"}`)
+	in := s.poll("in", 2)
+	transact := func(s site, status, version int, d api.Delivery) reply {
+		return s.must(status, "POST", "/v1/transactions", fmt.Sprintf(`{
+			"publish":[{"channel":"s","messages":[{"routingKey":"a","payload":2,"expectedVersion":%d}]},{"channel":"out","messages":[{"payload":2}]}],
+			"ack":[{"queue":"in","receipts":%s}],"commit":[{"stream":"s","point":"p","offset":0}]}`, version, receipts(d)))
+	}
+	problem := transact(s, 409, 0, in[0]).problem()
+	require.Equal(t, eventstore.VersionConflict, problem.Code)
+	require.Equal(t, "publish[0]", problem.Errors[0].Field)
+	transact(s.user("a", "application", may("s", "publish", "consume"), may("in", "consume")), 403, 1, in[0])
+	transact(s.user("b", "application", may("s", "publish", "consume"), may("out", "publish")), 403, 1, in[0])
+	transact(s.user("c", "application", may("s", "publish"), may("in", "consume"), may("out", "publish")), 403, 1, in[0])
+	s.must(204, "DELETE", "/v1/channels/out", "") // it is still empty
+	transact(s, 404, 1, in[0])
+	s.declare("out", `{}`)
+
+	result := read[api.TransactionResult](transact(s, 200, 1, in[0]))
+	require.False(t, result.Duplicate)
+	require.EqualValues(t, 2, result.Publish[0].Messages[0].Version)
+	require.True(t, read[api.TransactionResult](transact(s, 200, 1, in[0])).Duplicate)
+	require.Equal(t, eventstore.PointMoved, transact(s, 409, 2, in[1]).problem().Code)
+	require.Equal(t, 1, read[api.SettleResult](s.must(200, "POST", "/v1/queues/in/release", `{"receipts":`+receipts(in[1])+`}`)).Settled)
+	require.Equal(t, eventstore.AlreadySettled, transact(s, 409, 2, in[1]).problem().Code)
+	s.poll("out", 1)
+	require.Equal(t, "1..2 1=1 2=2 next 0", s.key("a"))
+
+	s.must(422, "POST", "/v1/transactions", `{}`)
+	s.must(422, "POST", "/v1/transactions", `{"commit":[{"stream":"s","point":"p"}]}`)
+	s.must(409, "POST", "/v1/transactions", `{"commit":[{"stream":"s","point":"p","offset":1,"lease":"0:7"}]}`)
+	s.must(409, "POST", "/v1/transactions", `{"commit":[{"stream":"s","point":"p","offset":1,"epoch":999999}]}`)
+	problem = s.must(400, "POST", "/v1/transactions", `{"publish":[{"channel":"s","messages":[{"payload":1,"key":""}]}]}`).problem()
+	require.Equal(t, "publish[0].key", problem.Errors[0].Field)
+}

@@ -1,0 +1,36 @@
+package api
+
+import "leat/eventstore/domain"
+
+// Transaction publishes, acks and commits atomically. It has 1 to 100 parts.
+type Transaction struct {
+	Publish []TransactionPublish `json:"publish,omitempty" nullable:"false"`
+	Ack     []TransactionAck     `json:"ack,omitempty" nullable:"false"`
+	Commit  []TransactionCommit  `json:"commit,omitempty" nullable:"false"`
+}
+
+// TransactionPublish has messages for one channel.
+type TransactionPublish struct {
+	Channel string `json:"channel"`
+	PublishRequest
+}
+
+// TransactionAck acks messages of one queue.
+type TransactionAck struct {
+	Queue    string   `json:"queue"`
+	Receipts []string `json:"receipts" nullable:"false"`
+}
+
+// TransactionCommit moves a replication point by compare-and-set.
+type TransactionCommit struct {
+	Stream string         `json:"stream"`
+	Point  string         `json:"point"`
+	From   *domain.Offset `json:"from,omitempty" doc:"first offset that the transaction covers, where the point must be; default: offset"`
+	PointCommit
+}
+
+// TransactionResult is the response to a Transaction.
+type TransactionResult struct {
+	Duplicate bool            `json:"duplicate" doc:"true: all acks and commits were done before, so nothing was published now"`
+	Publish   []PublishResult `json:"publish" nullable:"false" doc:"in the order of the request; empty for a duplicate"`
+}

@@ -1,0 +1,37 @@
+package api
+
+import "leat/eventstore/domain"
+
+// KeyVersion is the version of a routing key in a versioned stream.
+type KeyVersion = domain.KeyVersion
+
+// KeyPage is a page of the messages of one routing key, from one snapshot.
+type KeyPage struct {
+	Version  int64           `json:"version" doc:"current version of the key; 0 if it has never had a message"`
+	First    int64           `json:"first" doc:"lowest version that is kept; above 1 if retention has removed messages"`
+	Messages []StreamMessage `json:"messages" nullable:"false"`
+	Next     int64           `json:"next,omitempty" doc:"the value of from for the next page; absent on the last page"`
+}
+
+// KeyHead is a routing key with its last message.
+type KeyHead struct {
+	KeyVersion
+	Message *StreamMessage `json:"message,omitempty" doc:"absent if retention has removed it"`
+}
+
+// KeyHeadPage is a page of the routing keys of a versioned stream.
+type KeyHeadPage struct {
+	Keys       []KeyHead `json:"keys" nullable:"false"`
+	NextCursor string    `json:"nextCursor,omitempty" doc:"absent on the last page"`
+}
+
+// PointFailure reports that the next message of a point could not be processed.
+type PointFailure struct {
+	Offset *domain.Offset `json:"offset" doc:"offset of the message; commit those before it first"`
+	Reason string         `json:"reason,omitempty" doc:"for people; the log keeps its first 1000 characters"`
+}
+
+// PointOutcome says what the failure policy of a point did.
+type PointOutcome struct {
+	Outcome string `json:"outcome" enum:"retry,stopped,parked" doc:"retry: attempts are left; stopped: the point is paused at the message; parked: parkIn has a copy, and the point has moved on"`
+}

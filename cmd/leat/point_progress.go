@@ -1,0 +1,45 @@
+package main
+
+import (
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"leat/api"
+	"leat/eventstore"
+)
+
+func pointAlterCommand(c *cli) *cobra.Command {
+	cmd := &cobra.Command{Use: "alter <stream> <point>", Short: "Change what a point does with a message that keeps failing"}
+	attempts := cmd.Flags().Int("max-attempts", 0, "reported failures after which the point gives up on a message")
+	queue := cmd.Flags().String("park-in", "", `queue for such messages; "": the point stops at them`)
+	cmd.RunE = c.remote(func(c *call) error {
+		var patch api.PointPatch
+		if cmd.Flags().Changed("max-attempts") {
+			patch.MaxAttempts = attempts
+		}
+		if cmd.Flags().Changed("park-in") {
+			patch.ParkIn = queue
+		}
+		if patch == (api.PointPatch{}) {
+			return wrongUsage(cmd, "give --max-attempts or --park-in")
+		}
+		point, err := c.broker.AlterPoint(c.ctx(), c.args[0], c.args[1], patch)
+		return c.point(&point, err)
+	})
+	return cmd
+}
+
+func pointWaitCommand(c *cli) *cobra.Command {
+	cmd := &cobra.Command{Use: "wait <stream> <point> <offset>", Short: "Wait until a point has committed an offset"}
+	wait := cmd.Flags().Duration("wait", 5*time.Second, "how long to wait, at most 30s")
+	cmd.RunE = c.remote(func(c *call) error {
+		offset, err := eventstore.ParseOffset(c.args[2])
+		if err != nil {
+			return wrongUsage(cmd, "%q is not an offset", c.args[2])
+		}
+		point, err := c.broker.WaitForPoint(c.ctx(), c.args[0], c.args[1], offset, *wait)
+		return c.point(&point, err)
+	})
+	return cmd
+}

@@ -1,0 +1,53 @@
+package publish
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/stmt"
+)
+
+// Staged is a validated publish for a transaction of the broker's own.
+type Staged struct {
+	broker *Broker
+	p      *submission
+	job    *publishJob // of the last Write
+	end    func(error)
+}
+
+// Stage validates a request. The caller must call Finish.
+func Stage(ctx context.Context, b *Broker, req PublishRequest) (*Staged, error) {
+	p, err := b.preparePublish(ctx, b.env.Pool, req)
+	if err != nil {
+		return nil, stmt.NotExecuted(err)
+	}
+	_, end := p.trace(ctx, b.env.Traces)
+	return &Staged{broker: b, p: p, end: end}, nil
+}
+
+// Write stores the messages in tx. It may be called again after a rollback.
+func (s *Staged) Write(ctx context.Context, tx pgx.Tx) (PublishResult, error) {
+	p := new(*s.p)
+	s.job = &publishJob{submission: p}
+	for attempt := 0; attempt < 2 && len(p.pending) > 0; attempt++ {
+		if err := stmt.Run(ctx, tx, publishAll([]*publishJob{s.job}, publishWay{wait: true})); err != nil {
+			return PublishResult{}, err
+		}
+		if p.settle(s.job.answers); p.gone && attempt == 0 {
+			if err := s.broker.refresh(ctx, p); err != nil {
+				return PublishResult{}, err
+			}
+		}
+	}
+	return p.result()
+}
+
+// Finish ends the publish. If its last Write was committed, consumers are woken.
+func (s *Staged) Finish(committed bool, err error) {
+	s.end(err)
+	if committed {
+		s.broker.env.Metrics.Received.Add(float64(s.job.stored))
+		s.broker.published(s.p, s.job.answers)
+	}
+}

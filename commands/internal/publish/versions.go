@@ -1,0 +1,46 @@
+package publish
+
+import (
+	"encoding/json"
+	"fmt"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/core"
+	"leat/eventstore"
+)
+
+const (
+	maxExpectedVersions = 1000
+	needsVersioned      = "needs a stream with the policy versioned"
+)
+
+// checkExpected validates the ExpectedVersions of a request, and returns them as JSON, or "" if there are none.
+func checkExpected(f *check.Faults, ch core.Channel, req PublishRequest) string {
+	switch {
+	case len(req.ExpectedVersions) == 0:
+		return ""
+	case !ch.Stream:
+		f.Invalid(-1, "expectedVersions", needsVersioned)
+	case req.Partial:
+		f.Invalid(-1, "expectedVersions", "cannot be given with partial")
+	case len(req.ExpectedVersions) > maxExpectedVersions:
+		f.Invalid(-1, "expectedVersions", "must have at most %d keys", maxExpectedVersions)
+		return ""
+	}
+	for key, version := range req.ExpectedVersions {
+		f.Key(-1, "expectedVersions", key)
+		if version < 0 {
+			f.Invalid(-1, "expectedVersions", "must not be negative")
+		}
+	}
+	text, _ := json.Marshal(req.ExpectedVersions) // strings and integers always have a JSON form
+	return string(text)
+}
+
+// conflictOf returns the error of message i, whose request expected another version of a key.
+func conflictOf(i int, key string, version int64) eventstore.Error {
+	return eventstore.Error{
+		Code: eventstore.VersionConflict, Index: i, Current: &eventstore.KeyVersion{RoutingKey: key, Version: version},
+		Message: fmt.Sprintf("The key %q is at version %d, not at the expected one.", key, version),
+	}
+}

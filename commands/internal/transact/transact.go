@@ -1,0 +1,194 @@
+// Package transact combines publishes, acks and commits of replication points in one transaction, and
+// applies the failure policy of points.
+//
+// The inputs of a transaction, its receipts and offsets, can be consumed only once. So they identify it:
+// if all of them were consumed before, the transaction is a duplicate and publishes nothing.
+package transact
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/core"
+	"leat/commands/internal/deliver"
+	"leat/commands/internal/publish"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// Transaction is done as a whole or not at all.
+type Transaction struct {
+	Publish []publish.PublishRequest // Partial is ignored
+	Ack     []deliver.SettleRequest
+	Commit  []PointCommit
+}
+
+// Result is the outcome of a Transaction.
+type Result struct {
+	Duplicate bool                    // all acks and commits were done before, so nothing was published
+	Publish   []publish.PublishResult // in the order of the request; nil for a duplicate
+}
+
+// Broker has the commands of this package. commands.Broker embeds it, so its exported methods are public.
+type Broker struct {
+	env        *core.Env
+	publisher  *publish.Broker
+	deliveries *deliver.Broker
+	wait       time.Duration
+	slots      chan struct{} // leave connections for other commands, and for the lookups of transactions
+}
+
+// New returns a Broker whose transactions wait so long for locks.
+func New(env *core.Env, p *publish.Broker, d *deliver.Broker, wait time.Duration) *Broker {
+	return &Broker{env, p, d, wait, make(chan struct{}, max(1, env.Pool.Config().MaxConns/4))}
+}
+
+// Transact runs a transaction. The Field of an error begins with its part, such as publish[0].
+// A transaction without acks and commits is idempotent if its messages have a DedupID.
+func (b *Broker) Transact(ctx context.Context, t Transaction) (result Result, err error) {
+	switch parts := len(t.Publish) + len(t.Ack) + len(t.Commit); {
+	case parts == 0:
+		return result, eventstore.NewError(eventstore.BatchEmpty, "The transaction has no publish, ack or commit.")
+	case parts == 1 && len(t.Publish) == 1: // it can share a group commit
+		published, err := b.publisher.Publish(ctx, whole(t.Publish[0]))
+		return Result{Publish: []publish.PublishResult{published}}, inPart("publish", 0, err)
+	}
+	leave, err := b.env.Enter()
+	if err != nil {
+		return result, err
+	}
+	defer leave()
+	staged := make([]*publish.Staged, 0, len(t.Publish))
+	defer func() {
+		for _, s := range staged {
+			s.Finish(err == nil && !result.Duplicate, err)
+		}
+	}()
+	for i, req := range t.Publish {
+		s, err := publish.Stage(ctx, b.publisher, whole(req))
+		if err != nil {
+			return result, inPart("publish", i, err)
+		}
+		staged = append(staged, s)
+	}
+	for deadline := time.Now().Add(b.wait); ; {
+		result, err = b.attempt(ctx, t, staged)
+		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Now().After(deadline) {
+			return result, err
+		}
+		if err := b.env.Pause(ctx, 10*time.Millisecond); err != nil {
+			return result, err
+		}
+	}
+}
+
+func whole(req publish.PublishRequest) publish.PublishRequest {
+	req.Partial = false
+	return req
+}
+
+// beginSQL gives up on a lock before PostgreSQL looks for deadlocks. Acks take their locks before publishes,
+// against the usual order, and this way it is this transaction that retries.
+const beginSQL = "begin isolation level read committed; set local lock_timeout = '500ms'"
+
+func (b *Broker) attempt(ctx context.Context, t Transaction, staged []*publish.Staged) (result Result, err error) {
+	select {
+	case b.slots <- struct{}{}:
+		defer func() { <-b.slots }()
+	case <-ctx.Done():
+		return result, ctx.Err()
+	}
+	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
+	defer cancel()
+	var in inputs
+	err = pgx.BeginTxFunc(ctx, b.env.Pool, pgx.TxOptions{BeginQuery: beginSQL}, func(tx pgx.Tx) (err error) {
+		if in, err = b.consume(ctx, tx, t); err != nil || in.repeated != nil {
+			return stmt.NotExecuted(err)
+		}
+		result.Publish = make([]publish.PublishResult, len(staged))
+		for _, i := range lockOrder(t.Publish) {
+			if result.Publish[i], err = staged[i].Write(ctx, tx); err != nil {
+				return inPart("publish", i, stmt.NotExecuted(err))
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return Result{}, eventstore.FromPg(err)
+	}
+	for _, notify := range in.committed {
+		notify()
+	}
+	result.Duplicate = in.repeated != nil
+	return result, nil
+}
+
+// inputs is what became of the acks and commits of a transaction.
+type inputs struct {
+	fresh     bool  // some were consumed now
+	repeated  error // names one that was consumed before
+	committed []func()
+}
+
+func (b *Broker) consume(ctx context.Context, tx pgx.Tx, t Transaction) (in inputs, err error) {
+	for i, req := range t.Ack {
+		acked, committed, err := deliver.AckIn(ctx, b.deliveries, tx, req)
+		if err != nil {
+			return in, inPart("ack", i, err)
+		}
+		if len(acked.Failed) > 0 {
+			f := acked.Failed[0]
+			return in, inPart("ack", i, eventstore.NewError(f.Code, "Receipt %s: %s", f.Receipt, f.Message))
+		}
+		if acked.AlreadySettled > 0 {
+			in.repeated = inPart("ack", i, eventstore.NewError(eventstore.AlreadySettled, "Some of the messages were acknowledged before."))
+		}
+		in.fresh, in.committed = in.fresh || acked.Settled > 0, append(in.committed, committed)
+	}
+	for i, c := range t.Commit {
+		moved, err := c.run(ctx, tx)
+		if err != nil {
+			return in, inPart("commit", i, err)
+		}
+		if !moved {
+			in.repeated = inPart("commit", i, eventstore.NewError(eventstore.PointMoved, "The offsets were committed before."))
+		}
+		in.fresh = in.fresh || moved
+	}
+	if in.fresh {
+		return in, in.repeated
+	}
+	return in, nil
+}
+
+// lockOrder returns the indexes of publishes by channel, so that transactions do not wait for each other in a cycle.
+func lockOrder(requests []publish.PublishRequest) []int {
+	order := make([]int, len(requests))
+	for i := range order {
+		order[i] = i
+	}
+	slices.SortStableFunc(order, func(i, j int) int { return cmp.Compare(requests[i].Channel, requests[j].Channel) })
+	return order
+}
+
+// inPart puts the part of a transaction before the fields of an error.
+func inPart(list string, i int, err error) error {
+	e, ok := errors.AsType[*eventstore.Error](err)
+	if !ok {
+		return err
+	}
+	path := func(field string) string { return strings.TrimSuffix(fmt.Sprintf("%s[%d].%s", list, i, field), ".") }
+	named := *e
+	named.Field, named.Errors = path(e.Field), slices.Clone(e.Errors)
+	for n := range named.Errors {
+		named.Errors[n].Field = path(named.Errors[n].Field)
+	}
+	return &named
+}

@@ -1,0 +1,98 @@
+-- Versioned streams from SQL, in the caller's transaction. See surface.sql.
+
+create function leat.append_messages(
+    stream            text,
+    routing_key       text,
+    payloads          anycompatiblearray,
+    expected_version  bigint default null,
+    headers           jsonb[] default null,
+    content_types     text[] default null,
+    dedup_ids         text[] default null,
+    expected_versions jsonb default null
+) returns bigint
+language plpgsql security definer set search_path = '' as $$
+declare
+    ids bigint[];
+begin
+    perform leat_core.versioned_stream(stream);
+    if routing_key is null then
+        raise exception 'routingKey must not be null' using errcode = 'LE003', column = 'routingKey';
+    elsif expected_version < 0 then
+        raise exception 'expectedVersion must not be negative' using errcode = 'LE003', column = 'expectedVersion';
+    elsif (case when jsonb_typeof(expected_versions) <> 'object' then true
+        else exists (select from jsonb_each(expected_versions) v where v.value::text !~ '^[0-9]{1,18}$') end)
+    then
+        raise exception 'expectedVersions must be an object of routing keys and versions' using errcode = 'LE003', column = 'expectedVersions';
+    end if;
+    ids := leat_core.publish_batch(stream, payloads, array_fill(routing_key, array[coalesce(cardinality(payloads), 0)]), headers, content_types,
+        dedup_ids => dedup_ids, actor => leat_core.sql_actor(null), expected => array[expected_version], unchanged => array[expected_versions]);
+    return (select leat_core.version_of(e.channel_id, e.stream_offset, e.data) from leat.events e where e.position = ids[cardinality(ids)]);
+end
+$$;
+comment on function leat.append_messages is 'Appends payloads to a key of a versioned stream, all or none, and returns the version of the last one. Raises LE039 unless the key is at expected_version, and the keys of expected_versions are at theirs.';
+
+create function leat.append_message(
+    stream            text,
+    routing_key       text,
+    payload           anycompatible,
+    expected_version  bigint default null,
+    headers           jsonb default '{}',
+    content_type      text default 'application/json',
+    dedup_id          text default null,
+    expected_versions jsonb default null
+) returns bigint
+language plpgsql security definer set search_path = '' as $$
+begin
+    return leat.append_messages(stream, routing_key, array[payload], expected_version, array[headers], array[content_type],
+        case when dedup_id is not null then array[dedup_id] end, expected_versions);
+end
+$$;
+comment on function leat.append_message is 'leat.append_messages for one payload.';
+
+-- Logs that an SQL caller reads an audited channel.
+create function leat_core.note_read(channel integer, request text) returns void
+language plpgsql set search_path = '' as $$
+begin
+    perform leat_core.append('access.read', channel, leat_core.sql_actor(null), null, jsonb_build_object('request', request));
+end
+$$;
+
+create function leat.key_version(stream text, routing_key text) returns bigint
+language plpgsql stable strict security definer set search_path = '' set enable_seqscan = off as $$
+declare
+    channel leat.channels := leat_core.versioned_stream(stream);
+begin
+    return coalesce((select h.version from leat_core.key_head(channel.id, key_version.routing_key) h), 0);
+end
+$$;
+comment on function leat.key_version is 'Returns the version of a key in a versioned stream; 0 for a new key.';
+
+create function leat.read_key(stream text, routing_key text, from_version bigint default null, max integer default null, backwards boolean default false)
+returns table (version bigint, stream_offset bigint, message_id bigint, payload bytea, content_type text, headers jsonb, published_at timestamptz)
+language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_sort = off set plan_cache_mode = force_generic_plan as $$
+declare
+    channel leat.channels := leat_core.versioned_stream(stream);
+begin
+    if max < 1 then
+        raise exception 'max must be at least 1' using errcode = 'LE003', column = 'max';
+    elsif channel.audited then
+        perform leat_core.note_read(channel.id, 'readKey');
+    end if;
+    if backwards then
+        return query
+        select k.version, k.stream_offset, k.message_id, c.*
+        from leat.stream_keys k, leat_core.key_content(k.message_id, k.origin_id, k.copied) c
+        where k.channel_id = channel.id and k.routing_key = read_key.routing_key and k.version <= coalesce(from_version, 9223372036854775807)
+        order by k.version desc
+        limit max;
+    else
+        return query
+        select k.version, k.stream_offset, k.message_id, c.*
+        from leat.stream_keys k, leat_core.key_content(k.message_id, k.origin_id, k.copied) c
+        where k.channel_id = channel.id and k.routing_key = read_key.routing_key and k.version >= coalesce(from_version, 1)
+        order by k.version
+        limit max;
+    end if;
+end
+$$;
+comment on function leat.read_key is 'Returns the messages of a key in a versioned stream from one snapshot; all of them, unless from_version or max is given.';

@@ -1,0 +1,51 @@
+-- Reading versioned streams. projections/versions.sql writes their index.
+
+-- Returns the versioned stream of this name.
+create function leat_core.versioned_stream(stream text, out channel leat.channels)
+language plpgsql stable as $$ -- runs under its callers' settings
+begin
+    select c.* into channel from leat.channels c where c.name = stream and c.deleted_at is null and c.versioned;
+    if not found then
+        perform leat_core.live_channel(stream, kind => 'stream');
+        raise exception 'The stream % has no index by key. Set its policy versioned to true.', to_json(stream) using errcode = 'LE003', column = 'stream';
+    end if;
+end
+$$;
+
+-- Returns the versions of consecutive messages; 0 for one that has none.
+create function leat_core.versions_at(channel integer, start bigint, messages integer) returns bigint[]
+language plpgsql stable set search_path = '' set enable_seqscan = off as $$
+begin
+    return array(
+        select coalesce((select k.version from leat.stream_keys k where k.channel_id = channel and k.stream_offset = o), 0)
+        from generate_series(start, start + messages - 1) o);
+end
+$$;
+
+-- Returns the content of an indexed message; no row for a tombstone. The planner inlines this.
+create function leat_core.key_content(message_id bigint, origin_id bigint, copied bigint)
+returns table (payload bytea, content_type text, headers jsonb, at timestamptz)
+language sql stable as $$
+    select o.payload, coalesce(o.content_type, 'application/json'),
+        case when copied is null then coalesce(o.headers, '{}')
+            else coalesce(o.headers, '{}') || coalesce((leat_core.event_at(copied)).headers, '{}') end,
+        case when copied is null then o.at else (leat_core.event_at(copied)).at end
+    from leat.events o
+    where o.position = coalesce(origin_id, message_id)
+    limit 1
+$$;
+
+-- Returns the time and headers of an event. Unlike a subquery, a call that is not reached does not open the log's partitions.
+create function leat_core.event_at(place bigint, out at timestamptz, out headers jsonb)
+language plpgsql stable as $$ -- runs under its callers' settings
+begin
+    select e.at, e.headers into at, headers from leat.events e where e.position = place;
+end
+$$;
+
+-- Returns the version of a published message from the columns of its event, or null.
+create function leat_core.version_of(channel integer, stream_offset bigint, data jsonb) returns bigint
+language sql stable as $$
+    select case when stream_offset is not null then
+        coalesce((data ->> 'keyVersion')::bigint, nullif((leat_core.versions_at(channel, stream_offset, 1))[1], 0)) end
+$$;

@@ -1,0 +1,240 @@
+-- Versioned streams. The version of a message is in its event (keyVersion, or keyVersions of copies), or in
+-- a stream.indexed event if the message is older than the policy. leat.stream_keys indexes them.
+-- Writers hold the append lock of the stream.
+
+-- Returns a key's row with its current version, if it has one. The planner inlines this.
+create function leat_core.key_head(channel integer, key text) returns setof leat.stream_keys
+language sql stable as $$
+    select k.* from leat.stream_keys k where k.channel_id = channel and k.routing_key = key order by k.version desc limit 1
+$$;
+
+-- Gives new messages their versions, request by request. A request whose expectation fails takes none. One
+-- of its messages gets the status 9, with the key in notes and the key's version before the request in versions.
+create function leat_core.take_versions(
+    entry leat.channels, keys text[], ids bigint[], requests integer[], expected bigint[], unchanged jsonb[],
+    inout statuses smallint[], inout notes text[], out versions bigint[]
+)
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    size   integer := cardinality(keys);
+    slots  integer[];    -- of each message: the first one with its key
+    heads  bigint[];     -- by slot
+    low    integer := 1; -- the first message of the request
+    failed integer;
+    other  record;
+    undone bigint[];     -- the new messages of refused requests
+begin
+    if not entry.versioned then
+        statuses := array(
+            select case when statuses[n] <> 0 then statuses[n] when num_nonnulls(expected[n], unchanged[n]) > 0 then 10 else 0 end
+            from generate_series(1, size) n);
+        return;
+    end if;
+    select array_agg(m.slot order by m.n), array_agg(coalesce((select h.version from leat_core.key_head(entry.id, m.key) h), 0) order by m.n)
+    into slots, heads
+    from (select u.key, u.n, min(u.n) over (partition by u.key collate "C") as slot from unnest(keys) with ordinality u (key, n)) m;
+    versions := array_fill(null::bigint, array[size]);
+
+    for high in 1 .. size loop
+        continue when high < size and requests[high + 1] is not distinct from requests[high];
+        failed := null;
+        for n in low .. high loop
+            continue when statuses[n] <> 0;
+            if expected[n] <> heads[slots[n]] and failed is null then
+                failed := n;
+            end if;
+            heads[slots[n]] := heads[slots[n]] + 1;
+            versions[n] := heads[slots[n]];
+        end loop;
+        if unchanged[low] is not null and failed is null and coalesce(0 = any (statuses[low:high]), true) then
+            select u.key, v.version into other
+            from jsonb_each(unchanged[low]) u
+            cross join lateral (
+                select coalesce((select h.version from leat_core.key_head(entry.id, u.key) h), 0) + count(*) as version
+                from unnest(array_positions(keys, u.key)) i
+                where i < low and coalesce(statuses[i], 0) = 0 and versions[i] is not null
+            ) v
+            where v.version <> u.value::bigint
+            limit 1;
+            failed := case when found then 0 end;
+        end if;
+        -- leat_core.refuse_requests also refuses a request that repeats a refused message.
+        if failed is not null or ids[low:high] && undone then
+            statuses := coalesce(statuses, array_fill(0::smallint, array[size]));
+            notes := coalesce(notes, array_fill(null::text, array[size]));
+            failed := case when (ids[low:high] && undone) is not true then failed end;
+            for n in low .. high loop
+                continue when statuses[n] <> 0;
+                heads[slots[n]] := heads[slots[n]] - 1;
+                versions[n] := null;
+                undone := undone || ids[n];
+            end loop;
+            if failed = 0 then
+                failed := array_position(statuses, 0::smallint, low);
+                statuses[failed] := 9;
+                notes[failed] := other.key;
+                versions[failed] := other.version;
+            elsif failed > 0 then
+                statuses[failed] := 9;
+                notes[failed] := keys[failed];
+                versions[failed] := heads[slots[failed]];
+            end if;
+        end if;
+        low := high + 1;
+    end loop;
+end
+$$;
+
+-- Indexes the new messages that have an offset, and returns the data of their events.
+create function leat_core.index_messages(channel integer, keys text[], versions bigint[], offsets bigint[], ids bigint[], dedup_ids text[], out data jsonb[])
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    insert into leat.stream_keys (channel_id, routing_key, version, stream_offset, message_id)
+    select channel, m.* from (select unnest(keys), unnest(versions), unnest(offsets) as place, unnest(ids)) m where m.place is not null;
+    for n in 1 .. cardinality(ids) loop
+        data[n] := jsonb_strip_nulls(jsonb_build_object('keyVersion', versions[n], 'dedupId', dedup_ids[n]));
+    end loop;
+end
+$$;
+
+-- Indexes a parcel of copies, whose event gets the position event, and returns their versions.
+create function leat_core.index_copies(p leat.parcel, event bigint, out versions bigint[])
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    with indexed as (
+        insert into leat.stream_keys (channel_id, routing_key, version, stream_offset, message_id, origin_id, copied)
+        select p.channel_id, m.key,
+            coalesce((select h.version from leat_core.key_head(p.channel_id, m.key) h), 0) + row_number() over (partition by m.key order by m.n),
+            p.first_offset + m.n - 1, m.id, m.origin, event
+        from unnest(p.keys, p.ids, p.origins) with ordinality m (key, id, origin, n)
+        returning version, stream_offset
+    )
+    select array_agg(i.version order by i.stream_offset) into versions from indexed i;
+end
+$$;
+
+-- Returns the messages of a stream that are in the log, with the versions that their own events have.
+create function leat_core.logged_keys(channel integer, below bigint) returns setof leat.stream_keys
+language sql stable as $$
+    select (e.data ->> 'keyVersion')::bigint, e.stream_offset, e.position, null::bigint, null::bigint, channel, e.routing_key collate "C"
+    from leat.events e
+    where e.channel_id = channel and e.stream_offset < below and e.kind = 'message.published'
+    union all
+    select i.version::bigint, e.stream_offset + i.n - 1, i.id, i.origin, e.position, channel, coalesce(e.routing_key, i.key) collate "C"
+    from leat.events e
+    cross join lateral rows from (unnest(e.message_ids), unnest(e.origin_ids), jsonb_array_elements_text(e.data -> 'keys'),
+        jsonb_array_elements_text(e.data -> 'keyVersions')) with ordinality i (id, origin, key, version, n)
+    where e.channel_id = channel and e.stream_offset < below and e.kind = 'message.copied' and e.origin_ids is not null
+      and e.stream_offset + i.n - 1 < below
+$$;
+
+-- Numbers the messages that a stream has when it becomes versioned. The caller keeps publishes out.
+create function leat_core.index_stream(channel integer, actor text) returns void
+language plpgsql set search_path = '' set work_mem = '64MB' set jit = off as $$
+declare
+    first bigint;
+begin
+    perform leat_core.need_read_committed('Versioning a stream');
+    select s.first_offset into first from leat.streams s where s.channel_id = channel for update;
+    insert into leat.stream_keys (channel_id, routing_key, version, stream_offset, message_id, origin_id, copied)
+    select channel, m.routing_key, row_number() over (partition by m.routing_key order by m.stream_offset),
+        m.stream_offset, m.message_id, m.origin_id, m.copied
+    from leat_core.logged_keys(channel, 9223372036854775807) m
+    where m.stream_offset >= first;
+    perform leat_core.append('stream.indexed', channel, actor, null, p.data)
+    from (
+        select jsonb_build_object('offset', min(k.stream_offset), 'keyVersions', jsonb_agg(k.version order by k.stream_offset)) as data
+        from leat.stream_keys k
+        where k.channel_id = channel
+        group by k.stream_offset / 10000
+        order by k.stream_offset / 10000
+    ) p;
+end
+$$;
+
+-- Replaces the rows of trimmed messages by one tombstone for each key.
+create function leat_core.trim_keys(channel integer, first bigint) returns void
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    one record;
+begin
+    for one in
+        select k.routing_key, max(k.version) as version from leat.stream_keys k where k.channel_id = channel and k.stream_offset < first group by 1
+    loop
+        delete from leat.stream_keys k where k.channel_id = channel and k.routing_key = one.routing_key and k.version <= one.version;
+        insert into leat.stream_keys (channel_id, routing_key, version) values (channel, one.routing_key, one.version);
+    end loop;
+end
+$$;
+
+-- Returns leat.stream_keys as the log has it, or only its tombstones, which log.dropped events carry on.
+create function leat_core.fold_keys(only_tombstones boolean default false) returns setof leat.stream_keys
+language plpgsql stable set search_path = '' set work_mem = '64MB' set jit = off as $$
+declare
+    s record;
+begin
+    for s in
+        select f.channel_id as id, f.first_offset, case when only_tombstones then f.first_offset else f.next_offset end as below
+        from leat_core.fold_streams(false) f
+        join leat.channels c on c.id = f.channel_id and c.versioned
+    loop
+        return query
+        with indexed as (
+            select (e.data ->> 'offset')::bigint + v.n - 1 as place, v.version::bigint
+            from (
+                select e.data || '{}' as data -- detoasts it once
+                from leat.events e
+                where e.kind = 'stream.indexed' and e.channel_id = s.id and leat_core.is_rare(e.kind, e.data)
+                offset 0
+            ) e
+            cross join lateral jsonb_array_elements_text(e.data -> 'keyVersions') with ordinality v (version, n)
+        ), joined as materialized ( -- a full join is never a nested loop, whatever the estimates
+            select coalesce(m.version, i.version) as version, m.stream_offset, m.message_id, m.origin_id, m.copied, m.channel_id, m.routing_key
+            from leat_core.logged_keys(s.id, s.below) m
+            full join indexed i on i.place = m.stream_offset
+        )
+        select j.* from joined j where j.stream_offset >= s.first_offset and j.version is not null
+        union all
+        select max(t.version), null, null, null, null, s.id, t.routing_key
+        from (
+            select j.routing_key, j.version from joined j where j.stream_offset < s.first_offset and j.version is not null
+            union all
+            select b.key collate "C", b.value::bigint from jsonb_each((select d.data -> 'keyVersions' -> s.id::text from leat.dropped_state d)) b
+        ) t
+        group by t.routing_key;
+    end loop;
+end
+$$;
+
+-- Returns the tombstones for a log.dropped event: versions by channel id and key.
+create function leat_core.trimmed_versions() returns jsonb
+language sql stable set search_path = '' as $$
+    select coalesce(jsonb_object_agg(s.channel_id, s.keys), '{}')
+    from (select k.channel_id, jsonb_object_agg(k.routing_key, k.version) as keys from leat_core.fold_keys(true) k group by 1) s
+$$;
+
+-- Compares leat.stream_keys with the log. If the log has gaps, only the table may know a version.
+create function leat_core.verify_keys() returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
+language sql stable set search_path = '' set work_mem = '64MB' as $$
+    select coalesce(f.message_id, k.message_id, 0), coalesce(f.channel_id, k.channel_id),
+        case when f.version is not null then to_jsonb(f) || '{"table": "stream_keys"}' end, to_jsonb(k) || '{"table": "stream_keys"}'
+    from leat_core.fold_keys() f
+    full join leat.stream_keys k on (k.channel_id, k.routing_key, k.version) = (f.channel_id, f.routing_key, f.version)
+    where f is distinct from k and (f.version is not null or not exists (select from leat.log_gaps))
+$$;
+
+-- Corrects the rows that differ from the log. The caller has locked the table.
+create function leat_core.rebuild_keys() returns void
+language sql set search_path = '' as $$
+    with wrong as materialized (
+        select v.log is null as surplus, r.*
+        from leat_core.verify_keys() v, jsonb_populate_record(null::leat.stream_keys, coalesce(v.log, v.view)) r
+    ), removed as (
+        delete from leat.stream_keys k using wrong w
+        where w.surplus and (k.channel_id, k.routing_key, k.version) = (w.channel_id, w.routing_key, w.version)
+    )
+    insert into leat.stream_keys (channel_id, routing_key, version, stream_offset, message_id, origin_id, copied)
+    select w.channel_id, w.routing_key, w.version, w.stream_offset, w.message_id, w.origin_id, w.copied from wrong w where not w.surplus
+    on conflict (channel_id, routing_key, version) do update
+        set stream_offset = excluded.stream_offset, message_id = excluded.message_id, origin_id = excluded.origin_id, copied = excluded.copied
+$$;

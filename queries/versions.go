@@ -1,0 +1,166 @@
+package queries
+
+import (
+	"context"
+	"errors"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// KeyFilter selects messages of a key.
+type KeyFilter struct {
+	From      int64 // version of the page's first message; 0: the oldest, or the newest if Backwards
+	Backwards bool
+	Limit     int // 1 to MaxLimit; 0 is DefaultLimit
+}
+
+// KeyPage is a page of a key in a versioned stream, from one snapshot.
+type KeyPage struct {
+	Version  int64 // of the key; 0 if it is new
+	First    int64 // the lowest version that retention has not removed
+	Messages []*eventstore.StreamMessage
+	Next     int64 // From of the next page; 0 on the last one
+}
+
+// keyRowSQL has the columns of a message, for the index row k and its content c.
+const keyRowSQL = `
+           k.stream_offset is not null and c.at is not null as kept,
+           coalesce(k.routing_key, '') as routing_key,
+           coalesce(k.version, 0) as version,
+           coalesce(k.stream_offset, 0) as stream_offset,
+           coalesce(k.message_id, 0) as message_id,
+           coalesce(k.origin_id, k.message_id, 0) as origin_id,
+           c.payload,
+           coalesce(c.content_type, '') as content_type,
+           c.headers,
+           coalesce(c.at, 'epoch') as at,
+           coalesce(sum(coalesce(octet_length(c.payload), 0) + pg_column_size(c.headers))
+               over (page rows between unbounded preceding and 1 preceding), 0) as before`
+
+// Versions have no gaps, so a page is a range of them.
+const keySQL = `-- queries.Key
+with ends as materialized (
+    select s.id,
+           coalesce((select h.version from leat_core.key_head(s.id, $2) h), 0) as head,
+           coalesce((
+               select k.version + (k.stream_offset is null)::integer
+               from leat.stream_keys k
+               where k.channel_id = s.id and k.routing_key = $2
+               order by k.version
+               limit 1), 1) as first
+    from leat_core.versioned_stream($1) s
+)
+select m.*
+from (
+    select e.head, e.first,` + keyRowSQL + `
+    from ends e
+    cross join lateral (
+        select case when $4 then least(nullif($3::bigint, 0), e.head) - $5::integer + 1 else least(greatest($3, e.first), e.head + 1) end as low
+    ) r
+    left join lateral (
+        select k.* from leat.stream_keys k
+        where k.channel_id = e.id and k.routing_key = $2 and k.version >= r.low and k.version < r.low + $5
+        offset 0
+    ) k on true
+    left join lateral leat_core.key_content(k.message_id, k.origin_id, k.copied) c on true
+    window page as (order by case when $4 then -k.version else k.version end)
+) m
+where m.before < $6
+order by case when $4 then -m.version else m.version end`
+
+// Key reads a page of a key in a versioned stream.
+func (q *Queries) Key(ctx context.Context, stream, key string, f KeyFilter) (page KeyPage, err error) {
+	if checkText("stream", stream) != nil {
+		return page, channelNotFound(stream)
+	}
+	limit, err := checkLimit(f.Limit)
+	if err := errors.Join(err, checkText("key", key)); err != nil {
+		return page, err
+	}
+	if f.From < 0 {
+		return page, invalid("from", "must not be negative")
+	}
+	scan := func(row pgx.CollectableRow) (KeyHead, error) { return scanKeyRow(row, &page.Version, &page.First) }
+	rows, err := plannedOnce(ctx, q.pool, scan, keySQL, stream, key, f.From, f.Backwards, limit, pageBytes)
+	if err != nil {
+		return KeyPage{}, wrap(err, "read a key of stream %q", stream)
+	}
+	for _, r := range rows {
+		if r.Message != nil {
+			page.Messages = append(page.Messages, r.Message)
+		}
+	}
+	switch last := rows[len(rows)-1].Version; {
+	case f.Backwards && last > page.First:
+		page.Next = last - 1
+	case !f.Backwards && last > 0 && last < page.Version:
+		page.Next = last + 1
+	}
+	return page, nil
+}
+
+// KeyHead is a key with its last message, which is nil if retention has removed it.
+type KeyHead struct {
+	eventstore.KeyVersion
+	Message *eventstore.StreamMessage
+}
+
+// keysSQL skips from key to key in the index. Each row has the key that follows it.
+const keysSQL = `-- queries.Keys
+with recursive keys (id, n, key, next) as (
+    select s.id, 0, '' collate "C", (select min(k.routing_key) from leat.stream_keys k where k.channel_id = s.id and k.routing_key >= $2)
+    from leat_core.versioned_stream($1) s
+    union all
+    select s.id, s.n + 1, s.next, (select min(k.routing_key) from leat.stream_keys k where k.channel_id = s.id and k.routing_key > s.next)
+    from keys s
+    where s.next is not null and s.n < $3
+)
+select m.*
+from (
+    select s.next,` + keyRowSQL + `
+    from keys s
+    cross join lateral leat_core.key_head(s.id, s.key) k
+    left join lateral leat_core.key_content(k.message_id, k.origin_id, k.copied) c on true
+    where s.n > 0
+    window page as (order by s.n)
+) m
+where m.before < $4
+order by m.routing_key`
+
+const keysPrefix = "v."
+
+// Keys lists the keys of a versioned stream in byte order. next is the cursor of the following page, or "".
+func (q *Queries) Keys(ctx context.Context, stream, cursor string, limit int) (keys []KeyHead, next string, err error) {
+	if checkText("stream", stream) != nil {
+		return nil, "", channelNotFound(stream)
+	}
+	limit, limitErr := checkLimit(limit)
+	from, err := parseMark(keysPrefix, cursor)
+	if err := errors.Join(limitErr, err); err != nil {
+		return nil, "", err
+	}
+	var following *string
+	scan := func(row pgx.CollectableRow) (KeyHead, error) { return scanKeyRow(row, &following) }
+	keys, err = plannedOnce(ctx, q.pool, scan, keysSQL, stream, from.text, limit, pageBytes)
+	if following != nil {
+		next = mark{text: *following}.cursor(keysPrefix)
+	}
+	return keys, next, wrap(err, "list the keys of stream %q", stream)
+}
+
+// scanKeyRow reads the columns of keyRowSQL, after those of before.
+func scanKeyRow(row pgx.CollectableRow, before ...any) (KeyHead, error) {
+	var (
+		kept bool
+		m    eventstore.StreamMessage
+	)
+	err := row.Scan(append(before, &kept, &m.RoutingKey, &m.Version, &m.Offset, &m.MessageID, &m.OriginMessageID, &m.Payload,
+		&m.ContentType, &m.Headers, &m.PublishedAt, nil)...)
+	head := KeyHead{KeyVersion: eventstore.KeyVersion{RoutingKey: m.RoutingKey, Version: m.Version}}
+	if kept {
+		head.Message = &m
+	}
+	return head, err
+}
