@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -183,7 +184,8 @@ func configHistoryCommand(c *cli) *cobra.Command {
 		return c.show(page, func(t *table) {
 			t.row("POSITION", "AT", "ACTOR", "ACTION", "KIND", "NAME", "SETTINGS")
 			for _, r := range page.Revisions {
-				t.row(r.Position, r.At, orNone(r.Actor), r.Action, r.Kind, plain(r.Name), changeText(&api.Change{Action: r.Action, Settings: r.Settings}))
+				settings := cmp.Or(changeText(&api.Change{Action: r.Action, Settings: r.Settings}), none)
+				t.row(r.Position, r.At, orNone(r.Actor), r.Action, r.Kind, plain(r.Name), settings)
 			}
 			more(t, page.NextCursor)
 		})

@@ -96,14 +96,13 @@ func policyTable(t *table, p *api.Policy) {
 			continue
 		}
 		value := v.Interface()
-		switch text := value.(type) {
-		case string:
-			value = plain(text)
-		case []string:
-			value = plain(strings.Join(text, ", "))
+		if list, ok := value.([]string); ok {
+			value = strings.Join(list, ", ")
 		}
-		if wording.zero != "" && (v.IsZero() || value == "") {
+		if wording.zero != "" && reflect.ValueOf(value).IsZero() {
 			value = wording.zero
+		} else if text, ok := value.(string); ok {
+			value = plain(text)
 		}
 		t.row(cmp.Or(wording.label, strings.ReplaceAll(field.Flag, "-", " ")), value)
 	}
