@@ -209,7 +209,7 @@ func TestConfigurationRights(t *testing.T) {
 		require.Equal(t, api.Forbidden, zoe.must(403, "POST", "/v1/config/plan", file).problem().Code, file)
 	}
 	zoe.must(403, "POST", "/v1/config/plan?prune=true", `channels: {a: {}}`)
-	operator.must(403, "POST", "/v1/config/plan?prune=true", "users:")
+	operator.must(403, "POST", "/v1/config/plan?prune=true", "users: {}")
 	require.Empty(t, operator.plan("channels: {a: {}, b: {}}\nusers:"), "a blank section needs no right")
 	zoe.must(403, "POST", "/v1/config/apply", `channels: {a: {}}`)
 

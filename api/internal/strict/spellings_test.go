@@ -19,7 +19,7 @@ channels:
   - name: 2024
     mode: FIFO
     policy:
-      {maxDeliveries: 010, messageTtl: 7d, deleteAfter: 0, audited: yes, paused: no, producers: "shop, billing",
+      {maxDeliveries: 010, maxPriority: 3.0, messageTtl: 7d, deleteAfter: 0, audited: yes, paused: no, producers: "shop, billing",
        retry: {jitter: .5}, limit: {bytes: 10MB, overflow: drop-oldest}}
 links:
   - {source: a, target: b, match: {type: Exact, pattern: 1.10}}
@@ -35,7 +35,7 @@ users:
 	require.NoError(t, err)
 	require.JSONEq(t, `{
 		"channels": {"2024": {"mode": "fifo", "policy": {
-			"maxDeliveries": 10, "messageTtl": "168h0m0s", "deleteAfter": "0s", "audited": true, "paused": "", "producers": ["shop", "billing"],
+			"maxDeliveries": 10, "maxPriority": 3, "messageTtl": "168h0m0s", "deleteAfter": "0s", "audited": true, "paused": "", "producers": ["shop", "billing"],
 			"retry": {"jitter": 0.5}, "limit": {"bytes": 10000000, "overflow": "dropOldest"}}}},
 		"links": [{"source": "a", "target": "b", "match": {"type": "exact", "pattern": "1.10"}}],
 		"schedules": {},
@@ -53,6 +53,14 @@ func TestFaultsOfNamedLists(t *testing.T) {
 		"5 channels.mod: is not a field here; did you mean mode?",
 		`6 channels.policy.lease: must be a duration such as 250ms, 5s or 1h30m, not "30": the unit is missing`,
 	}, faultsOf(t, err))
+}
+
+func TestInvisibleMistakesAreNamed(t *testing.T) {
+	t.Parallel()
+	for file, cause := range map[string]string{"channels:\n\ta: {}": "Line 2 is indented with a tab", "links:\u00a0x\nusers: {}": "Line 1 has a no-break space"} {
+		_, err := strict.DecodeYAML[api.Configuration]([]byte(file))
+		require.ErrorContains(t, err, cause)
+	}
 }
 
 // Not parallel, because it counts allocations.

@@ -68,8 +68,11 @@ func DecodeYAML[T any](data []byte) (v T, err error) {
 }
 
 // fillSections makes a section without entries, such as one whose last entry is commented out, an empty list.
-// An explicit null still means that the section is absent.
+// An explicit null still means that the section is absent. A file with nothing else may be truncated, and stays empty.
 func fillSections(root *yaml.Node, t reflect.Type) {
+	if !slices.ContainsFunc(root.Content, func(n *yaml.Node) bool { return n.Kind != yaml.ScalarNode }) {
+		return
+	}
 	for field := range t.Fields() {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		for i := 1; root.Kind == yaml.MappingNode && isSection(field.Type) && i < len(root.Content); i += 2 {

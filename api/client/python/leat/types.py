@@ -951,7 +951,7 @@ class NackRequest(TypedDict):
 class Permission(TypedDict):
     channels: str
     """pattern of channel names: words with dots between them, where * is one word and # is any number of words"""
-    rights: list[Literal["configure", "publish", "consume", "recover", "read"]]
+    rights: list[str]
     """some of configure, publish, consume, recover and read"""
 
 
