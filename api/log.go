@@ -74,12 +74,12 @@ func SealOf(s *domain.Seal, at time.Time) *Seal {
 
 // Log describes the partitions of the log.
 type Log struct {
-	Begin      domain.Position `json:"begin" doc:"first position that is still in the log"`
+	Begin      domain.Position `json:"begin" doc:"the log is complete from this position on"`
 	Seal       *Seal           `json:"seal,omitempty" doc:"the last seal"`
 	Partitions []LogPartition  `json:"partitions" nullable:"false"`
 }
 
-// LogPartition is a partition of the log. Retention drops whole partitions only.
+// LogPartition is a partition of the log.
 type LogPartition struct {
 	Name     string          `json:"name" doc:"name of the table, in the schema leat"`
 	From     domain.Position `json:"from" doc:"first position"`
@@ -91,12 +91,12 @@ type LogPartition struct {
 	Settled  bool            `json:"settled" doc:"true: no open transaction can add events any more"`
 	Sealed   bool            `json:"sealed" doc:"true: the whole partition is sealed"`
 	Archived bool            `json:"archived" doc:"true: the whole partition is archived"`
-	Pins     []LogPin        `json:"pins" nullable:"false" doc:"what keeps this partition from being dropped; pins of earlier partitions keep it too"`
+	Pins     []LogPin        `json:"pins" nullable:"false" doc:"what needs this or an earlier partition; messages, unplaced, stream and dedup keep only their own events"`
 }
 
 // LogPin is something that needs the log from a position on.
 type LogPin struct {
-	What     string          `json:"what" doc:"what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), circuit, dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"`
+	What     string          `json:"what" doc:"what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"`
 	Channel  string          `json:"channel,omitempty"`
 	Position domain.Position `json:"position" doc:"first position that is needed"`
 }

@@ -61,6 +61,10 @@ begin
         plan.next := coalesce(
             greatest(from_offset, leat_core.offset_at(channel.id, since, 0, ends), leat_core.offset_at(channel.id, 'infinity', 0, ends, from_position)),
             leat_core.offset_at(channel.id, '-infinity', 0, ends));
+        if from_offset is null then -- of trimmed messages, retention may have left single ones
+            plan.next := greatest(plan.next, least((select s.first_offset from leat.streams s where s.channel_id = channel.id),
+                leat_core.offset_at(channel.id, 'infinity', 0, ends, coalesce((select b.first_position from leat.log_begin b), 1))));
+        end if;
         plan.last := least(to_offset + 1, leat_core.offset_at(channel.id, until, 0, ends), leat_core.offset_at(channel.id, 'infinity', 0, ends, to_position + 1), ends) - 1;
     else
         plan.next := coalesce(leat_core.position_at(since - interval '1 minute', plan.from_position, plan.to_position + 1), plan.from_position);
@@ -204,6 +208,9 @@ begin
     select g.low, g.high into gap
     from (
         select 0, b.first_position - 1 from leat.log_begin b
+        where case when r.by_offset and begins < b.first_position then upto - r.next + 1 > ( -- unless retention has kept the page
+            select count((select 1 from leat.events o where o.position = m.origin_id))
+            from leat_core.stream_messages(r.source_id, r.next, (upto - r.next + 1)::integer) m) else true end
         union all
         select l.low, l.high from leat.log_gaps l
     ) g (low, high)

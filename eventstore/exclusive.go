@@ -51,6 +51,18 @@ type usage struct {
 // has to wait behind it. After the time to wait, the error names the session that still
 // uses a table.
 func Exclusive(ctx context.Context, pool *pgxpool.Pool, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
+	return exclusive(ctx, pool, wait, tables, do)
+}
+
+// session is a pool or a transaction.
+type session interface {
+	Begin(ctx context.Context) (pgx.Tx, error)
+	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
+	QueryRow(ctx context.Context, sql string, args ...any) pgx.Row
+}
+
+// exclusive is Exclusive, also within a transaction: then each attempt is a savepoint.
+func exclusive(ctx context.Context, pool session, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
 	end := time.Now().Add(wait)
 	for {
 		if err := awaitUsers(ctx, pool, end, tables); err != nil {
@@ -79,7 +91,7 @@ func AwaitUnused(ctx context.Context, pool *pgxpool.Pool, wait time.Duration) er
 
 // awaitUsers waits for transactions that use the tables now, but not for later ones.
 // Without tables it waits for the users of all tables.
-func awaitUsers(ctx context.Context, pool *pgxpool.Pool, end time.Time, tables []string) error {
+func awaitUsers(ctx context.Context, pool session, end time.Time, tables []string) error {
 	var known []string // ids of the transactions to wait for; nil: all
 	for {
 		rows, err := pool.Query(ctx, usersSQL, tables, known)

@@ -5,7 +5,8 @@ func Statements() []string {
 	return []string{
 		makePartitionsSQL, endPartitionSQL, logSizeSQL, databaseSizeSQL, usersSQL, noticeRestoreSQL, durablePositionSQL, trimGapsSQL, settledPositionSQL, openAppendSQL, behindSettledSQL,
 		readRangeSQL, logSettingsSQL, trySealSQL, unsealedSQL, appendSealSQL, sealsSQL, keepLogSQL, lastSealSQL,
-		chainStartSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewCheckpointSQL, logBaseSQL, dropLogSQL, sealAtSQL, erasuresSQL, findArchiveSQL, noteArchiveSQL, checkDiskSQL, tellSQL, enterSQL, leaveSQL, localSQL, markSQL, replayedSQL,
+		appendResealedSQL, coveringSealSQL, format1EndSQL, insertSealSQL, markFormat1SQL, notResealedSQL, renumberSQL, resealedBlockSQL, transactionsSQL,
+		droppedSQL, anySealSQL, acceptKeptSQL, lockCompactionSQL, sameLogSQL, planCompactionSQL, stagePartitionSQL, keptEventsSQL, snapshotCatalogSQL, logBeginSQL, logPartitionsSQL, logPinsSQL, renewCheckpointSQL, logBaseSQL, dropLogSQL, sealAtSQL, erasuresSQL, findArchiveSQL, noteArchiveSQL, checkDiskSQL, tellSQL, enterSQL, leaveSQL, localSQL, markSQL, replayedSQL,
 	}
 }
 

@@ -1,3 +1,16 @@
+-- Creates a table that can become a partition of the log, and returns its qualified name.
+create function leat_core.make_event_table(name text) returns text
+language plpgsql set search_path = '' as $$
+begin
+    execute format('create table leat.%I (like leat.events including defaults including indexes)', name);
+    execute format('create trigger append_only_truncate before truncate on leat.%I '
+        'for each statement execute function leat_core.refuse_change()', name);
+    -- As for leat.events_1: no payload may stay in PostgreSQL's statistics.
+    execute format('alter table leat.%I alter headers set statistics 0, alter payload set statistics 0', name);
+    return format('leat.%I', name);
+end
+$$;
+
 -- Makes partitions of the log, until they cover the next ahead * size positions. Returns the number
 -- of new partitions. No transaction waits for this function: a new table has no other users, and
 -- the lock on the log excludes neither readers nor appends. The function waits for no transaction
@@ -31,11 +44,7 @@ begin
         select p, p + size from generate_series(upper, next_ + ahead * size - 1, size) p
     loop
         -- The table is attached later, because "create table ... partition of" locks the whole log.
-        execute format('create table leat.%I (like leat.events including defaults including indexes)', 'events_' || part.low);
-        execute format('create trigger append_only_truncate before truncate on leat.%I '
-            'for each statement execute function leat_core.refuse_change()', 'events_' || part.low);
-        -- As for leat.events_1: no payload may stay in PostgreSQL's statistics.
-        execute format('alter table leat.%I alter headers set statistics 0, alter payload set statistics 0', 'events_' || part.low);
+        perform leat_core.make_event_table('events_' || part.low);
         execute format('alter table leat.events attach partition leat.%I for values from (%s) to (%s)',
             'events_' || part.low, part.low, part.high);
         made := made + 1;

@@ -2,7 +2,7 @@ package eventstore
 
 import (
 	"context"
-	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -13,9 +13,11 @@ import (
 // retentionWait is how long retention waits for readers of the log.
 const retentionWait = 2 * time.Second
 
-// Retention drops partitions from the beginning of the log. All events of a partition must
-// be older than Age, and nothing may still need them. Many Retentions may run on one
-// database.
+// compactionBytes bounds the newly expired partitions of one transaction, and so the extra disk space.
+const compactionBytes = 1 << 30
+
+// Retention drops partitions whose events are all older than Age, oldest first. It keeps the events
+// of messages that are still needed. Many Retentions may run on one database.
 type Retention struct {
 	Store *Store
 	// Age is the time for which events are kept at least. 0 keeps them for ever.
@@ -30,6 +32,7 @@ type Retention struct {
 // logState is a LogState with what dropping partitions needs.
 type logState struct {
 	LogState
+	pins     []LogPin
 	pinnedAt Position
 	now      time.Time
 	chained  bool
@@ -90,7 +93,6 @@ func (s *Store) LogState(ctx context.Context, r *Retention) (LogState, error) {
 }
 
 func (s *Store) logState(ctx context.Context, r *Retention) (state logState, err error) {
-	var pins []LogPin
 	err = pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
 		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt); err != nil {
 			return err
@@ -99,7 +101,7 @@ func (s *Store) logState(ctx context.Context, r *Retention) (state logState, err
 		if err != nil {
 			return err
 		}
-		if pins, err = pgx.CollectRows(rows, pgx.RowToStructByPos[LogPin]); err != nil {
+		if state.pins, err = pgx.CollectRows(rows, pgx.RowToStructByPos[LogPin]); err != nil {
 			return err
 		}
 		if _, err := tx.Exec(ctx, logSettingsSQL); err != nil {
@@ -118,23 +120,25 @@ func (s *Store) logState(ctx context.Context, r *Retention) (state logState, err
 		return state, fmt.Errorf("look at the partitions of the log: %w", FromPg(err))
 	}
 	for i := range state.Partitions {
-		r.pin(&state, &state.Partitions[i], pins)
+		r.pin(&state, &state.Partitions[i])
 	}
 	return state, nil
 }
 
 // pin notes what keeps a partition.
-func (r *Retention) pin(state *logState, p *LogPartition, pins []LogPin) {
+func (r *Retention) pin(state *logState, p *LogPartition) {
 	add := func(pinned bool, what string) {
 		if pinned {
 			p.Pins = append(p.Pins, LogPin{What: what, Position: p.Low})
 		}
 	}
-	add(!p.Settled, "open")
-	add(r.Age <= 0 || (p.LastAt != nil && state.now.Sub(*p.LastAt) < r.Age), "young")
-	add((r.Sealed || state.chained) && !p.Sealed, "unsealed")
-	add(r.Archived && !p.Archived, "unarchived")
-	for _, pin := range pins {
+	if p.High > state.Begin {
+		add(!p.Settled, "open")
+		add(r.Age <= 0 || (p.LastAt != nil && state.now.Sub(*p.LastAt) < r.Age), "young")
+		add((r.Sealed || state.chained) && !p.Sealed, "unsealed")
+		add(r.Archived && !p.Archived, "unarchived")
+	}
+	for _, pin := range state.pins {
 		if pin.Position < p.High {
 			p.Pins = append(p.Pins, pin)
 		}
@@ -144,18 +148,25 @@ func (r *Retention) pin(state *logState, p *LogPartition, pins []LogPin) {
 const renewCheckpointSQL = `-- eventstore.renewCheckpoint
 select leat_core.checkpoint(0)`
 
-// Drop drops the partitions that nothing needs, and answers the last position that it
-// dropped. It answers 0 if it dropped nothing. It drops only the beginning of the log: a
-// partition that is kept keeps all later partitions. Call it every minute.
-func (r *Retention) Drop(ctx context.Context) (Position, error) {
-	if r.Age <= 0 {
-		return 0, nil
+// Drop drops the expired events that nothing needs, and returns the position up to which it did so,
+// or 0 if it dropped nothing. Call it every minute.
+func (r *Retention) Drop(ctx context.Context) (dropped Position, err error) {
+	for r.Age > 0 {
+		to, err := r.dropSome(ctx)
+		if err != nil || to == 0 {
+			return dropped, err
+		}
+		dropped = to
 	}
+	return 0, nil
+}
+
+func (r *Retention) dropSome(ctx context.Context) (Position, error) {
 	state, err := r.Store.logState(ctx, r)
 	if err != nil {
 		return 0, err
 	}
-	if n, _ := r.droppable(&state, "checkpoint"); n > 0 && pinnedBy(&state.Partitions[n-1], "checkpoint") {
+	if n := r.droppable(&state, "checkpoint"); n > 0 && pinnedBy(&state.Partitions[n-1], "checkpoint") {
 		if _, err := r.Store.pool.Exec(ctx, renewCheckpointSQL); err != nil {
 			return 0, fmt.Errorf("renew the checkpoint of the queue views: %w", FromPg(err))
 		}
@@ -163,74 +174,76 @@ func (r *Retention) Drop(ctx context.Context) (Position, error) {
 			return 0, err
 		}
 	}
-	n, digest := r.droppable(&state)
+	n := r.droppable(&state)
 	if n == 0 {
 		return 0, nil
 	}
-	return r.drop(ctx, &state, n, digest)
+	return r.drop(ctx, &state, &state.Partitions[n-1])
 }
 
 func pinnedBy(p *LogPartition, what string) bool {
 	return slices.ContainsFunc(p.Pins, func(pin LogPin) bool { return pin.What == what })
 }
 
-// droppable returns how many partitions can be dropped if the pins in but are ignored. The
-// last of them must end at a seal, so that the chain can continue; digest is the digest
-// there.
-func (r *Retention) droppable(state *logState, but ...string) (n int, digest *string) {
+// droppable returns how many partitions the next compaction covers if the pins in but are ignored.
+// The last of them must end at a seal, so that the chain can continue. Compacted partitions alone
+// are only worth the work if the first one can go.
+func (r *Retention) droppable(state *logState, but ...string) (n int) {
+	var size int64
 	for i, p := range state.Partitions {
-		if slices.ContainsFunc(p.Pins, func(pin LogPin) bool { return !slices.Contains(but, pin.What) }) {
+		if slices.ContainsFunc(p.Pins, func(pin LogPin) bool { return pin.Blocks() && !slices.Contains(but, pin.What) }) {
 			break
 		}
+		if p.High <= state.Begin {
+			if len(state.Partitions[0].Pins) == 0 {
+				n = i + 1
+			}
+			continue
+		}
+		size += p.Bytes
 		if p.Digest != nil || (!r.Sealed && !state.chained) {
-			n, digest = i+1, p.Digest
+			if n = i + 1; size >= compactionBytes {
+				break
+			}
 		}
 	}
-	return n, digest
+	if slices.ContainsFunc(state.pins, func(pin LogPin) bool {
+		return pin.Blocks() && pin.Position < state.Begin && !slices.Contains(but, pin.What)
+	}) {
+		return 0 // a compaction covers all kept events
+	}
+	return n
 }
 
-// droppedData is the part of a log.dropped event's data that leat_core.log_base does not give.
-type droppedData struct {
-	From   Position `json:"from"`
-	To     Position `json:"to"`
-	Bytes  int64    `json:"bytes"`            // bytes on disk
-	Digest *string  `json:"digest,omitempty"` // digest of the chain at To
-}
+const snapshotCatalogSQL = `-- eventstore.snapshotCatalog
+select leat_core.snapshot_catalog($1)`
 
 const logBaseSQL = `-- eventstore.logBase
-select leat_core.log_base($1)
-from leat_core.snapshot_catalog($1)`
+select leat_core.log_base($1)`
 
-const dropLogSQL = `-- eventstore.dropLog
-select leat_core.drop_log($1, $2, $3, $4::jsonb || $5::jsonb)`
-
-func (r *Retention) drop(ctx context.Context, state *logState, n int, digest *string) (Position, error) {
-	data := droppedData{From: state.Begin, To: state.Partitions[n-1].High - 1, Digest: digest}
-	tables := []string{"leat.events"}
-	for _, p := range state.Partitions[:n] {
-		data.Bytes += p.Bytes
-		tables = append(tables, "leat."+p.Name)
+func (r *Retention) drop(ctx context.Context, state *logState, last *LogPartition) (Position, error) {
+	c := compaction{state: state, next: droppedData{From: state.Partitions[0].Low, To: max(last.High, state.Begin) - 1}}
+	if last.High > state.Begin && last.Digest != nil {
+		digest, err := ParseDigest(*last.Digest)
+		if err != nil {
+			return 0, err
+		}
+		c.next.Digest = &digest
 	}
-	// This comes before the lock, because it may take long. The data below the settled
-	// position does not change.
-	var base string
-	if err := r.Store.pool.QueryRow(ctx, logBaseSQL, data.To).Scan(&base); err != nil {
-		return 0, fmt.Errorf("read what leaves the log: %w", FromPg(err))
+	// A long reader would make the work useless.
+	err := awaitUsers(ctx, r.Store.pool, time.Now().Add(retentionWait), []string{"leat.events"})
+	if err == nil {
+		_, err = r.Store.pool.Exec(ctx, snapshotCatalogSQL, c.next.To)
 	}
-	text, err := json.Marshal(data)
-	if err != nil {
-		return 0, err
+	if err == nil {
+		err = r.Store.inLog(ctx, func(tx pgx.Tx) error { return c.run(ctx, tx) })
 	}
-	var event *Position
-	err = Exclusive(ctx, r.Store.pool, retentionWait, tables, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, dropLogSQL, data.To, state.pinnedAt, state.Begin, string(text), base).Scan(&event)
-	})
-	if err != nil {
+	switch {
+	case errors.Is(err, errNoCompaction):
+		return 0, nil
+	case err != nil:
 		return 0, fmt.Errorf("drop partitions of the log: %w", FromPg(err))
 	}
-	if event == nil {
-		return 0, nil
-	}
-	r.Store.logger().Info("old partitions have left the log", "before", data.To+1)
-	return data.To, nil
+	r.Store.logger().Info("old partitions have left the log", "before", c.next.To+1)
+	return c.next.To, nil
 }

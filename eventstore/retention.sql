@@ -1,34 +1,64 @@
--- Drops the partitions of the log up to to_position, where a partition must end. Appends a
--- log.dropped event with data, and returns its position. In these cases it drops nothing and
--- returns null:
---   - Another session is dropping partitions.
---   - Another session has dropped partitions since the caller read where the log begins (begins).
---   - A message of these partitions was copied after the caller had read the pins, at pinned_at.
--- The function locks the whole log, so call it through eventstore.Exclusive. Only the owner may drop
--- tables, so it has the owner's rights.
-create function leat_core.drop_log(to_position bigint, pinned_at bigint, begins bigint, data jsonb) returns bigint
+-- Returns the ids of finished messages whose history retention has dropped, although their first event
+-- may remain, for example in a batch of copies. Readers must treat them as gone. The result is only
+-- valid for ids from low on.
+create function leat_core.forgotten(low bigint) returns int8multirange
+language plpgsql stable set search_path = '' as $$
+begin
+    if not exists (select from leat.log_begin b where b.first_position > low) then
+        return '{}';
+    end if;
+    return coalesce((select (s.data ->> 'forgotten')::int8multirange from leat.dropped_state s), '{}');
+end
+$$;
+
+-- Creates the table that leat_core.drop_log puts in the place of a partition, and returns its name.
+-- The caller fills it in the same transaction, so no other session ever sees the grant. Until then the
+-- table is neither a partition nor named like one, which keeps its rows out of the WAL tail.
+create function leat_core.stage_partition(low bigint, high bigint) returns text
 language plpgsql security definer set search_path = '' as $$
 declare
-    dropped  name;
+    staged text := leat_core.make_event_table('kept_' || low);
+begin
+    -- The constraint spares the attach a scan.
+    execute format('alter table %s add constraint bounds check (position >= %s and position < %s)', staged, low, high);
+    execute format('grant insert on %s to public', staged);
+    return staged;
+end
+$$;
+
+-- Drops the partitions that begin at lows, and attaches their staged replacements. The complete log
+-- then begins after to_position. Appends a log.dropped event with data, and returns its position.
+-- Returns null if a copy that was made after pinned_at has lost its origin: the caller must roll back.
+-- The function locks the whole log, so call it through eventstore.Exclusive. Only the owner may drop
+-- tables, so it has the owner's rights.
+create function leat_core.drop_log(to_position bigint, pinned_at bigint, lows bigint[], data jsonb) returns bigint
+language plpgsql security definer set search_path = '' set enable_seqscan = off as $$
+declare
+    part     leat.partitions;
+    object   name;
     appended bigint;
 begin
-    if not pg_try_advisory_xact_lock(leat_core.lock_class('drop'), 1)
-        or begins <> coalesce((select b.first_position from leat.log_begin b), 1)
-    then
-        return null;
-    end if;
     lock table leat.events in access exclusive mode;
+    foreach part in array array(select p from leat.partitions p where p.low = any (lows) and p.high <= to_position + 1) loop
+        execute format('drop table leat.%I', part.name);
+        continue when to_regclass('leat.kept_' || part.low) is null;
+        for object in
+            select c.relname from pg_catalog.pg_class c
+            where c.relnamespace = 'leat'::regnamespace and c.relname ~ ('^kept_' || part.low || '(_|$)')
+        loop -- the table and its indexes
+            execute format('alter table leat.%I rename to %I', object, 'events' || substr(object, 5));
+        end loop;
+        execute format('revoke insert on leat.events_%s from public', part.low);
+        execute format('alter table leat.events attach partition leat.events_%1$s for values from (%1$s) to (%2$s)', part.low, part.high);
+        execute format('alter table leat.events_%s drop constraint bounds', part.low);
+    end loop;
     if exists (
-        select from leat.events e
-        where e.kind = 'message.copied' and e.origin_ids is not null
-          and e.position > pinned_at
-          and exists (select from unnest(e.origin_ids) o where o <= to_position))
+        select from leat.events e, unnest(e.origin_ids) o (id)
+        where e.kind = 'message.copied' and e.origin_ids is not null and e.position > pinned_at
+          and case when o.id <= to_position then (select true from leat.events k where k.position = o.id) is null end)
     then
         return null;
     end if;
-    foreach dropped in array array(select p.name from leat.partitions p where p.high <= to_position + 1) loop
-        execute format('drop table leat.%I', dropped);
-    end loop;
     appended := leat_core.append('log.dropped', null, 'leat', '{}', data);
     insert into leat.log_begin (first_position, event) values (to_position + 1, appended)
     on conflict (singleton) do update set first_position = excluded.first_position, event = excluded.event;

@@ -93,7 +93,6 @@ func TestRetention(t *testing.T) {
 		c.fill()
 	}
 	require.Equal(t, []string{"stream", "checkpoint"}, c.pins())
-	require.Zero(t, c.drop())
 	c.exec(`select leat.publish_batch('s', array['dddd']::bytea[]), leat_core.trim_streams(10)`)
 	require.Equal(t, []string{"checkpoint"}, c.pins())
 
@@ -125,43 +124,19 @@ func TestRetention(t *testing.T) {
 	require.Greater(t, all[0].Position, to)
 }
 
-// Each of these cases keeps the partition that it needs, but not longer than necessary.
+// A projection holds the events that it has not read. An open circuit needs no event.
 func TestRetentionPins(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
-	c.exec(`select leat_core.declare_channel('f', 'queue', 'fifo', '{}', 'test'), leat_core.declare_channel('e', 'stream', 'stream', '{}', 'test')`)
-	settle := func(queue string) {
-		c.exec(`select leat.ack($1, array(select receipt from leat.poll($1, 100)))`, queue)
-	}
-	for _, pin := range []struct {
-		what          []string
-		needs, spares string
-	}{
-		{[]string{"messages"}, `select leat.publish('q', 'x')`, ``},
-		{[]string{"messages"}, `select leat.nack('q', array(select receipt from leat.poll('q')), 'deadLetter')`, `select leat.recover_all('q'), leat.ack('q', array(select receipt from leat.poll('q', 100)))`},
-		{[]string{"dedup"}, `select leat.publish('q', 'x', dedup_id => 'd')`, `delete from leat.dedup`},
-		{[]string{"circuit"}, `select leat.open_circuit('f', 'k')`, `select leat.close_circuit('f', 'k')`},
-		{[]string{"projection"}, `insert into leat.projections (name, generation, version, state) values ('p', 1, 1, 'live')`, `delete from leat.projections`},
-		{[]string{"stream"}, `select leat.publish('e', 'x')`, `select leat_core.delete_channel('e', true, 'test')`},
-	} {
-		if pin.what[0] == "messages" && pin.spares != "" {
-			c.exec(`select leat.publish('q', 'x')`)
-		}
-		c.exec(pin.needs)
-		if pin.what[0] == "dedup" {
-			settle("q")
-		}
-		c.fill()
-		require.Equal(t, pin.what, c.pins(), pin.needs)
-		require.Zero(t, c.drop())
-		if pin.spares == "" {
-			settle("q")
-		} else {
-			c.exec(pin.spares)
-		}
-		require.NotZero(t, c.drop(), pin.needs)
-	}
+	c.exec(`select leat_core.declare_channel('f', 'queue', 'fifo', '{}', 'test'); select leat.open_circuit('f', 'k')`)
+	c.exec(`insert into leat.projections (name, generation, version, state) values ('p', 1, 1, 'live')`)
+	c.fill()
+	require.Equal(t, []string{"projection"}, c.pins())
+	require.Zero(t, c.drop())
+	c.exec(`delete from leat.projections`)
+	require.NotZero(t, c.drop())
 	c.whole()
+	require.EqualValues(t, 1, c.number(`select count(*) from leat.circuits where state = 'open'`))
 }
 
 // A copy needs the event of the original message. This also holds for a copy that is made
@@ -177,10 +152,15 @@ func TestRetentionKeepsOrigins(t *testing.T) {
 	c.exec(`select leat.recover('q', array[$1::bigint], target => 'r')`, id)
 	c.fill()
 	require.Equal(t, []string{"messages"}, c.pins())
-	require.Zero(t, c.drop())
+	tx, err := c.pool.Begin(t.Context())
+	require.NoError(t, err)
 	var event *int64
-	require.NoError(t, c.pool.QueryRow(t.Context(), `select leat_core.drop_log($1, $2, 1, '{}')`, smallPartition, smallPartition).Scan(&event))
+	err = tx.QueryRow(t.Context(), `select leat_core.drop_log($1, $1, '{1}', '{}')`, smallPartition).Scan(&event)
+	require.NoError(t, tx.Rollback(t.Context()))
+	require.NoError(t, err)
 	require.Nil(t, event)
+	require.NotZero(t, c.drop())
+	require.EqualValues(t, 1, c.number(`select count(payload) from leat.events where position = $1`, id))
 	c.exec(`select leat.ack('r', array(select receipt from leat.poll('r')))`)
 	require.NotZero(t, c.drop())
 	c.whole()

@@ -37,13 +37,18 @@ const newestSealSQL = `
     order by e.channel_id desc, e.position desc
     limit 1`
 
-// The range to seal, and the age of its first event. The range begins after the last seal.
-// It ends at the settled position, or at the end of a partition. The age is null if there
+// The range to seal, and the age of its first event. The range begins after the last seal, or
+// where the log begins. It ends at the settled position, or at the end of a partition. The age is null if there
 // are only new seals and archives, which need no seal of their own.
 const unsealedSQL = `-- eventstore.unsealed
 with sealed as materialized (
     select coalesce(max((l.data ->> 'to')::bigint), 0) as to_position, max(l.data ->> 'digest') as digest
-    from (` + newestSealSQL + `) l
+    from (
+        select coalesce(
+            (select n.data from (` + newestSealSQL + `) n),
+            (select d.data from leat.dropped_state d where d.data ? 'digest')) as data
+        offset 0
+    ) l
 )
 select s.to_position,
        s.digest,

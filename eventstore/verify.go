@@ -33,27 +33,16 @@ limit $2`
 const keepLogSQL = `-- eventstore.keepLog
 lock table leat.events in access share mode`
 
-const chainStartSQL = `-- eventstore.chainStart
-select coalesce((e.data ->> 'to')::bigint, 0),
-       coalesce(e.data ->> 'digest', '')
-from (select) one
-left join (
-    leat.log_begin b
-    join leat.events e on e.position = b.event and e.kind = 'log.dropped'
-) on true`
-
-// ChainStart returns where the chain begins: at the first event, or after the part that was
-// dropped.
+// ChainStart returns where the chain begins: before the first event that is still in the log.
 func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
-	var digest string
-	if err := s.pool.QueryRow(ctx, chainStartSQL).Scan(&start.To, &digest); err != nil {
+	dropped, err := readDropped(ctx, s.pool, nil)
+	if err != nil {
 		return start, fmt.Errorf("find the beginning of the chain: %w", FromPg(err))
 	}
-	if digest == "" { // the dropped part had no seal: the chain begins at the first position
-		return ChainPoint{}, nil
+	if start = dropped.sealsBegin(); len(dropped.Kept) > 0 {
+		start.To, start.Seal = 0, dropped.event
 	}
-	start.Digest, err = ParseDigest(digest)
-	return start, err
+	return start, nil
 }
 
 // VerifyChain verifies a page of the chain. Each seal must continue the seal before, and
@@ -74,10 +63,7 @@ func (s *Store) VerifyChain(ctx context.Context, after ChainPoint, expect *Diges
 		if page.Settled, err = settledPosition(ctx, tx); err != nil {
 			return err
 		}
-		if err := (*chainCheck)(&page).checkBegin(ctx, tx); err != nil {
-			return err
-		}
-		return (*chainCheck)(&page).verify(ctx, tx, expect)
+		return (*chainCheck)(&page).verifyPage(ctx, tx, expect)
 	})
 	if err != nil {
 		return page, fmt.Errorf("verify the chain of the log: %w", FromPg(err))
@@ -126,7 +112,7 @@ func (p *chainCheck) verify(ctx context.Context, tx pgx.Tx, expect *Digest) erro
 			events += seals[n].Events
 			n++
 		}
-		if err := p.verifyEvents(ctx, tx, seals[:n]); err != nil {
+		if _, err := p.verifyBlocks(ctx, tx, blocksOf(seals[:n])); err != nil {
 			return err
 		}
 		for i := range seals[:n] {
@@ -220,22 +206,23 @@ func isWhole(s *Seal) bool {
 
 func (p *chainCheck) fault(f ChainFault) { p.Faults = append(p.Faults, f) }
 
-// verifyEvents digests the events of consecutive seals.
-func (p *chainCheck) verifyEvents(ctx context.Context, tx pgx.Tx, seals []Seal) error {
+// verifyBlocks digests the events of consecutive blocks, and returns the blocks as they are in the log.
+func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []sealedBlock) (found []Block, err error) {
 	var b blockHasher
-	pending := blocksOf(seals)
 	next := func() {
-		p.compare(pending[0], b.end(pending[0].To))
+		found = append(found, b.end(pending[0].To))
+		p.compare(pending[0], found[len(found)-1])
 		pending = pending[1:]
 	}
-	erased, err := readErasures(ctx, tx, seals[0].From-1, seals[len(seals)-1].To)
+	after, to := pending[0].from-1, pending[len(pending)-1].To
+	erased, err := readErasures(ctx, tx, after, to)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := markFormat1(ctx, tx, pending, erased); err != nil {
-		return err
+		return nil, err
 	}
-	err = readRange(ctx, tx, seals[0].From-1, seals[len(seals)-1].To, 0, func(row [][]byte) error {
+	err = readRange(ctx, tx, after, to, 0, func(row [][]byte) error {
 		position, err := positionOf(row)
 		if err != nil {
 			return err
@@ -256,13 +243,13 @@ func (p *chainCheck) verifyEvents(ctx context.Context, tx pgx.Tx, seals []Seal) 
 		return nil
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for len(pending) > 0 {
 		next()
 	}
 	p.Bytes += b.bytes
-	return nil
+	return found, nil
 }
 
 // sealedBlock is a block as its seal describes it.

@@ -62,8 +62,8 @@ func (logSource) Events(context.Context, eventstore.Kind, eventstore.Position) i
 	return func(func(wire.Event, error) bool) {} // nothing is erased, and no seal lags
 }
 
-func (s logSource) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position) error {
-	for filter := (queries.EventsFilter{From: from, To: to}); ; {
+func (s logSource) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+	for filter := (queries.EventsFilter{From: from, To: to, Kept: kept}); ; {
 		page, next, err := s.queries.Events(ctx, filter)
 		for i := 0; err == nil && i < len(page); i++ {
 			_, err = w.Write(httpapi.EventOf(&page[i]).AppendLine(nil))

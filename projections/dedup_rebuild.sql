@@ -1,3 +1,24 @@
+-- Returns the changes of the dedup windows of live channels. Retention keeps messages beyond the events
+-- of these changes, so log.dropped has them too. Without it, the catalog gives the window at the log's beginning.
+create function leat_core.dedup_windows() returns table (channel_id integer, "position" bigint, at timestamptz, span text)
+language sql stable set search_path = '' as $$
+    select x.*
+    from (
+        select e.channel_id, e.position, e.at, e.data ->> 'dedup_window'
+        from leat.events e
+        where e.kind in ('channel.declared', 'channel.altered') and leat_core.is_rare(e.kind, e.data)
+        union all
+        select w.*
+        from jsonb_to_recordset((select s.data -> 'dedupWindows' from leat.dropped_state s))
+            w (channel_id integer, "position" bigint, at timestamptz, span text)
+        union all
+        select (f.state ->> 'id')::integer, 0, '-infinity', f.state ->> 'dedup_window'
+        from leat_core.fold_catalog('channels', (select b.first_position - 1 from leat.log_begin b)) f
+        where exists (select from leat.dropped_state s where not s.data ? 'dedupWindows')
+    ) x
+    join leat.channels c on c.id = x.channel_id and c.deleted_at is null
+$$;
+
 -- Compares leat.dedup with the log. A dedup id lasts for the window that its channel had when the
 -- message was published. A publish that raced with a change of the window may have used the previous one.
 -- Returns the ids that differ: message_id and expires_at as the log has them, and held as the table has it.
@@ -6,23 +27,13 @@ create function leat_core.dedup_differences() returns table (
 language plpgsql stable set search_path = '' set work_mem = '256MB' set plan_cache_mode = force_custom_plan set enable_nestloop = off as $$
 #variable_conflict use_column
 declare
-    now_   timestamptz := clock_timestamp(); -- after the snapshot, so what the sweeper has deleted is expired
-    begins bigint := coalesce((select b.first_position from leat.log_begin b), 1);
+    now_ timestamptz := clock_timestamp(); -- after the snapshot, so what the sweeper has deleted is expired
 begin
     return query
-    with changes as (
-        select e.channel_id, e.position, e.at, e.data ->> 'dedup_window' as span
-        from leat.events e
-        where e.kind in ('channel.declared', 'channel.altered') and leat_core.is_rare(e.kind, e.data)
-        union all
-        select (f.state ->> 'id')::integer, 0, '-infinity', f.state ->> 'dedup_window'
-        from leat_core.fold_catalog('channels', begins - 1) f
-        where begins > 1
-    ), windows as materialized (
+    with windows as materialized (
         select x.channel_id, int8range(x.position, lead(x.position) over w) as positions, x.at, x.span::interval,
             lag(x.span::interval) over w as previous
-        from changes x
-        join leat.channels c on c.id = x.channel_id and c.deleted_at is null
+        from leat_core.dedup_windows() x
         window w as (partition by x.channel_id order by x.position)
     ), published as (
         select distinct on (1, 2) e.channel_id, (e.data ->> 'dedupId') collate "C" as dedup_id, e.position, w.span is not null as known,

@@ -30,6 +30,8 @@ language plpgsql stable set search_path = '' set work_mem = '256MB' set plan_cac
 -- The planner takes a log that was never analyzed for a small one, and would join it row by row.
 set enable_nestloop = off as $$
 #variable_conflict use_column
+declare
+    forgotten int8multirange := leat_core.forgotten(0);
 begin
     return query
     with base as materialized (
@@ -90,6 +92,7 @@ begin
         from leat.events e
         where e.position > (select s.position from start s)
           and e.kind = 'message.published'
+          and not forgotten @> e.position
           and e.stream_offset is null
           and e.position <> all ((select s.included from start s)::bigint[])
           and (fold.upto is null or e.position <= fold.upto)
@@ -104,6 +107,7 @@ begin
             i (id, origin, key)
         where e.position > (select s.position from start s)
           and e.kind = 'message.copied'
+          and not forgotten @> i.id
           and e.stream_offset is null
           and e.position <> all ((select s.included from start s)::bigint[])
           and (fold.upto is null or e.position <= fold.upto)

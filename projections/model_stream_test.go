@@ -101,13 +101,25 @@ func (m *model) point(t *rapid.T) {
 	}
 }
 
-// drop deletes the beginning of the log that nothing needs.
+// drop compacts the whole log.
 func (m *model) drop(t *rapid.T) {
 	m.exec(t, `select setval('leat.position_seq', last_value + $1) from leat.position_seq`, modelPartition)
 	m.exec(t, `select leat_core.make_partitions($1)`, modelPartition)
 	retention := &eventstore.Retention{Store: eventstore.New(m.pool), Age: 1}
-	_, err := retention.Drop(context.Background())
+	if m.sealed {
+		m.exec(t, `select leat_core.append('access.denied', null, 'test')`) // lets the partition's end be sealed
+		require.NoError(t, retention.Store.SealAll(context.Background(), 0))
+	}
+	contents, histories := m.needed(t)
+	to, err := retention.Drop(context.Background())
 	require.NoError(t, err)
+	require.Positive(t, to)
+	keptContents, keptHistories := m.needed(t)
+	require.Equal(t, contents, keptContents)
+	require.Equal(t, histories, keptHistories)
+	if m.sealed {
+		requireIntactChain(t, m.pool)
+	}
 	m.check(t)
 	differences, err := m.views.Verify(context.Background(), false, 5)
 	require.NoError(t, err)

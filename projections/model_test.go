@@ -39,6 +39,7 @@ type modelMessage struct {
 // standard queue s, whose dead letters also go to d, and a FIFO queue f with circuits. An
 // exchange x sends messages to both queues, and a stream is behind x and f (modelStream).
 type model struct {
+	sealed   bool
 	pool     *pgxpool.Pool
 	views    *projections.Views
 	messages map[int64]*modelMessage
@@ -541,25 +542,29 @@ func (m *model) check(t *rapid.T) {
 // same state of each message, before and after a rebuild.
 func TestG1G4G5G7Model(t *testing.T) {
 	t.Parallel()
+	checkModel(t, false, []string{
+		"publish", "publish", "publish", "poll", "poll", "poll", "ack", "ack", "retry", "deadLetter", "discard",
+		"release", "extend", "expire", "roll back", "purge", "alter", "alter", "cancel", "rebuild", "checkpoint",
+		"recover", "recover all", "open", "close", "close and recover", "delete", "age", "age",
+		"trim", "redrive", "republish", "point", "point", "delete stream", "drop", "erase", "erase", "set", "set",
+	})
+}
+
+func checkModel(t *testing.T, sealed bool, actions []string) {
+	t.Helper()
 	pool := dbtest.New(t)
 	dbtest.Partitions(t, pool, modelPartition)
 	rapid.Check(t, func(rt *rapid.T) {
 		_, err := pool.Exec(context.Background(), `select leat_core.delete_channel(name, true, 'test') from leat.channels where deleted_at is null`)
 		require.NoError(rt, err)
 		m := &model{
-			pool: pool, views: projections.New(pool, slog.New(slog.DiscardHandler)),
+			sealed: sealed, pool: pool, views: projections.New(pool, slog.New(slog.DiscardHandler)),
 			messages: map[int64]*modelMessage{}, open: map[string]bool{}, mortal: map[string]bool{},
 		}
 		m.exec(rt, `select leat_core.declare_channel('x', 'exchange', 'fanout', '{}', 'test')`)
 		m.declareStream(rt)
 		for _, queue := range []string{"d", "s", "f"} {
 			m.declare(rt, queue)
-		}
-		actions := []string{
-			"publish", "publish", "publish", "poll", "poll", "poll", "ack", "ack", "retry", "deadLetter", "discard",
-			"release", "extend", "expire", "roll back", "purge", "alter", "alter", "cancel", "rebuild", "checkpoint",
-			"recover", "recover all", "open", "close", "close and recover", "delete", "age", "age",
-			"trim", "redrive", "republish", "point", "point", "delete stream", "drop", "erase", "erase", "set", "set",
 		}
 		for step := range rapid.IntRange(10, 60).Draw(rt, "steps") {
 			switch action := rapid.SampledFrom(actions).Draw(rt, "action"); action {

@@ -29,19 +29,6 @@ begin
     cross join lateral (select min(o) from unnest(e.origin_ids) o) o (origin)
     group by c.id, c.name
     union all
-    -- A circuit needs the event that opened it, which has the reason and the time.
-    select 'circuit', c.name, min(o.position)
-    from leat.circuits k
-    join leat.channels c on c.id = k.channel_id and c.deleted_at is null
-    join (
-        select e.channel_id, e.routing_key, max(e.position) as position
-        from leat.events e
-        where e.kind = 'circuit.opened' and leat_core.is_rare(e.kind, e.data)
-        group by e.channel_id, e.routing_key
-    ) o on o.channel_id = k.channel_id and o.routing_key = k.routing_key
-    where k.state <> 'closed'
-    group by c.id, c.name
-    union all
     select 'dedup', c.name, min(d.message_id)
     from leat.dedup d
     join leat.channels c on c.id = d.channel_id
@@ -97,6 +84,7 @@ language sql stable set search_path = '' as $$
         'streams', coalesce((select jsonb_agg(to_jsonb(s) - 'bytes') from leat_core.fold_streams(false, to_position) s), '[]'),
         'keyVersions', leat_core.trimmed_versions(),
         'points', coalesce((select jsonb_agg(to_jsonb(p)) from leat_core.fold_points(to_position) p), '[]'),
+        'dedupWindows', coalesce((select jsonb_agg(to_jsonb(w)) from leat_core.dedup_windows() w where w.position <= to_position), '[]'),
         -- This includes channels that were deleted later, because a query about the past may ask
         -- for their circuits.
         'circuits', coalesce((

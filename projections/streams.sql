@@ -28,7 +28,7 @@ language sql stable set search_path = '' as $$
         group by k.channel_id
     ), ends as materialized (
         select c.id, coalesce(t.first_offset, b.first_offset, 0) as first_offset, coalesce(t.bytes, b.first_bytes, 0) as first_bytes,
-            greatest(coalesce(m.next_offset, b.next_offset, 0), t.first_offset) as next_offset,
+            greatest(m.next_offset, b.next_offset, t.first_offset, 0) as next_offset,
             coalesce(c.durable_stream #> '{fork,epochs}', '{}') || coalesce(b.epochs, d.epochs, '{}') || coalesce(r.epochs, '{}') as epochs,
             coalesce(b.closed, false) or exists (
                 select from leat.events e

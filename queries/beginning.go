@@ -85,7 +85,8 @@ const beginningSQL = `
     join leat.events e on e.position = b.position
     cross join lateral (
         select array_position(case when e.kind = 'message.copied' then e.message_ids end, m.id)
-    ) n (place)`
+    ) n (place)
+    where not leat_core.forgotten(m.id) @> m.id`
 
 const beginningsSQL = `-- queries.beginnings
 with recursive path as (

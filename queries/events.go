@@ -22,6 +22,7 @@ type EventsFilter struct {
 	MessageID    eventstore.MessageID
 	Actor        string  // a client, or a user with all its clients
 	RoutingKey   *string // of message.published, and of other events with a single key; nil selects all
+	Kept         bool    // also read the events that retention has kept before the log's beginning
 	Backwards    bool    // from the last event to the first
 	Follow       bool    // do not wait for open transactions, because the reader comes back for their events
 	Cursor       string  // from an earlier page in the same order

@@ -236,6 +236,7 @@ cross join lateral (
 left join leat.streams s on s.channel_id = h.id
 where i.id <> all ($3::bigint[])
   and i.id > $4
+  and not (select leat_core.forgotten(min(p)) from unnest($1::bigint[]) p) @> i.id
 order by r.n, i.id
 limit $5`
 

@@ -141,7 +141,7 @@ func (r *LogReader) readOn(ctx context.Context, low eventstore.Position, visit f
 	default:
 		err = r.next(ctx, visit)
 	}
-	if err == nil && !r.filter.Backwards {
+	if err == nil && !r.filter.Backwards && !r.filter.Kept {
 		err = r.queries.stillThere(ctx, low)
 	}
 	return err

@@ -43,6 +43,9 @@ func (q *Queries) span(ctx context.Context, f *EventsFilter, after eventstore.Po
 	if f.From > drawn+1 || after > drawn {
 		return reach{}, 0, eventstore.NewError(eventstore.PositionAhead, "The log has not reached this position: its last position is %d.", drawn)
 	}
+	if f.Kept || f.MessageID != 0 { // a message's history is either complete or gone
+		begin = 1
+	}
 	if f.beginsBefore(begin, after) {
 		return reach{}, 0, eventsGone(begin)
 	}

@@ -10,7 +10,7 @@ import (
 
 var getLogDoc = operation{
 	id: "getLog", shared: true, summary: "List the partitions of the log, and what keeps each from being dropped",
-	answers: ok[api.Log]("The log. Partitions are dropped only from its beginning, so a partition that must stay also keeps all later ones."),
+	answers: ok[api.Log]("The log. Partitions before begin are compacted: they hold only the events of needed messages."),
 }
 
 func (s *server) getLog(c *call) error {

@@ -38,6 +38,8 @@ type doctor struct {
 	tasks   *eventstore.Tasks
 	held    time.Duration // how old a transaction may get that holds others up
 
+	retained *eventstore.Retention // nil: the settings are unknown
+
 	role   string // of the session
 	checks []api.Check
 }
@@ -59,6 +61,7 @@ func (d doctor) examine(ctx context.Context) api.Examination {
 		d.queueViews(ctx)
 		d.readers(ctx)
 		d.space(ctx)
+		d.retention(ctx)
 		d.standby(ctx)
 		d.maintenance()
 	}

@@ -43,8 +43,8 @@ func (s archiveSource) Verify(ctx context.Context, after eventstore.ChainPoint) 
 	return page, err
 }
 
-func (s archiveSource) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position) error {
-	_, err := s.broker.CopyEvents(ctx, w, client.EventsFilter{From: from, To: to}, client.CopyConfig{})
+func (s archiveSource) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+	_, err := s.broker.CopyEvents(ctx, w, client.EventsFilter{From: from, To: to, Kept: kept}, client.CopyConfig{})
 	return err
 }
 

@@ -18,6 +18,7 @@ var queueTables = []string{"queue_runs", "lanes", "circuits", "unplaced", "views
 // sqlExceptions are uses that the arrows deny, as "file what".
 var sqlExceptions = []string{
 	// Retention asks what needs the old part of the log.
+	"eventstore/compact.go plan_compaction",
 	"eventstore/retention.go checkpoint",
 	"eventstore/retention.go log_base",
 	"eventstore/retention.go log_pins",

@@ -24,6 +24,7 @@ type logFlags struct {
 	limit             int
 	cursor            string
 	reverse, follow   bool
+	kept              bool
 }
 
 func logCommand(c *cli) *cobra.Command {
@@ -51,6 +52,7 @@ func logCommand(c *cli) *cobra.Command {
 	flags.StringVar(&f.actor, "actor", "", "only events that this client, or this user with any client, caused")
 	flags.IntVarP(&f.limit, "limit", "n", 0, "print at most this many events (default: all)")
 	flags.BoolVarP(&f.reverse, "reverse", "r", false, "print the last event first")
+	flags.BoolVar(&f.kept, "kept", false, "include the events that retention has kept before the beginning of the log")
 	flags.BoolVarP(&f.follow, "follow", "f", false, "then print new events as they are appended")
 	flags.StringVar(&f.cursor, "cursor", "", "continue after an earlier answer")
 	dir := flags.String("archive", "", "read the archive in this folder instead of the broker's log")
@@ -88,7 +90,7 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 		From: eventstore.Position(f.from), To: eventstore.Position(f.to),
 		Since: f.since.Time, Until: f.until.Time,
 		Channel: f.channel, Kinds: kinds, MessageID: eventstore.MessageID(f.message), Actor: f.actor,
-		RoutingKey: given(cmd, "key", &f.key), Backwards: f.reverse, Follow: f.follow, Cursor: f.cursor, Limit: f.limit,
+		RoutingKey: given(cmd, "key", &f.key), Backwards: f.reverse, Follow: f.follow, Kept: f.kept, Cursor: f.cursor, Limit: f.limit,
 	}, nil
 }
 

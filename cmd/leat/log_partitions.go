@@ -14,7 +14,7 @@ func logPartitionsCommand(c *cli) *cobra.Command {
 		Use:   "partitions",
 		Short: "List the partitions of the log, and what keeps each from being dropped",
 		Long: "List the partitions of the log, and what keeps each from being dropped. leat serve --log-retention drops\n" +
-			"partitions only from the beginning of the log, so a partition that must stay also keeps all later ones.",
+			"partitions oldest first. Those before the beginning of the log are compacted: they hold only needed messages.",
 		RunE: c.remote(func(c *call) error {
 			log, err := c.broker.Log(c.ctx())
 			if err != nil {

@@ -74,7 +74,7 @@ func (r *Restore) partition(ctx context.Context, tx pgx.Tx) error {
 		batch.Queue(addPartitionSQL, 0, end)
 	}
 	for _, f := range files {
-		if f.To-end >= partitionSize {
+		if f.To-end >= partitionSize || f.kept() {
 			batch.Queue(addPartitionSQL, end, f.To)
 			end = f.To
 		}

@@ -54,6 +54,20 @@ func (f *File) cursor() eventstore.ChainPoint {
 	return eventstore.ChainPoint{To: f.To, Digest: f.Digest, Seal: f.Seal}
 }
 
+// kept reports whether the file has events that retention had kept when the archive was started. The
+// chain does not advance over them, and Seal is the log.dropped event that has their digests.
+func (f *File) kept() bool { return f.Digest == f.Previous }
+
+// completeFrom returns the position from which the archive has all events.
+func (m *Manifest) completeFrom() eventstore.Position {
+	for _, f := range m.Files {
+		if !f.kept() {
+			return f.From
+		}
+	}
+	return m.last() + 1
+}
+
 // Open reads the manifest of an archive, and checks that its files exist. Without a manifest, it
 // returns one that lists no files.
 func Open(dir string) (Manifest, error) {

@@ -56,7 +56,7 @@ func NewRestore(ctx context.Context, config RestoreConfig) (r *Restore, err erro
 	if r.manifest, err = openFilled(config.Dir); err != nil {
 		return nil, err
 	}
-	r.result.From = r.manifest.Files[0].From
+	r.result.From = r.manifest.completeFrom()
 	if config.Until > 0 && config.Until < r.result.From {
 		return nil, fmt.Errorf("the archive begins at position %d", r.result.From)
 	}

@@ -108,12 +108,16 @@ func (r *Restore) cut(ctx context.Context, tx pgx.Tx) error {
 	return err
 }
 
-// The log of an archive that was started after retention begins where it began then.
+// The log of an archive that was started after retention begins where it began then. It needs the
+// files of the events that were kept ($2).
 const anchorSQL = `-- archive.anchor
 insert into leat.log_begin (first_position, event)
 select $1::bigint, e.position
 from leat.events e
-where e.channel_id is null and e.message_ids is not null and e.kind = 'log.dropped' and (e.data ->> 'to')::bigint = $1::bigint - 1`
+where e.channel_id is null and e.message_ids is not null and e.kind = 'log.dropped' and (e.data ->> 'to')::bigint = $1::bigint - 1
+  and case when $2 then e.position = $3 else not e.data ? 'kept' end
+order by e.position
+limit 1`
 
 // Earlier releases dropped declarations without a snapshot. This writes one with the channels that
 // later events mention, and infers their kinds from these events.
@@ -156,7 +160,8 @@ func (r *Restore) anchor(ctx context.Context, tx pgx.Tx) error {
 	if from == 1 {
 		return nil
 	}
-	if tag, err := tx.Exec(ctx, anchorSQL, from); err != nil || tag.RowsAffected() == 0 {
+	first := r.manifest.Files[0]
+	if tag, err := tx.Exec(ctx, anchorSQL, from, first.kept(), first.Seal); err != nil || tag.RowsAffected() == 0 {
 		return cmp.Or(err, errors.New("the archive lacks its first files, or the log.dropped event that describes the state before them"))
 	}
 	r.notef("The archive begins at position %d. Retention had dropped the earlier history.", from)

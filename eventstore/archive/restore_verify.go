@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -39,6 +40,11 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 		return err
 	}
 	faults, err := r.faults(ctx, tx)
+	if first := r.manifest.Files[0]; err == nil && first.kept() {
+		var earlier []eventstore.ChainFault
+		earlier, err = eventstore.ImportKeptTx(ctx, tx, first.Seal)
+		faults = slices.Concat(earlier, faults)
+	}
 	if err != nil || len(faults) == 0 {
 		return err
 	}

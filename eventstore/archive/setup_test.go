@@ -46,7 +46,7 @@ func (l log) Transactions(_ context.Context, _, _ eventstore.Position) ([][2]eve
 	return nil, nil
 }
 
-func (l log) Copy(_ context.Context, w io.Writer, _, _ eventstore.Position) error {
+func (l log) Copy(_ context.Context, w io.Writer, _, _ eventstore.Position, _ bool) error {
 	for len(l) > 0 {
 		n := min(len(l), 7) // some lines at once, as from a broker
 		if _, err := w.Write(bytes.Join(l[:n], nil)); err != nil {

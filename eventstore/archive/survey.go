@@ -24,6 +24,10 @@ type survey struct {
 	strays   map[eventstore.Position]*channel
 	relays   map[string]*channel
 
+	// Kept events may belong to any life of a name before the archive begins.
+	keptBelow eventstore.Position
+	earlier   map[string][]*channel
+
 	format  int                 // 1 or 2, as the first settings of a channel show; 0: unknown
 	current eventstore.Position // from here on, no seal is of format 1; 0: unknown
 }
@@ -52,7 +56,10 @@ type clues struct {
 // surveyOf verifies the checksums of all files, and reads the events that are not about messages.
 func surveyOf(ctx context.Context, dir string, m *Manifest, progress func(events int64)) (*survey, error) {
 	s := &survey{byName: map[string][]*channel{}, strays: map[eventstore.Position]*channel{}, relays: map[string]*channel{}}
-	begin, done := m.Files[0].From, int64(0)
+	begin, done := m.completeFrom(), int64(0)
+	if m.Files[0].kept() {
+		s.keptBelow, s.earlier = begin, map[string][]*channel{}
+	}
 	for _, f := range m.Files {
 		if err := cmp.Or(ctx.Err(), f.verify(dir)); err != nil {
 			return nil, err
@@ -143,6 +150,9 @@ func (s *survey) noteSnapshot(page []byte, begin, position eventstore.Position) 
 	}
 	for _, row := range rows {
 		s.named(row.Name, position, false)
+		if row.Epoch < s.keptBelow && !slices.ContainsFunc(s.earlier[row.Name], func(c *channel) bool { return c.id == row.ID }) {
+			s.earlier[row.Name] = append(s.earlier[row.Name], &channel{name: row.Name, id: row.ID, declared: row.Epoch})
+		}
 		// Of the lives before the archive, the last one has its events.
 		if c := s.at(row.Name, row.Epoch); c.declared == row.Epoch || c.declared == 0 && row.Epoch < begin {
 			c.id = max(c.id, row.ID)
@@ -179,7 +189,13 @@ func (s *survey) channelOf(e *wire.Event) *channel {
 			position = cmp.Or(data.Message, data.Republish, data.Replay, position)
 		}
 	}
-	return cmp.Or(s.strays[e.Position], s.at(e.Channel, position))
+	var life *channel
+	for _, c := range s.earlier[e.Channel] {
+		if position < s.keptBelow && c.declared <= position && (life == nil || c.declared > life.declared) {
+			life = c
+		}
+	}
+	return cmp.Or(s.strays[e.Position], life, s.at(e.Channel, position))
 }
 
 // guess numbers the channels that no event identifies, as their sequence would have.

@@ -22,8 +22,8 @@ type Source interface {
 	Seal(ctx context.Context) (eventstore.Position, error)
 	// Verify verifies the next page of the chain. The zero point stands for its beginning.
 	Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error)
-	// Copy writes the events of a range, one on each line.
-	Copy(ctx context.Context, w io.Writer, from, to eventstore.Position) error
+	// Copy writes the events of a range, one on each line. With kept, the range is compacted.
+	Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error
 	// Transactions is eventstore.Store.Transactions, or nil if the broker is too old for it.
 	Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error)
 	// Events yields the events of a kind from a position on.
@@ -102,6 +102,9 @@ func (m *Manifest) end() eventstore.ChainPoint {
 
 // note appends a log.archived event about a file.
 func note(ctx context.Context, from Source, f *File) error {
+	if f.kept() {
+		return nil
+	}
 	err := from.Note(ctx, eventstore.ArchivedRange{
 		From: f.From, To: f.To, Events: f.Events, File: f.Name, SHA256: f.SHA256, Digest: f.Digest, Erased: f.Erased,
 	})
@@ -124,6 +127,11 @@ func writeFile(ctx context.Context, from Source, dir string, format Format, page
 		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest,
 	}
 	f.Name = f.name()
+	lines := func(w io.Writer) error { return from.Copy(ctx, w, f.From, f.To, f.kept()) }
+	if f.kept() {
+		err := f.pack(dir, page.Events, lines)
+		return f, err
+	}
 	spans, err := from.Transactions(ctx, f.From, f.To)
 	if err != nil {
 		return f, err
@@ -138,7 +146,7 @@ func writeFile(ctx context.Context, from Source, dir string, format Format, page
 	if f.SealEnds, err = sealEnds(ctx, from, &f); err != nil {
 		return f, err
 	}
-	err = f.pack(dir, page.Events, func(w io.Writer) error { return from.Copy(ctx, w, f.From, f.To) })
+	err = f.pack(dir, page.Events, lines)
 	return f, err
 }
 

@@ -127,9 +127,14 @@ type ChainPage struct {
 
 // LogPin is something that needs the log from a position on.
 type LogPin struct {
-	What     string // messages, stream, circuit, dedup, republish, checkpoint, projection, mirror or unplaced; for partitions also open, young, unsealed or unarchived
+	What     string // messages, stream, dedup, republish, checkpoint, projection, mirror or unplaced; for partitions also open, young, unsealed or unarchived
 	Channel  string // name of the channel, projection or mirror; "" if there is none
 	Position Position
+}
+
+// Blocks reports whether the pin stops retention. The others need only the events of some messages.
+func (p LogPin) Blocks() bool {
+	return p.What != "messages" && p.What != "unplaced" && p.What != "stream" && p.What != "dedup"
 }
 
 // LogPartition is a partition of the log. It has the positions from Low on, below High.
@@ -150,6 +155,6 @@ type LogPartition struct {
 
 // LogState describes the partitions of the log.
 type LogState struct {
-	Begin      Position // the first position that is still in the log
+	Begin      Position // the log is complete from here on; earlier partitions are compacted
 	Partitions []LogPartition
 }

@@ -31,6 +31,7 @@ left join leat.channels c on c.id = e.channel_id
 where e.position > $1
   and e.position <= $2
   and e.kind = 'message.published'
+  and not (select leat_core.forgotten($1::bigint + 1)) @> e.position
 group by e.channel_id, e.at, e.due_at, c.kind`
 
 // happened is any other event of messages, or the deletion of a channel. A damaged event
@@ -61,11 +62,16 @@ select e.position,
        coalesce(e.data ->> 'reason', ''),
        e.stream_offset is null,
        x.kind is not null and x.state is null,
-       coalesce(cardinality(e.message_ids), 0),
-       case when array_position(e.message_ids, null) is null then e.message_ids end,
+       coalesce(cardinality(m.ids), 0),
+       case when array_position(m.ids, null) is null then m.ids end,
        case when e.message_ranges is not null then array(select lower(r) from unnest(e.message_ranges) r) end,
        case when e.message_ranges is not null then array(select upper(r) - 1 from unnest(e.message_ranges) r) end
 from leat.events e
+cross join lateral (
+    select case when e.position < (select b.first_position from leat.log_begin b)
+        then array(select i from unnest(e.message_ids) i where not (select leat_core.forgotten(0)) @> i)
+        else e.message_ids end
+) m (ids)
 left join leat.effects x on x.kind = e.kind
 where e.position > $1
   and e.position <= $2

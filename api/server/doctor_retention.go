@@ -1,0 +1,58 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"leat/eventstore"
+)
+
+// retention names what holds space in the log. That is no fault: the data may be wanted.
+func (d *doctor) retention(ctx context.Context) {
+	if alive, err := d.views.Alive(ctx); err != nil || !alive {
+		return // the check of the views reports this
+	}
+	settings := cmp.Or(d.retained, &eventstore.Retention{Age: time.Nanosecond})
+	state, err := d.store.LogState(ctx, settings)
+	if err != nil {
+		d.wrong("retention", "", "%v", err)
+		return
+	}
+	kept, err := d.queries.KeptSpace(ctx)
+	if err != nil {
+		d.wrong("retention", "", "%v", err)
+		return
+	}
+	var notes []string
+	if settings.Age <= 0 {
+		notes = append(notes, "without --log-retention, the log is kept forever")
+	}
+	if kept != "" {
+		notes = append(notes, "kept beyond retention: "+kept)
+	}
+	notes = append(notes, oldestPins(state.Partitions)...)
+	d.ok("retention", "%s", strings.Join(notes, "; "))
+}
+
+// oldestPins describes all that blocks retention in complete partitions, and the five oldest other pins.
+func oldestPins(partitions []eventstore.LogPartition) (notes []string) {
+	seen, others := map[string]bool{"young": true, "checkpoint": true}, 0
+	for _, p := range partitions {
+		for _, pin := range p.Pins {
+			name := strings.TrimSuffix(pin.What+" of "+pin.Channel, " of ")
+			switch {
+			case !p.Settled || seen[name]:
+			case pin.Blocks():
+				notes = append(notes, fmt.Sprintf("all events from position %d are held (%s)", pin.Position, name))
+			case others < 5:
+				others++
+				notes = append(notes, fmt.Sprintf("%s since position %d", name, pin.Position))
+			}
+			seen[name] = true
+		}
+	}
+	return notes
+}

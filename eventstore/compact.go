@@ -1,0 +1,246 @@
+package eventstore
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// errNoCompaction rolls back a compaction that has nothing to do, or that another session has outdated.
+var errNoCompaction = errors.New("nothing to compact")
+
+// compaction replaces expired partitions by their needed events, in one transaction.
+type compaction struct {
+	tx       pgx.Tx
+	state    *logState
+	previous droppedData
+	next     droppedData
+	parts    []replacement
+}
+
+// replacement is a row of leat_core.plan_compaction.
+type replacement struct {
+	Low, High Position
+	Positions []int64 // of the events that remain, in order
+	Forgotten *string
+}
+
+// keeps reports whether an event of a range remains.
+func (r *replacement) keeps(from, to Position) bool {
+	i, _ := slices.BinarySearch(r.Positions, int64(from))
+	return i < len(r.Positions) && r.Positions[i] <= int64(to)
+}
+
+func (c *compaction) run(ctx context.Context, tx pgx.Tx) error {
+	c.tx = tx
+	for _, step := range []func(context.Context) error{c.lock, c.plan, c.verify, c.stage, c.swap} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Erasures wait, because the copies would miss them. So does the first seal of a log ($1).
+const lockCompactionSQL = `-- eventstore.lockCompaction
+select pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('drop'), 1)
+   and pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)::text is not null
+   and (not $1 or pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('seal'), 1))`
+
+const sameLogSQL = `-- eventstore.sameLog
+select coalesce((select b.first_position from leat.log_begin b), 1) = $1 and exists (` + newestSealSQL + `) = $2`
+
+func (c *compaction) lock(ctx context.Context) (err error) {
+	var ours, same bool
+	batch := &pgx.Batch{}
+	batch.Queue(lockCompactionSQL, !c.state.chained).QueryRow(func(row pgx.Row) error { return row.Scan(&ours) })
+	batch.Queue(sameLogSQL, c.state.Begin, c.state.chained).QueryRow(func(row pgx.Row) error { return row.Scan(&same) })
+	if err := c.tx.SendBatch(ctx, batch).Close(); err != nil || !ours || !same {
+		return cmp.Or(err, errNoCompaction)
+	}
+	c.previous, err = readDropped(ctx, c.tx, nil)
+	c.next.Digest = cmp.Or(c.next.Digest, new(c.previous.sealsBegin().Digest))
+	return err
+}
+
+const planCompactionSQL = `-- eventstore.planCompaction
+select p.low, p.high, p.positions, p.forgotten from leat_core.plan_compaction($1) p`
+
+func (c *compaction) plan(ctx context.Context) error {
+	rows, err := c.tx.Query(ctx, planCompactionSQL, c.next.To)
+	if err != nil {
+		return err
+	}
+	if c.parts, err = pgx.CollectRows(rows, pgx.RowToStructByPos[replacement]); err != nil || len(c.parts) == 0 {
+		return cmp.Or(err, errNoCompaction)
+	}
+	c.next.Forgotten = c.parts[0].Forgotten
+	c.next.Kept = slices.DeleteFunc(slices.Clone(c.previous.Kept), func(b Block) bool { return c.replaces(b.To) })
+	return nil
+}
+
+func (c *compaction) replaces(p Position) bool {
+	return slices.ContainsFunc(c.parts, func(r replacement) bool { return p >= r.Low && p < r.High })
+}
+
+func (c *compaction) copies(from, to Position) bool {
+	return slices.ContainsFunc(c.parts, func(r replacement) bool { return r.keeps(from, to) })
+}
+
+// verify compares the events to copy with their current digests. New digests must not hide a change.
+func (c *compaction) verify(ctx context.Context) error {
+	if !c.state.chained {
+		return nil
+	}
+	check := chainCheck{End: c.previous.sealsBegin()}
+	for _, block := range c.previous.blocks() {
+		if c.copies(block.from, block.To) {
+			if _, err := check.verifyBlocks(ctx, c.tx, []sealedBlock{block}); err != nil {
+				return err
+			}
+		}
+	}
+	for c.copies(check.End.To+1, c.next.To) {
+		check = chainCheck{Begin: check.End, End: check.End, Faults: check.Faults}
+		if err := check.verify(ctx, c.tx, nil); err != nil {
+			return err
+		}
+		if check.End == check.Begin {
+			check.fault(ChainFault{From: check.End.To + 1, To: c.next.To, Detail: "they have no valid seal"})
+			break
+		}
+	}
+	for _, f := range check.Faults {
+		if c.copies(f.From, f.To) {
+			return fmt.Errorf("positions %d to %d have needed events, but differ from their seal (see leat verify --chain): %s", f.From, f.To, f.Detail)
+		}
+	}
+	return nil
+}
+
+func (c *compaction) stage(ctx context.Context) error {
+	for _, part := range c.parts {
+		if len(part.Positions) > 0 {
+			if err := c.stagePartition(ctx, part); err != nil {
+				return err
+			}
+		}
+	}
+	slices.SortFunc(c.next.Kept, func(a, b Block) int { return cmp.Compare(a.To, b.To) })
+	return nil
+}
+
+const stagePartitionSQL = `-- eventstore.stagePartition
+select leat_core.stage_partition($1, $2)`
+
+func (c *compaction) stagePartition(ctx context.Context, part replacement) error {
+	var table string
+	if err := c.tx.QueryRow(ctx, stagePartitionSQL, part.Low, part.High).Scan(&table); err != nil {
+		return err
+	}
+	erased, err := readErasures(ctx, c.tx, part.Low-1, part.High-1)
+	if err != nil {
+		return err
+	}
+	var b blockHasher
+	for rest := part.Positions; len(rest) > 0; {
+		var last Position
+		err := c.copyEvents(ctx, table, rest[:min(len(rest), blockEvents)], func(row [][]byte) (err error) {
+			if last, err = positionOf(row); err != nil || int64(last) != rest[0] {
+				return cmp.Or(err, fmt.Errorf("event %d is missing", rest[0]))
+			}
+			content, _ := erased.contentsOf(last, row) // a verification reports the fault
+			b.add(row, content)
+			rest = rest[1:]
+			return nil
+		})
+		if err != nil || last == 0 {
+			return cmp.Or(err, errors.New("needed events are missing"))
+		}
+		if len(rest) == 0 || b.events >= sealEvents || b.bytes >= sealBytes {
+			c.next.Kept, b.bytes = append(c.next.Kept, b.end(last)), 0
+		}
+	}
+	return nil
+}
+
+const keptEventsSQL = `-- eventstore.keptEvents
+select ` + canonicalColumns + `
+from (
+    select e.*, sum(octet_length(e.payload)) over (order by e.position rows between unbounded preceding and 1 preceding) as before
+    from leat.events e
+    where e.position = any ($1) and e.position between $2 and $3
+) e
+where coalesce(e.before, 0) < 4194304
+order by e.position`
+
+// copyEvents copies the events at the first positions, up to some megabytes, and visits each.
+//
+// FREEZE makes the rows visible to all snapshots. Otherwise a reader whose snapshot is older than
+// this transaction would find the new partition empty.
+func (c *compaction) copyEvents(ctx context.Context, table string, positions []int64, visit func(row [][]byte) error) error {
+	rows, err := c.tx.Query(ctx, keptEventsSQL, pgx.QueryExecModeCacheDescribe, pgx.QueryResultFormats{pgx.BinaryFormatCode},
+		positions, positions[0], positions[len(positions)-1])
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	data := []byte("PGCOPY\n\xff\r\n\x00\x00\x00\x00\x00\x00\x00\x00\x00")
+	for rows.Next() {
+		if err := visit(rows.RawValues()); err != nil {
+			return err
+		}
+		data = binary.BigEndian.AppendUint16(data, columnCount)
+		for _, value := range rows.RawValues() {
+			size := len(value)
+			if value == nil {
+				size = -1
+			}
+			data = append(binary.BigEndian.AppendUint32(data, uint32(size)), value...)
+		}
+	}
+	if err := rows.Err(); err != nil {
+		return err
+	}
+	sql := fmt.Sprintf("copy %s (%s) from stdin (format binary, freeze)", table, strings.ReplaceAll(canonicalColumns, "e.", ""))
+	_, err = c.tx.Conn().PgConn().CopyFrom(ctx, bytes.NewReader(append(data, 0xff, 0xff)), sql)
+	return err
+}
+
+const dropLogSQL = `-- eventstore.dropLog
+select leat_core.drop_log($1, $2, $3, $4::jsonb || $5::jsonb)`
+
+// swap is the only step that locks the log.
+func (c *compaction) swap(ctx context.Context) error {
+	var base string // after the plan, so that it covers all trimmed messages that go
+	if err := c.tx.QueryRow(ctx, logBaseSQL, c.next.To).Scan(&base); err != nil {
+		return err
+	}
+	var lows []int64
+	tables := []string{"leat.events"}
+	for _, p := range c.state.Partitions {
+		if c.replaces(p.Low) {
+			c.next.Bytes += p.Bytes
+			lows, tables = append(lows, int64(p.Low)), append(tables, "leat."+p.Name)
+		}
+	}
+	data, err := json.Marshal(c.next)
+	if err != nil {
+		return err
+	}
+	return exclusive(ctx, c.tx, retentionWait, tables, func(tx pgx.Tx) error {
+		var event *Position
+		if err := tx.QueryRow(ctx, dropLogSQL, c.next.To, c.state.pinnedAt, lows, string(data), base).Scan(&event); err != nil || event != nil {
+			return err
+		}
+		return errNoCompaction
+	})
+}

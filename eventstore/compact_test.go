@@ -1,0 +1,228 @@
+package eventstore_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/require"
+
+	"leat/eventstore"
+	"leat/migrations/dbtest"
+	"leat/queries"
+)
+
+const endPartitionSQL = `select setval('leat.position_seq', min(high)), leat.make_partitions() from leat.partitions where high > leat_core.settled_position()`
+
+func (c *chain) number(sql string, args ...any) (n int64) {
+	c.t.Helper()
+	require.NoError(c.t, c.pool.QueryRow(c.t.Context(), sql, args...).Scan(&n))
+	return n
+}
+
+// expire ends and seals the current partition.
+func (c *chain) expire() {
+	c.t.Helper()
+	c.exec(endPartitionSQL)
+	c.exec(`select leat_core.append('access.denied', null, 'test')`)
+	require.NoError(c.t, c.store.SealAll(c.t.Context(), 0))
+}
+
+func (c *chain) compact() {
+	c.t.Helper()
+	c.expire()
+	require.NotZero(c.t, c.drop())
+	require.Empty(c.t, c.verify(nil).Faults)
+}
+
+func (c *chain) kept() int64 {
+	c.t.Helper()
+	return c.number(`select count(*) from leat.events where position < (select first_position from leat.log_begin)`)
+}
+
+func TestCompactionKeepsWhatIsNeeded(t *testing.T) {
+	t.Parallel()
+	const ack = `select leat.ack('q', array(select receipt from leat.poll('q', 1)));`
+	for name, held := range map[string]struct {
+		needs, spares string
+		events        int64
+	}{
+		"waiting": {`select leat.publish('q', 'x')`, ack, 1},
+		"dead":    {`select leat.publish('q', 'x'); select leat.nack('q', array(select receipt from leat.poll('q', 1)), 'deadLetter')`, `select leat.recover_all('q');` + ack, 3},
+		"stream":  {`select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test'); select leat.publish('s', 'x')`, `select leat_core.delete_channel('s', true, 'test')`, 1},
+		"dedup": {
+			`select leat_core.alter_channel('q', '{"dedup_window": "1 hour"}', 'test'); select leat.publish('q', 'x', dedup_id => 'd');` +
+				ack + `select leat_core.alter_channel('q', '{"dedup_window": "1 s"}', 'test')`, `delete from leat.dedup`, 3,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newSmallLog(t)
+			c.exec(held.needs)
+			c.compact()
+			c.compact()
+			require.Equal(t, held.events, c.kept())
+			require.Zero(t, c.drop())
+			c.whole()
+			if name == "dedup" {
+				require.Less(t, c.number(`select leat.publish('q', 'x', dedup_id => 'd')`), int64(smallPartition))
+				_, err := c.pool.Exec(t.Context(), `select leat.publish('q', 'other', dedup_id => 'd')`)
+				require.ErrorContains(t, err, "dedup")
+			}
+			c.exec(held.spares)
+			require.NotZero(t, c.drop())
+			require.Zero(t, c.kept())
+			require.Empty(t, c.verify(nil).Faults)
+		})
+	}
+}
+
+// A batch of copies remains for one message. The others must not come back, although their acks are gone.
+func TestCompactionForgetsFinishedCopies(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test'); select leat.declare_link('s', 'q');
+		select leat.publish_batch('s', array['a', 'b', 'c']::bytea[])`)
+	acked := eventstore.MessageID(c.number(`select min(message_id) from leat.queue_messages`))
+	c.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 2)))`)
+	c.compact()
+	c.whole()
+	require.EqualValues(t, 1, c.number(`select count(*) from leat.queue_messages`))
+	q := queries.New(c.pool)
+	_, err := q.Message(t.Context(), acked)
+	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.EventsGone})
+	waiting, err := q.Message(t.Context(), acked+2)
+	require.NoError(t, err)
+	require.Equal(t, queries.Ready, waiting.State)
+	require.Equal(t, "c", string(waiting.Payload))
+	space, err := q.KeptSpace(t.Context())
+	require.NoError(t, err)
+	require.Regexp(t, `^about \d+ kB in stream s, about .* in queue q$`, space)
+
+	c.exec(`select leat_core.begin_republish(leat_core.plan_republish('s', 'q', null, null, null, null, null, null, null, 0, 'test'), 'test');
+		select leat_core.republish(r, 'test', 10, 0) from leat.republishes r`)
+	require.EqualValues(t, 4, c.number(`select count(*) from leat.queue_messages`))
+}
+
+// Changes are found in kept events, and a compaction does not give changed events new digests.
+func TestCompactionAndTampering(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.exec(`select leat.publish_batch('q', array['a', 'b', 'c', 'd']::bytea[])`)
+	for range 2 {
+		c.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 1)))`)
+		c.expire()
+		c.tamper(`update leat.events set payload = 'D' where payload = 'd'`)
+		kinds, _ := c.faults()
+		require.Equal(t, []eventstore.FaultKind{eventstore.FaultChanged}, kinds)
+		_, err := c.retention().Drop(t.Context())
+		require.ErrorContains(t, err, "differ from their seal")
+		c.tamper(`update leat.events set payload = 'd' where payload = 'D'`)
+		c.compact()
+	}
+	_, err := c.pool.Exec(t.Context(), `delete from leat.events_1`)
+	require.ErrorContains(t, err, "append-only")
+	c.exec(`drop table leat.events_1`)
+	kinds, _ := c.faults()
+	require.Equal(t, []eventstore.FaultKind{eventstore.FaultRemoved}, kinds)
+}
+
+// A partition with little waste is not copied again, and its finished and erased messages do no harm.
+func TestCompactionLeavesLittleWaste(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.exec(`select leat.publish_batch('q', array_fill('x'::bytea, '{50}'))`)
+	c.exec(endPartitionSQL)
+	require.NotZero(t, c.drop()) // the first seal comes later
+	c.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 1)));
+		select leat_core.erase(array[max(message_id)], null, null, null, null, 0, 100, 'test', null) from leat.queue_messages`)
+	c.compact()
+	require.EqualValues(t, 51, c.kept())
+	c.whole()
+	require.EqualValues(t, 48, c.number(`select count(*) from leat.queue_messages`))
+}
+
+// A reader, such as pg_dump, may have taken its snapshot before the compaction.
+func TestCompactionUnderOldSnapshot(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.exec(`select leat.publish('q', convert_to(repeat(md5(i::text), 30000), 'UTF8')) from generate_series(1, 7) i`)
+	const sizeSQL = `select coalesce(sum(length(payload || 'x')), 0) from leat.events`
+	want := c.number(sizeSQL)
+	require.NoError(t, pgx.BeginTxFunc(t.Context(), c.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
+		var got int64
+		require.NoError(t, tx.QueryRow(t.Context(), `select 0`).Scan(&got))
+		c.compact()
+		require.NoError(t, tx.QueryRow(t.Context(), sizeSQL).Scan(&got))
+		require.Equal(t, want, got)
+		return nil
+	}))
+}
+
+// keptShare publishes batches of 100 messages to a queue, keeps one of each as a dead letter or in a
+// stream, and returns the size of their partition after retention as a percentage.
+func keptShare(t testing.TB, pool *pgxpool.Pool, keep string, batches, size int) float64 {
+	t.Helper()
+	ctx := context.Background()
+	exec := func(sql string) {
+		_, err := pool.Exec(ctx, sql)
+		require.NoError(t, err)
+	}
+	bytes := func() (n float64) {
+		require.NoError(t, pool.QueryRow(ctx, `select pg_total_relation_size('leat.events_1')`).Scan(&n))
+		return n
+	}
+	exec(`select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test'), leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test')`)
+	round := map[string]string{
+		"stream": `select leat.publish('s', %[1]s), leat.publish_batch('q', array_fill(%[1]s, '{99}'));
+			select leat.ack('q', array(select receipt from leat.poll('q', 100)))`,
+		"dead": `select leat.publish_batch('q', array_fill(%s, '{100}'));
+			select (select count(*) from leat.nack('q', r[1:1], 'deadLetter')), (select count(*) from leat.ack('q', r[2:]))
+			from (select array_agg(receipt) from leat.poll('q', 100)) p (r)`,
+	}[keep]
+	for range batches {
+		exec(fmt.Sprintf(round, fmt.Sprintf("repeat('x', %d)::bytea", size)))
+	}
+	exec(endPartitionSQL)
+	before := bytes()
+	_, err := (&eventstore.Retention{Store: eventstore.New(pool), Age: 1}).Drop(ctx)
+	require.NoError(t, err)
+	return 100 * bytes() / before
+}
+
+func TestCompactionFreesTheDisk(t *testing.T) {
+	t.Parallel()
+	c := newChain(t)
+	require.Less(t, keptShare(t, c.pool, "dead", 100, 1000), 5.0)
+	require.EqualValues(t, 300, c.kept())
+}
+
+func BenchmarkCompaction(b *testing.B) {
+	for _, keep := range []string{"stream", "dead"} {
+		for _, size := range []int{100, 256, 1000} {
+			b.Run(fmt.Sprintf("%s/%dB", keep, size), func(b *testing.B) {
+				for b.Loop() {
+					b.ReportMetric(keptShare(b, dbtest.New(b), keep, 1000, size), "%disk")
+				}
+			})
+		}
+	}
+}
+
+// Versions survive, of trimmed keys and of messages from before the stream was versioned.
+func TestCompactionKeepsVersions(t *testing.T) {
+	t.Parallel()
+	c := newSmallLog(t)
+	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test'); select leat.publish_batch('s', '{1,2,3}'::bytea[], '{a,b,b}')`)
+	c.exec(`select leat_core.alter_channel('s', '{"versioned": true}', 'test')`)
+	c.compact()
+	c.exec(`select leat_core.alter_channel('s', '{"retention_messages": 1}', 'test'), leat_core.trim_streams(10)`)
+	c.compact()
+	c.whole()
+	c.exec(`select leat.publish_batch('s', '{4,5}'::bytea[], '{a,b}')`)
+	for key, version := range map[string]int64{"a": 2, "b": 3} {
+		require.Equal(t, version, c.number(`select max(version) from leat.stream_keys where routing_key = $1`, key))
+	}
+}

@@ -1,0 +1,129 @@
+package eventstore
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// droppedData is the part of a log.dropped event's data that leat_core.log_base does not give.
+type droppedData struct {
+	From   Position `json:"from"`
+	To     Position `json:"to"`
+	Bytes  int64    `json:"bytes"`            // of the replaced partitions, on disk
+	Digest *Digest  `json:"digest,omitempty"` // of the chain at To; earlier releases omit it in a log without seals
+	// Kept has the digests of all events up to To that remain. A block lies in one partition.
+	Kept      []Block `json:"kept,omitempty"`
+	Forgotten *string `json:"forgotten,omitempty"` // see leat_core.forgotten
+
+	event  Position // 0: there is no such event
+	latest bool
+}
+
+const droppedSQL = `-- eventstore.dropped
+select jsonb_build_object('to', e.data -> 'to', 'digest', e.data -> 'digest', 'kept', e.data -> 'kept'),
+       e.position,
+       exists (select from leat.log_begin b where b.event = e.position)
+from leat.events e
+where e.position = coalesce($1, (select b.event from leat.log_begin b))
+  and e.kind = 'log.dropped'`
+
+// readDropped reads the log.dropped event at a position. nil stands for the latest one.
+func readDropped(ctx context.Context, db session, event *Position) (droppedData, error) {
+	var (
+		d    droppedData
+		data []byte
+	)
+	switch err := db.QueryRow(ctx, droppedSQL, event).Scan(&data, &d.event, &d.latest); {
+	case errors.Is(err, pgx.ErrNoRows):
+		return d, nil
+	case err != nil:
+		return d, err
+	}
+	err := json.Unmarshal(data, &d)
+	return d, err
+}
+
+// sealsBegin returns the point that the first seal in the log continues.
+func (d *droppedData) sealsBegin() ChainPoint {
+	if d.Digest == nil {
+		return ChainPoint{}
+	}
+	return ChainPoint{To: d.To, Digest: *d.Digest}
+}
+
+// blocks returns the kept blocks with their ranges, which cover all positions up to To.
+func (d *droppedData) blocks() []sealedBlock {
+	blocks := blocksOf([]Seal{{From: 1, Blocks: d.Kept, Position: d.event}})
+	if len(blocks) > 0 {
+		blocks[len(blocks)-1].To = d.To
+	}
+	return blocks
+}
+
+// verifyPage verifies kept events if the page begins among them, and otherwise seals. A point among
+// kept events has the log.dropped event as its seal, and the digest of the chain at their end.
+func (p *chainCheck) verifyPage(ctx context.Context, tx pgx.Tx, expect *Digest) error {
+	dropped, err := readDropped(ctx, tx, &p.Begin.Seal)
+	if err != nil {
+		return err
+	}
+	if len(dropped.Kept) > 0 && dropped.sealsBegin().Digest == p.Begin.Digest {
+		if p.Begin.To < dropped.To {
+			return p.verifyKept(ctx, tx, &dropped)
+		}
+		p.Begin.Seal, p.End.Seal = 0, 0
+	}
+	if err := p.checkBegin(ctx, tx); err != nil {
+		return err
+	}
+	return p.verify(ctx, tx, expect)
+}
+
+const anySealSQL = `-- eventstore.anySeal
+select count(*) from (` + newestSealSQL + `) s`
+
+func (p *chainCheck) verifyKept(ctx context.Context, tx pgx.Tx, dropped *droppedData) error {
+	if !dropped.latest {
+		return NewError(EventsGone, "Retention has compacted the log since the previous page. Verify it again, or start a new archive.")
+	}
+	for _, block := range dropped.blocks() {
+		if block.To <= p.Begin.To || p.Events >= pageEvents || p.Bytes >= pageBytes {
+			continue
+		}
+		if _, err := p.verifyBlocks(ctx, tx, []sealedBlock{block}); err != nil {
+			return err
+		}
+		p.End.To = block.To
+	}
+	p.More = true
+	return tx.QueryRow(ctx, anySealSQL).Scan(&p.Seals) // the event counts as a seal only in a sealed log
+}
+
+const acceptKeptSQL = `-- eventstore.acceptKept
+update leat.events e set data = jsonb_set(e.data, '{kept}', $2::text::jsonb) where e.position = $1`
+
+// ImportKeptTx compares events that package archive has loaded with the log.dropped event that kept
+// them. If there are faults, the event gets their actual digests, and the caller must either roll
+// back or drop all seals.
+func ImportKeptTx(ctx context.Context, tx pgx.Tx, event Position) ([]ChainFault, error) {
+	dropped, err := readDropped(ctx, tx, &event)
+	if err != nil {
+		return nil, err
+	}
+	if len(dropped.Kept) == 0 {
+		return nil, errors.New("the archive ends before the log.dropped event of its first files: run leat archive again")
+	}
+	var check chainCheck
+	found, err := check.verifyBlocks(ctx, tx, dropped.blocks())
+	if err != nil || len(check.Faults) == 0 {
+		return nil, err
+	}
+	data, err := json.Marshal(found)
+	if err == nil {
+		_, err = tx.Exec(ctx, acceptKeptSQL, event, string(data))
+	}
+	return check.Faults, err
+}

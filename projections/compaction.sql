@@ -1,0 +1,132 @@
+-- Returns the ids up to a position of the messages that retention must keep: those in queues and
+-- streams, those that a duplicate is answered from, and the messages that they were copied from.
+create function leat_core.needed_messages(to_position bigint) returns table (id bigint)
+language sql stable set search_path = '' set enable_nestloop = off as $$
+    with recursive streamed as not materialized (
+        select e.position, e.message_ids, e.origin_ids
+        from leat_core.fold_streams(false) f
+        left join leat.streams s on s.channel_id = f.channel_id
+        join leat.events e on e.channel_id = f.channel_id and e.stream_offset is not null
+            and e.stream_offset + coalesce(cardinality(e.message_ids), 1) > least(f.first_offset, s.first_offset)
+    ), copies as not materialized (
+        select c.id, c.origin, coalesce(c.parent::bigint, c.origin) as parent, c.at
+        from (
+            select unnest(e.message_ids) as id, unnest(e.origin_ids) as origin, jsonb_array_elements_text(e.data -> 'parents') as parent, e.at
+            from leat.events e
+            where e.kind = 'message.copied' and e.origin_ids is not null and to_position >= any (e.origin_ids)
+        ) c
+    ), deduplicated as materialized (
+        select d.message_id as id, (select e.at from leat.events e where e.position = d.message_id) as at
+        from leat.dedup d
+        where d.message_id <= to_position and d.expires_at > now()
+    ), held (id, origin) as materialized (
+        select unnest(r.ids), unnest(coalesce(r.origins, r.ids)) from leat.queue_runs r
+        union all
+        select unnest(u.ids), unnest(coalesce(u.origins, u.ids)) from leat.unplaced u
+        union all
+        select s.position, s.position from streamed s where s.origin_ids is null and s.position <= to_position
+        union all
+        select unnest(s.message_ids), unnest(s.origin_ids) from streamed s where s.origin_ids is not null and to_position >= any (s.origin_ids)
+        union all
+        select d.id, d.id from deduplicated d
+        union all
+        select c.id, c.origin from deduplicated d join copies c on c.origin = d.id and c.at = d.at
+    ), relatives as materialized (
+        select c.id, c.parent from copies c where c.parent <> c.origin and c.origin in (select h.origin from held h)
+    ), ancestors (id, steps) as ( -- as far as a trace goes
+        select r.parent, 1 from relatives r where r.id in (select h.id from held h)
+        union
+        select r.parent, a.steps + 1 from ancestors a join relatives r on r.id = a.id where a.steps < 1000
+    )
+    select h.id from held h where h.id <= to_position
+    union
+    select h.origin from held h where h.origin <> h.id and h.origin <= to_position
+    union
+    select a.id from ancestors a where a.id <= to_position
+$$;
+
+-- Decides in one snapshot what remains of the log up to a position. Returns the partitions to replace,
+-- each with the positions that it keeps. The first row also has the new value of leat_core.forgotten.
+--
+-- A needed message keeps all its message.* events. Nothing else is kept, except the versions of
+-- stream messages, because the folds take all other state from the log.dropped event.
+create function leat_core.plan_compaction(to_position bigint)
+returns table (low bigint, high bigint, positions bigint[], forgotten text)
+language plpgsql set search_path = '' set work_mem = '64MB' set plan_cache_mode = force_custom_plan
+set enable_seqscan = on set enable_nestloop = off set jit = off as $$
+#variable_conflict use_column
+declare
+    begins  bigint := coalesce((select b.first_position from leat.log_begin b), 1);
+    earlier int8multirange := leat_core.forgotten(0);
+    lows    bigint[] := array(select p.low from leat.partitions p order by p.low);
+begin
+    -- The locks also exclude a rebuild until the transaction ends.
+    lock table leat.views_alive, leat.queue_runs in access share mode;
+    perform leat_core.need_views();
+    return query
+    with expired as not materialized (
+        select e.*, lows[width_bucket(e.position, lows)] as low from leat.events e where e.position <= to_position
+    ), needed as materialized (
+        select n.id from leat_core.needed_messages(to_position) n
+    ), named as (
+        select e.position, e.kind, unnest(e.message_ids) as id from expired e where e.message_ids is not null
+        union all
+        select e.position, e.kind, generate_series(lower(e.ids), upper(e.ids) - 1)
+        from (select e.position, e.kind, unnest(e.message_ranges) as ids from expired e where e.message_ids is not null) e
+    ), wanted (position) as materialized (
+        select n.id from needed n
+        union
+        select m.position from named m join needed n on n.id = m.id where m.kind::text like 'message.%'
+        union -- an erased message is verified by this event, also in a partition that is not replaced
+        select (e.headers ->> 'leat-erased')::bigint
+        from expired e
+        where e.position < begins and e.kind = 'message.published' and e.payload is null
+        union
+        select e.position
+        from expired e
+        join leat_core.fold_streams(false) s on s.channel_id = e.channel_id
+        where e.kind::text = 'stream.indexed' and e.data is not null and leat_core.is_rare(e.kind, e.data)
+          and (e.data ->> 'offset')::bigint + jsonb_array_length(e.data -> 'keyVersions') > s.first_offset
+    ), judged as materialized (
+        select e.low, e.position, w.position is not null as kept, 150 + coalesce(pg_column_size(e.payload), 0) as bytes
+        from expired e
+        left join wanted w on w.position = e.position
+        where (w.position is not null or e.position < begins) and (begins > 1 or exists (select from wanted))
+    ), wasteful as ( -- a compacted partition is copied again once that frees a tenth of it
+        select j.low, sum(count(*) filter (where j.kept)) over (
+            order by count(*) filter (where j.kept), j.low rows between unbounded preceding and 1 preceding) as before
+        from judged j
+        where j.low < begins
+        group by j.low
+        having 10 * sum(j.bytes) filter (where not j.kept) >= sum(j.bytes)
+    ), replaced as materialized (
+        select p.low, p.high
+        from leat.partitions p
+        where p.high <= to_position + 1
+          and (p.high > begins
+            or p.low not in (select distinct j.low from judged j)
+            or p.low in (select w.low from wasteful w where coalesce(w.before, 0) < 4000000)) -- bounds the caller's memory
+    ), born as ( -- messages outside of streams whose first event remains
+        select unnest(case when e.kind = 'message.copied' then e.message_ids else array[e.position] end) as id
+        from expired e
+        join judged j on j.position = e.position
+        where e.kind in ('message.published', 'message.copied') and e.stream_offset is null
+          and (j.kept or j.low not in (select r.low from replaced r))
+    ), marked as ( -- a range may span anything but a message with a complete history
+        select m.id, m.complete, count(*) filter (where m.complete) over (order by m.id) as island
+        from (select id, n.id is not null and not earlier @> id as complete from born b full join needed n using (id)) m
+    )
+    select r.low, r.high, coalesce(k.positions, '{}'),
+        case when r.low = min(r.low) over () then (
+            select range_agg(i.ids)::text
+            from (select int8range(min(m.id), max(m.id), '[]') as ids from marked m where not m.complete group by m.island) i) end
+    from replaced r
+    left join (
+        select j.low, array_agg(j.position order by j.position) as positions
+        from judged j
+        where j.kept and j.low in (select x.low from replaced x)
+        group by j.low
+    ) k on k.low = r.low
+    order by r.low;
+end
+$$;
