@@ -19,8 +19,8 @@
 //     seals were made anew. Seals survive dump and restore (TestChainSurvivesRestore). Their
 //     digests do not depend on versions and settings (TestSealIsStable). They hold after messages
 //     were erased (TestChainAfterErasure).
-//   - Retention drops no event that is still needed (TestRetentionPins,
-//     TestRetentionKeepsOrigins). Verify and rebuild work with the rest of the log
+//   - Retention drops no event that is still needed (TestCompactionKeepsWhatIsNeeded;
+//     TestCompactionModel, in projections). Verify and rebuild work with the rest of the log
 //     (TestRetention; TestG1G4G5G7Model, in projections). A reader that asks for dropped events
 //     gets an error. The chain continues after them, and partitions that were dropped by hand
 //     are noticed (TestRetentionAndChain).
@@ -117,11 +117,14 @@
 // partition must be older than a given age and settled. They must be sealed if the log has
 // seals, and archived if that is required.
 //
-// Some data still needs old events, and pins their partitions (leat_core.log_pins, in projections):
-// waiting, leased and dead messages, origins of copies, messages that streams keep, open
-// circuits, and dedup entries. Asynchronous projections and running republishes pin the events that
-// they have not read. The checkpoint of the queue views pins the events after it, and is
-// renewed.
+// The events of needed messages remain at their positions (leat_core.plan_compaction, in projections).
+// One transaction verifies them, copies them to new tables, and swaps these for the partitions
+// (compact.go). Their digests are in the log.dropped event, where verification begins (kept.go). The
+// log is complete only from leat.log_begin on. Before it, a message either has all its message.*
+// events, or is in leat_core.forgotten, or is trimmed from its stream.
+//
+// Asynchronous projections, mirrors of the log and running republishes pin all events that they have
+// not read (leat_core.log_pins). The checkpoint of the queue views pins the events after it, and is renewed.
 //
 // The log.dropped event keeps the state of streams, replication points and circuits at that
 // position. So the dropped events are not needed any more. leat.log_begin refers to this event.
@@ -171,5 +174,5 @@
 // sqlstate.go, locks.sql, append.sql, stream.sql, streams.sql, times.sql, store.go, holder.go,
 // notifier.go, notifier.sql, head.go, tasks.go, partitions.go, exclusive.go, gaps.go, gaps.sql,
 // restore.go, restore.sql, erase.sql, erase.go, chain.go, canonical.go, seal.go, verify.go, retention.go,
-// retention.sql, archive.go, replica.go. Connections are in pgsession, retries in supervise.
+// retention.sql, compact.go, kept.go, archive.go, replica.go. Connections are in pgsession, retries in supervise.
 package eventstore

@@ -47,7 +47,7 @@
 //
 // If the beginning of the log was dropped, its log.dropped event has the state of streams and
 // points at that position. Queues need no older events, because retention keeps all events that
-// they need (leat_core.log_pins, in retention.sql).
+// they need (compaction.sql).
 //
 // # When things fail
 //
