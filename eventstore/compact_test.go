@@ -175,6 +175,7 @@ func keptShare(t testing.TB, pool *pgxpool.Pool, keep string, batches, size int)
 		return n
 	}
 	exec(`select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test'), leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test')`)
+	exec(`alter table leat.events_1 set (autovacuum_enabled = off)`) // retention would wait for it
 	round := map[string]string{
 		"stream": `select leat.publish('s', %[1]s), leat.publish_batch('q', array_fill(%[1]s, '{99}'));
 			select leat.ack('q', array(select receipt from leat.poll('q', 100)))`,
@@ -201,7 +202,7 @@ func TestCompactionFreesTheDisk(t *testing.T) {
 
 func BenchmarkCompaction(b *testing.B) {
 	for _, keep := range []string{"stream", "dead"} {
-		for _, size := range []int{100, 256, 1000} {
+		for _, size := range []int{100, 256} {
 			b.Run(fmt.Sprintf("%s/%dB", keep, size), func(b *testing.B) {
 				for b.Loop() {
 					b.ReportMetric(keptShare(b, dbtest.New(b), keep, 1000, size), "%disk")

@@ -230,8 +230,14 @@ func (r *Retention) drop(ctx context.Context, state *logState, last *LogPartitio
 		}
 		c.next.Digest = &digest
 	}
-	// A long reader would make the work useless.
-	err := awaitUsers(ctx, r.Store.pool, time.Now().Add(retentionWait), []string{"leat.events"})
+	tables := []string{"leat.events"}
+	for _, p := range state.Partitions {
+		if p.High > state.Begin && p.High <= last.High {
+			tables = append(tables, "leat."+p.Name)
+		}
+	}
+	// A long reader or a vacuum would make the work useless.
+	err := awaitUsers(ctx, r.Store.pool, time.Now().Add(retentionWait), tables)
 	if err == nil {
 		_, err = r.Store.pool.Exec(ctx, snapshotCatalogSQL, c.next.To)
 	}
