@@ -26,6 +26,7 @@ type (
 	Precondition   = catalog.Precondition
 	DeclareChannel = catalog.DeclareChannel
 	RequireChannel = catalog.RequireChannel
+	RequireVHost   = catalog.RequireVHost
 	AlterChannel   = catalog.AlterChannel
 	DeleteChannel  = catalog.DeleteChannel
 	DeclareLink    = catalog.DeclareLink

@@ -23,7 +23,7 @@ begin
         perform leat_core.lock_topology();
     end if;
     -- Changes of access wait for each other on this row, so each knows the remaining administrators.
-    if ops && access then
+    if ops && (access || '{declare_vhost,delete_vhost}'::text[]) then
         update leat.access set version = gen_random_uuid();
     end if;
     for c in select jsonb_array_elements(changes) loop
@@ -63,6 +63,10 @@ begin
             select t.created_at, t.expires_at into created_at, expires_at
             from leat_core.create_token(name, c ->> 'user', decode(c ->> 'digest', 'base64'), c ->> 'label', (c ->> 'ttl')::interval, actor) t;
         when 'revoke_token' then perform leat_core.revoke_token(name, actor);
+        when 'declare_vhost' then perform leat_core.declare_vhost(jsonb_populate_record(null::leat.vhosts, c), actor);
+        when 'require_vhost' then perform leat_core.require_vhost(name, (c ->> 'revision')::bigint);
+        when 'delete_vhost' then perform leat_core.record_catalog('vhost.deleted', null, actor, jsonb_build_object('vhost', name));
+        when 'alter_amqp' then perform leat_core.alter_amqp(name, c -> 'amqp', actor);
         when 'note_configuration' then
             perform leat_core.lock_topology();
             "position" := leat_core.record_catalog('config.applied', null, actor, c -> 'data');

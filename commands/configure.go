@@ -16,6 +16,15 @@ func (b *Broker) Configure(ctx context.Context, req ConfigureRequest) (plan spec
 	return configure.Run(ctx, b.Declarations, req)
 }
 
+// Amend applies the partial configuration that edit derives from the current one, without recording it as an applied file.
+// Of the request it uses Reader, Actor and Force.
+func (b *Broker) Amend(ctx context.Context, req ConfigureRequest, edit func(spec.Configuration) (spec.Configuration, error)) error {
+	return configure.Amend(ctx, b.Declarations, req, edit)
+}
+
+// Export returns a configuration that declares the catalog. It has users and virtual hosts only with access.
+func Export(c spec.Catalog, access bool) spec.Configuration { return configure.Export(c, access) }
+
 // Drift counts the objects that differ from the configuration applied last. It returns nil if there is none.
 func Drift(c spec.Catalog) (*spec.Applied, error) { return configure.Drift(c) }
 

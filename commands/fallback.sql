@@ -10,10 +10,12 @@ begin
         select channel.name as source, channel.kind, c.name as target
         from leat.channels c
         where c.name = channel.amqp ->> 'fallback' and c.deleted_at is null and channel.dead_letter_to is null
+          and (c.amqp ->> 'vhost' <> channel.amqp ->> 'vhost') is not true
         union
         select c.name, c.kind, channel.name
         from leat.channels c
         where c.amqp ->> 'fallback' = channel.name and c.deleted_at is null and c.dead_letter_to is null
+          and (c.amqp ->> 'vhost' <> channel.amqp ->> 'vhost') is not true
     loop
         if pair.kind = 'exchange' then
             perform leat_core.declare_link(pair.source, pair.target, jsonb_populate_record(null::leat.links, '{"match": "unmatched"}'), actor);

@@ -88,7 +88,7 @@ $$;
 
 create function leat_core.delete_user(name text, actor text) returns void
 language sql set search_path = '' as $$
-    select leat_core.find_user(name), leat_core.set_password(name, '');
+    select leat_core.find_user(name), leat_core.set_password(name, ''), leat_core.leave_vhosts(name, actor);
     delete from leat.token_secrets s using leat.tokens t where t.id = s.id and t.user_name = name;
     select leat_core.record_catalog('user.deleted', null, actor, jsonb_build_object('user', name));
 $$;

@@ -71,6 +71,9 @@ const (
 	AccessDenied  Kind = "access.denied"   // a request was refused for lack of credentials or rights
 	AccessRead    Kind = "access.read"     // a client read messages of an audited channel without taking them, and perhaps again in the next 10 minutes
 
+	VHostDeclared Kind = "vhost.declared" // an AMQP virtual host was declared, or its permissions or policies changed
+	VHostDeleted  Kind = "vhost.deleted"  // the permissions and policies of a virtual host were removed
+
 	ConfigApplied Kind = "config.applied" // a configuration file was applied; the event holds it
 
 	CatalogSnapshot  Kind = "catalog.snapshot"  // a page of the catalog as of a position, where a rebuild can start
@@ -104,6 +107,7 @@ var kinds = []Kind{
 	ProjectionStopped, ProjectionStarted, ProjectionFailed, ProjectionRetried, ProjectionSkipped,
 	ProjectionRebuildStarted, ProjectionRebuilt,
 	UserCreated, UserAltered, UserDeleted, UserLoggedIn, UserLoggedOut, TokenCreated, TokenRevoked, AccessDenied, AccessRead,
+	VHostDeclared, VHostDeleted,
 	ConfigApplied, CatalogSnapshot, ProducerAdvanced, RelayAdvanced, ScheduleAdvanced,
 }
 

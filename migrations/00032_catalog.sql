@@ -12,7 +12,7 @@ create or replace function leat_core.is_rare(kind leat.event_kind, data jsonb) r
 language plpgsql immutable strict parallel safe as $$
 begin
     return split_part(kind::text, '.', 1) in ('channel', 'circuit', 'stream', 'point', 'republish',
-            'catalog', 'link', 'producer', 'schedule', 'relay', 'mirror', 'user', 'token', 'config')
+            'catalog', 'link', 'producer', 'schedule', 'relay', 'mirror', 'user', 'token', 'vhost', 'config')
         or (kind = 'message.routed' and data ->> 'cause' = 'republish')
         or kind = 'message.erased';
 end

@@ -102,6 +102,10 @@ func (w *world) steps() (adding, removing []func() error) {
 			return failure(w.CreateUser(ctx, "ann", commands.UserSpec{Name: w.name(), Role: "admin", Permissions: permissions(), Token: new(commands.NewSecret())}))
 		},
 		func() error {
+			return w.sql(`select leat_core.declare_vhost(($1::text, 'quorum', jsonb_object_agg(u.name, '{"read": "^q"}'::jsonb), '{}', 0), 'ann')
+				from leat.users u having count(*) > 0`, w.name())
+		},
+		func() error {
 			return failure(w.DeclareSchedule(ctx, "ann", commands.ScheduleSpec{
 				Name: w.name(), Channel: w.queue(), Cron: w.pick("0 0 * * *", "5 0 * * *"), Payload: []byte{0, 255}, TTL: time.Hour,
 			}))
@@ -146,6 +150,9 @@ func (w *world) steps() (adding, removing []func() error) {
 			return w.RevokeToken(ctx, "ann", w.pick(w.texts(`select id from leat.tokens order by created_at`)...))
 		},
 		func() error { return w.DeleteUser(ctx, "ann", w.name()) },
+		func() error {
+			return w.sql(`select leat_core.change_catalog(jsonb_build_array(jsonb_build_object('op', 'delete_vhost', 'name', $1::text)), 'ann')`, w.name())
+		},
 		func() error { return w.DeleteSchedule(ctx, "ann", w.name()) },
 		func() error { return w.DeleteRelay(ctx, "ann", w.name()) },
 		func() error { return w.SkipMirror(ctx, "ann", w.name(), 1) },

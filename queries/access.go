@@ -118,6 +118,7 @@ from leat.sessions s`
 type Access struct {
 	Users  []User
 	Tokens []Token // sessions included
+	VHosts []VHost
 }
 
 const accessVersionSQL = `-- queries.AccessVersion
@@ -139,6 +140,9 @@ func (q *Queries) Access(ctx context.Context) (a Access, err error) {
 	}
 	if a.Tokens, err = q.Tokens(ctx, ""); err != nil {
 		return a, err
+	}
+	if a.VHosts, err = collect(ctx, q.pool, scanVHost, vhostsSQL); err != nil {
+		return a, wrap(err, "list virtual hosts")
 	}
 	sessions, err := collect(ctx, q.pool, pgx.RowToStructByPos[Token], userSessionsSQL)
 	a.Tokens = append(a.Tokens, sessions...)

@@ -21,12 +21,16 @@ func (*Queries) CatalogTx(ctx context.Context, tx pgx.Tx) (spec.Catalog, error) 
 
 // Catalog returns the declarations in the form of a configuration, without the settings that have their defaults.
 func (d Declared) Catalog() spec.Catalog {
-	c := spec.Catalog{Defaults: map[string]spec.PolicyPatch{}}
+	c := spec.Catalog{Defaults: map[string]spec.PolicyPatch{}, Exclusive: map[string]bool{}}
 	for _, n := range d.New {
 		c.Defaults[n.Kind+n.Mode] = n.Policy().Patch()
 	}
 	c.Channels = make(map[string]spec.ChannelSpec, len(d.Channels))
 	for _, ch := range d.Channels {
+		var flags struct{ Exclusive bool }
+		if ch.AMQP != nil && json.Unmarshal(ch.AMQP, &flags) == nil && flags.Exclusive {
+			c.Exclusive[ch.Name] = true
+		}
 		c.Channels[ch.Name] = spec.ChannelSpec{
 			Kind: unless(ch.Kind, kindQueue), Mode: unless(ch.Mode, "standard"), Type: ch.Type,
 			Policy: ch.Policy().Patch().Without(c.Defaults[ch.Kind+ch.Mode]), AMQP: amqpSpec(ch.AMQP),
@@ -42,6 +46,7 @@ func (d Declared) Catalog() spec.Catalog {
 	}
 	c.Relays, c.Mirrors = specsByName(d.Relays, relaySpec), specsByName(d.Mirrors, mirrorSpec)
 	c.Schedules, c.Users = specsByName(d.Schedules, scheduleSpec), specsByName(d.Users, userSpec)
+	c.VHosts = specsByName(d.VHosts, vhostSpec)
 	if a := d.Applied; a != nil {
 		c.Applied, c.AppliedData = &spec.Applied{Position: a.Position, At: a.At.UTC(), Actor: a.Actor}, a.Data
 	}

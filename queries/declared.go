@@ -20,6 +20,7 @@ type Declared struct {
 	Schedules []Schedule
 	Users     []User
 	Applied   *Configuration // nil if none was applied
+	VHosts    []VHost
 }
 
 // DeclaredRelay has the settings of a relay.
@@ -114,6 +115,9 @@ func DeclaredIn(ctx context.Context, tx pgx.Tx) (d Declared, err error) {
 		return d, err
 	}
 	if d.Users, err = collect(ctx, tx, pgx.RowToStructByPos[User], usersSQL, nil); err != nil {
+		return d, err
+	}
+	if d.VHosts, err = collect(ctx, tx, scanVHost, vhostsSQL); err != nil {
 		return d, err
 	}
 	applied, err := collect(ctx, tx, pgx.RowToAddrOfStructByPos[Configuration], configurationSQL)

@@ -32,7 +32,8 @@ func (q *Queries) DeclaredAsOf(ctx context.Context, m Moment) (d Declared, err e
 const pastPlansSQL = `-- queries.pastPlans
 select set_config('enable_nestloop', 'off', true), set_config('jit', 'off', true)`
 
-var catalogTable = regexp.MustCompile(`\bleat\.(channels|links|relays|mirrors|schedules|users|permissions|configuration)\b`)
+// Joined tables only supply the names of channels, which the live table keeps.
+var catalogTable = regexp.MustCompile(`\bfrom leat\.(channels|links|relays|mirrors|schedules|users|vhosts|permissions|configuration)\b`)
 
 // pastCatalog runs the select statements of DeclaredIn on the catalog of a position, so that the present and the
 // past share them.
@@ -44,8 +45,8 @@ type pastCatalog struct {
 func (p pastCatalog) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
 	tables := map[string]string{}
 	for _, m := range catalogTable.FindAllStringSubmatch(sql, -1) {
-		tables[m[1]] = fmt.Sprintf("past_%s as materialized (select * from leat_core.catalog_at(null::%s, $%d))", m[1], m[0], len(args)+1)
+		tables[m[1]] = fmt.Sprintf("past_%s as materialized (select * from leat_core.catalog_at(null::%s, $%d))", m[1], "leat."+m[1], len(args)+1)
 	}
-	sql = "with " + strings.Join(slices.Sorted(maps.Values(tables)), ",\n") + "\n" + catalogTable.ReplaceAllString(sql, "past_$1")
+	sql = "with " + strings.Join(slices.Sorted(maps.Values(tables)), ",\n") + "\n" + catalogTable.ReplaceAllString(sql, "from past_$1")
 	return p.Tx.Query(ctx, sql, append(args, p.at)...)
 }

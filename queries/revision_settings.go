@@ -125,6 +125,9 @@ func (o objectState) settings(kind string) (name string, s spec.Settings, err er
 	if o.data == nil {
 		return "", nil, nil
 	}
+	if kind == "vhost" {
+		return vhostSettings(o.data)
+	}
 	if err := json.Unmarshal(o.data, &p); err != nil {
 		return "", nil, err
 	}

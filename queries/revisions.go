@@ -34,6 +34,7 @@ var revisionEvents = map[string][]string{
 	"mirror":   {"mirror.declared", "mirror.deleted"},
 	"schedule": {"schedule.declared", "schedule.deleted"},
 	"user":     {"user.created", "user.altered", "user.deleted"},
+	"vhost":    {"vhost.declared", "vhost.deleted"},
 	"token":    {"token.created", "token.revoked"},
 	"config":   {"config.applied"},
 }
@@ -82,8 +83,9 @@ left join lateral (
     union all
     (select p.kind, p.channel_id, p.data
      from leat.events p
-     where e.kind in ('user.altered', 'schedule.declared', 'mirror.declared')
-       and p.kind in ('user.created', 'user.altered', 'schedule.declared', 'schedule.deleted', 'mirror.declared', 'mirror.deleted')
+     where e.kind in ('user.altered', 'schedule.declared', 'mirror.declared', 'vhost.declared')
+       and p.kind in ('user.created', 'user.altered', 'schedule.declared', 'schedule.deleted', 'mirror.declared', 'mirror.deleted',
+           'vhost.declared', 'vhost.deleted')
        and p.data -> e.noun = e.data -> e.noun
        and leat_core.is_rare(p.kind, p.data) and p.position + 0 < e.position
      order by p.position + 0 desc

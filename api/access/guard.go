@@ -14,6 +14,7 @@ import (
 
 	"leat/api"
 	"leat/commands"
+	"leat/commands/rabbitmq"
 	"leat/eventstore"
 	"leat/eventstore/supervise"
 	"leat/queries"
@@ -64,6 +65,7 @@ type state struct {
 	users   map[string]*user
 	claims  map[string][]*user // users that are not disabled, by claim
 	logins  map[string]*login
+	vhosts  map[string]rabbitmq.VHost
 }
 
 // login is a token or a session.
@@ -130,6 +132,7 @@ func (g *Guard) read(ctx context.Context) error {
 	}
 	fresh := &state{
 		version: version, users: make(map[string]*user, len(a.Users)), claims: map[string][]*user{}, logins: make(map[string]*login, len(a.Tokens)),
+		vhosts: vhostsOf(a.VHosts),
 	}
 	for _, u := range a.Users {
 		made, err := userOf(u)

@@ -3,10 +3,8 @@ package amqp
 import (
 	"encoding/json"
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
-	"strings"
 
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
@@ -16,6 +14,7 @@ import (
 // attributes is what a client said when it declared a queue or an exchange. Leat keeps it with the channel, because a later
 // declaration must say the same.
 type attributes struct {
+	VHost      string         `json:"vhost,omitempty"`
 	Durable    bool           `json:"durable"`
 	Exclusive  bool           `json:"exclusive,omitempty"`
 	AutoDelete bool           `json:"autoDelete,omitempty"`
@@ -54,7 +53,7 @@ func argumentsOf(t codec.Table) map[string]any {
 }
 
 // differs returns a fault if a declaration says something else than the first one did.
-func (a attributes) differs(declared attributes, what string) error {
+func (a attributes) differs(declared attributes, what rabbitmq.Address) error {
 	flag := func(name string, received, current bool) error {
 		if received == current {
 			return nil
@@ -72,25 +71,11 @@ func (a attributes) differs(declared attributes, what string) error {
 			return err
 		}
 	}
-	both := maps.Clone(declared.Arguments)
-	if both == nil {
-		both = map[string]any{}
-	}
-	maps.Copy(both, a.Arguments)
-	for _, name := range slices.Sorted(maps.Keys(both)) {
-		if received, current := a.argument(name), declared.argument(name); !reflect.DeepEqual(received, current) {
-			return refuse(preconditionFailed, "inequivalent arg '%s' for %s: received %s but current is %s", name, what, shown(received), shown(current))
-		}
+	if name := rabbitmq.Inequivalent(what.Exchange, a.Arguments, declared.Arguments); name != "" {
+		return refuse(preconditionFailed, "inequivalent arg '%s' for %s: received %s but current is %s",
+			name, what, shown(a.Arguments[name]), shown(declared.Arguments[name]))
 	}
 	return nil
-}
-
-// argument returns an argument for comparison. RabbitMQ's exports state the default queue type, which clients omit.
-func (a attributes) argument(name string) any {
-	if name == "x-queue-type" && a.Arguments[name] == nil {
-		return "classic"
-	}
-	return a.Arguments[name]
 }
 
 func shown(value any) string {
@@ -115,8 +100,8 @@ func integerOf(value any) (int64, bool) {
 	}
 }
 
-// specOf returns the channel for a queue, as the declaration of a client describes it.
-func (c *connection) specOf(name string, a *attributes, arguments codec.Table, what string) (commands.ChannelSpec, error) {
+// valuesOf converts arguments for package rabbitmq.
+func valuesOf(arguments codec.Table) map[string]any {
 	values := map[string]any{}
 	for _, field := range slices.Backward(arguments) { // the first of equal names counts
 		values[field.Name] = field.Value
@@ -124,34 +109,11 @@ func (c *connection) specOf(name string, a *attributes, arguments codec.Table, w
 			values[field.Name] = n
 		}
 	}
-	queue, fallback, invalid := rabbitmq.Queue(c.vhost, values)
-	if invalid != nil {
-		return commands.ChannelSpec{}, refuse(preconditionFailed, "invalid arg '%s' for %s: %s", invalid.Name, what, invalid.Rule)
-	}
-	a.Fallback = fallback
-	spec := commands.ChannelSpec{Name: name, Kind: queue.Kind, Policy: commands.PolicyPatchOf(queue.Policy)}
-	if a.Exclusive || a.AutoDelete && spec.Policy.DeleteAfter == nil { // other brokers delete the queue if this one dies
-		spec.Policy.DeleteAfter = new(temporaryFor)
-	}
-	return spec, nil
-}
-
-// temporaryFor is how long a temporary queue outlives its connection if the broker was killed. A connection notes much more
-// often that it uses its queues.
-const temporaryFor = 4 * holdEvery
-
-const exchangeSuffix = rabbitmq.ExchangeSuffix
-
-// exchangeOf returns the name of the exchange through which a queue got a message, or "" for the default exchange.
-func (c *connection) exchangeOf(channel, queue string) string {
-	if channel == queue {
-		return ""
-	}
-	return strings.TrimPrefix(strings.TrimSuffix(channel, exchangeSuffix), c.prefix)
+	return values
 }
 
 // matchOf returns the match of a binding.
-func matchOf(exchangeType, key string, arguments codec.Table) (commands.Match, error) {
+func matchOf(source commands.Declared, key string, arguments codec.Table) (commands.Match, error) {
 	var values map[string]json.RawMessage
 	table, _ := toJSON(arguments)
 	text, err := json.Marshal(table)
@@ -161,9 +123,9 @@ func matchOf(exchangeType, key string, arguments codec.Table) (commands.Match, e
 	if err != nil {
 		return commands.Match{}, err
 	}
-	match, err := rabbitmq.Match(exchangeType, key, values)
+	match, err := rabbitmq.Match(source.Type, key, values)
 	if err != nil {
 		err = refuse(preconditionFailed, "%v", err)
 	}
-	return commands.Match(match), err
+	return commands.Match(rabbitmq.Keyed(match, attributesOf(source.AMQP).VHost, key)), err
 }

@@ -52,7 +52,6 @@ type connection struct {
 	client     string // name that the client has given itself
 	actor      string
 	vhost      string
-	prefix     string          // of the names of channels
 	identity   access.Identity // changes under mu, because consumers read it
 	properties codec.Table     // of the client
 	frameMax   int

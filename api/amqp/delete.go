@@ -4,9 +4,9 @@ import (
 	"context"
 	"strings"
 
-	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
+	"leat/commands/rabbitmq"
 	"leat/eventstore"
 	"leat/queries"
 )
@@ -55,7 +55,7 @@ func (c *connection) deletable(find func(context.Context) (commands.Declared, er
 		if found, err = find(ctx); err != nil {
 			return err
 		}
-		return c.allow(access.Configure, found.Name)
+		return c.allowChange(rabbitmq.Configure, found)
 	})
 	return found, err
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"slices"
 	"strings"
 
 	"leat/api/access"
@@ -17,25 +16,27 @@ import (
 
 // exchange finds an exchange. It may also be one that was declared otherwise than by AMQP.
 func (c *connection) exchange(ctx context.Context, name string) (found commands.Declared, err error) {
-	for _, channel := range []string{c.prefix + name + exchangeSuffix, c.prefix + name} {
-		found, err = c.server.Commands.Declared(ctx, channel)
-		if err == nil && found.Kind == commands.Exchange {
-			return found, nil
-		}
-		if err != nil && !isCode(err, eventstore.ChannelNotFound) {
+	found, err = c.resolve(ctx, c.exchangeAt(name))
+	if !isFault(err, notFound) || rabbitmq.BuiltIn(name) == "" {
+		return found, err
+	}
+	if guard := c.server.Access; !guard.Member(c.user(), c.vhost) {
+		if err := guard.Check(c.user(), access.Configure|access.Publish, found.Name); err != nil {
 			return found, err
 		}
 	}
-	if kind := rabbitmq.BuiltIn(name); kind != "" {
-		if err := c.allow(access.Configure|access.Publish, c.prefix+name+exchangeSuffix); err != nil {
-			return found, err
-		}
-		made, _, err := c.server.Commands.DeclareChannel(ctx, "leat", commands.ChannelSpec{
-			Name: c.prefix + name + exchangeSuffix, Kind: commands.Exchange, Type: kind, AMQP: attributes{Durable: true}.json(),
-		})
-		return declaredOf(made), err
+	made, created, err := c.create(ctx, "leat", c.exchangeDeclaration(name, rabbitmq.BuiltIn(name), attributes{Durable: true}, found))
+	if err == nil && !created {
+		return c.exchange(ctx, name)
 	}
-	return found, refuse(notFound, "no exchange '%s' in vhost '%s'", name, c.vhost)
+	return made, err
+}
+
+func (c *connection) exchangeDeclaration(name, exchangeType string, a attributes, free commands.Declared) declaration {
+	return declaration{
+		Declaration: rabbitmq.Declaration{Address: c.exchangeAt(name), Arguments: a.Arguments},
+		attributes:  a, channel: free.Name, exchangeType: exchangeType, vhost: c.server.Access.VHost(c.vhost),
+	}
 }
 
 func declaredOf(c commands.Channel) commands.Declared {
@@ -64,7 +65,13 @@ func (ch *channel) declareExchange(m *codec.ExchangeDeclare) error {
 
 // makeExchange declares an exchange, unless it exists and is the same.
 func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare, a attributes) error {
-	if !slices.Contains([]string{commands.Direct, commands.Fanout, commands.Topic, commands.Headers}, m.Type) {
+	routing := rabbitmq.ExchangeType(m.Type, a.Arguments)
+	if routing == m.Type {
+		delete(a.Arguments, "x-delayed-type") // it marks a delayed exchange
+	}
+	if routing == "" && m.Type == "x-delayed-message" {
+		return refuse(preconditionFailed, "Invalid argument, 'x-delayed-type' must be an existing exchange type")
+	} else if routing == "" {
 		return refuse(commandInvalid, "unknown exchange type '%s'", m.Type)
 	}
 	found, err := c.exchange(ctx, m.Exchange)
@@ -72,8 +79,8 @@ func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare,
 		return err
 	}
 	if err == nil {
-		what := "exchange '" + m.Exchange + "' in vhost '" + c.vhost + "'"
-		if found.Type != m.Type {
+		what := c.exchangeAt(m.Exchange)
+		if found.Type != routing {
 			return refuse(preconditionFailed, "inequivalent arg 'type' for %s: received '%s' but current is '%s'", what, m.Type, found.Type)
 		}
 		if err := a.differs(attributesOf(found.AMQP), what); err != nil {
@@ -84,19 +91,11 @@ func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare,
 	if strings.HasPrefix(m.Exchange, "amq.") {
 		return refuse(accessRefused, "exchange name '%s' contains reserved prefix 'amq.*'", m.Exchange)
 	}
-	name := c.prefix + m.Exchange + exchangeSuffix
-	if err := c.allow(access.Configure, name); err != nil {
+	d := c.exchangeDeclaration(m.Exchange, routing, a, found)
+	if err := c.allowDeclaration(ctx, d); err != nil {
 		return err
 	}
-	if alternate, ok := a.Arguments["alternate-exchange"].(string); ok {
-		a.Fallback = c.prefix + alternate + exchangeSuffix
-		if err := c.allow(access.Configure, a.Fallback); err != nil {
-			return err
-		}
-	}
-	_, created, err := c.server.Commands.DeclareChannel(ctx, c.actor, commands.ChannelSpec{
-		Name: name, Kind: commands.Exchange, Type: m.Type, AMQP: a.json(),
-	})
+	_, created, err := c.create(ctx, c.actor, d)
 	if err == nil && !created { // another client was faster, perhaps with other arguments
 		return c.makeExchange(ctx, m, a)
 	}
@@ -107,7 +106,8 @@ func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare,
 // was declared without AMQP, or if an earlier release was interrupted between the two steps.
 func (c *connection) restoreAlternate(ctx context.Context, exchange commands.Declared) error {
 	alternate := attributesOf(exchange.AMQP).Fallback
-	if allowed := alternate != "" && c.allow(access.Configure, exchange.Name) == nil && c.allow(access.Configure, alternate) == nil; !allowed {
+	may := func(channel string) bool { return c.server.Access.Check(c.user(), access.Configure, channel) == nil }
+	if alternate == "" || !may(exchange.Name) || !may(alternate) {
 		return nil
 	}
 	_, err := c.server.Commands.Change(ctx, c.actor, commands.DeclareLink{
@@ -146,16 +146,16 @@ func (ch *channel) binding(ctx context.Context, from, to string, toExchange bool
 		b.source, err = c.exchange(ctx, from)
 	}
 	if err == nil {
-		err = c.allow(access.Configure, target.Name)
+		err = c.allowChange(rabbitmq.Write, target)
 	}
 	if err == nil {
-		err = c.allow(access.Configure, b.source.Name)
+		err = c.allowChange(rabbitmq.Read, b.source)
 	}
 	if err != nil {
 		return b, err
 	}
 	b.target, b.spec = target.ID, commands.LinkSpec{Source: b.source.Name, Target: target.Name}
-	b.spec.Match, err = matchOf(b.source.Type, key, arguments)
+	b.spec.Match, err = matchOf(b.source, key, arguments)
 	return b, cmp.Or(err, locked)
 }
 

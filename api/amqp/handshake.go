@@ -1,6 +1,7 @@
 package amqp
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/base64"
@@ -14,7 +15,6 @@ import (
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
-	"leat/commands/rabbitmq"
 	"leat/eventstore"
 )
 
@@ -76,7 +76,10 @@ func (c *connection) open() error {
 	if err != nil {
 		return err
 	}
-	c.vhost, c.prefix = open.VirtualHost, rabbitmq.Prefix(open.VirtualHost)
+	c.vhost = cmp.Or(open.VirtualHost, "/")
+	if err := c.enter(); err != nil {
+		return err
+	}
 	_ = c.conn.SetDeadline(time.Time{})
 	c.beat = time.Duration(tune.Heartbeat) * time.Second
 	now := time.Now().UnixNano()

@@ -2,32 +2,68 @@ package amqp
 
 import (
 	"context"
-	"strings"
 
-	"leat/api/access"
+	"leat/commands"
+	"leat/commands/rabbitmq"
+	"leat/eventstore"
 )
 
+const (
+	nowhere     = ".."   // stands for a missing queue; no channel can have this name
+	mostTargets = 10_000 // that a connection caches
+)
+
+func (c *connection) queueAt(name string) rabbitmq.Address {
+	return rabbitmq.Address{VHost: c.vhost, Name: name}
+}
+
+func (c *connection) exchangeAt(name string) rabbitmq.Address {
+	return rabbitmq.Address{VHost: c.vhost, Name: name, Exchange: true}
+}
+
+// resolve finds a queue or an exchange. With the fault notFound, the result has the channel name for a new one.
+func (c *connection) resolve(ctx context.Context, at rabbitmq.Address) (found commands.Declared, err error) {
+	if c.enter() != nil { // the user has lost the permission since the connection opened
+		return found, refuse(accessRefused, "access to %s refused for user '%s'", at, c.user().User)
+	}
+	switch found, err = c.server.Commands.Resolve(ctx, at); {
+	case isCode(err, eventstore.ChannelNotFound):
+		return found, refuse(notFound, "no %s", at)
+	case err != nil:
+		return found, err
+	}
+	return found, c.confine(found)
+}
+
 // channelOf returns the channel of a target.
-func (c *connection) channelOf(ctx context.Context, t target) (string, error) {
-	if t.exchange == "" {
-		return c.prefix + t.queue, nil
+func (c *connection) channelOf(ctx context.Context, t target) (name string, err error) {
+	if t.exchange != "" {
+		t.queue = ""
 	}
 	c.mu.Lock()
-	name := c.targets[target{exchange: t.exchange}]
+	name = c.targets[t]
 	c.mu.Unlock()
 	if name != "" {
 		return name, nil
 	}
-	found, err := c.exchange(ctx, t.exchange)
+	var found commands.Declared
+	if t.exchange != "" {
+		found, err = c.exchange(ctx, t.exchange)
+	} else if found, err = c.resolve(ctx, c.queueAt(t.queue)); isFault(err, notFound) {
+		return nowhere, c.allowPublish(t, found.Name)
+	}
 	if err != nil {
 		return "", err
 	}
 	if attributesOf(found.AMQP).Internal {
-		return "", refuse(accessRefused, "cannot publish to internal exchange '%s' in vhost '%s'", t.exchange, c.vhost)
+		return "", refuse(accessRefused, "cannot publish to internal %s", c.exchangeAt(t.exchange))
 	}
 	c.mu.Lock()
-	c.targets[target{exchange: t.exchange}] = found.Name
-	c.mu.Unlock()
+	defer c.mu.Unlock()
+	if len(c.targets) >= mostTargets {
+		clear(c.targets)
+	}
+	c.targets[t] = found.Name
 	return found.Name, nil
 }
 
@@ -43,15 +79,14 @@ func (c *connection) forgetTarget(t target) bool {
 }
 
 // queueName returns the name by which the client knows the channel of a queue.
-func (c *connection) queueName(channel string) string { return strings.TrimPrefix(channel, c.prefix) }
-
-func (c *connection) allowPublish(_ target, channel string) error {
-	return c.allow(access.Publish, channel)
+func (c *connection) queueName(channel string) string {
+	return rabbitmq.AddressOf(c.vhost, channel, false).Name
 }
 
-func (c *connection) allow(need access.Right, channel string) error {
-	c.mu.Lock()
-	identity := c.identity
-	c.mu.Unlock()
-	return c.server.Access.Check(identity, need, channel)
+// exchangeOf returns the name of the exchange through which a queue got a message, or "" for the default exchange.
+func (c *connection) exchangeOf(channel, queue string) string {
+	if channel == queue {
+		return ""
+	}
+	return rabbitmq.AddressOf(c.vhost, channel, true).Name
 }

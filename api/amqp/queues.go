@@ -10,6 +10,7 @@ import (
 	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
+	"leat/commands/rabbitmq"
 	"leat/eventstore"
 )
 
@@ -29,10 +30,7 @@ func (ch *channel) queueOf(name string) (string, error) {
 // findQueue finds a queue or stream that this connection may use.
 func (ch *channel) findQueue(ctx context.Context, name string) (found commands.Declared, err error) {
 	c := ch.connection
-	found, err = c.server.Commands.Declared(ctx, c.prefix+name)
-	if isCode(err, eventstore.ChannelNotFound) || err == nil && found.Kind == commands.Exchange {
-		return found, refuse(notFound, "no queue '%s' in vhost '%s'", name, c.vhost)
-	}
+	found, err = c.resolve(ctx, c.queueAt(name))
 	if err == nil && found.Orphan {
 		// Its broker may come back before the deletion, and then the queue stays locked.
 		if err := c.deleteChannel(found.Name, commands.Precondition{ID: found.ID, Idle: true}); err == nil {
@@ -70,23 +68,30 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 	}
 	c := ch.connection
 	answer := &codec.QueueDeclareOK{Queue: name}
-	err := c.patiently(func(ctx context.Context) (err error) {
+	if name == directReplies {
+		answer.ConsumerCount = 1
+		return ch.reply(m.NoWait, answer)
+	}
+	err := c.patiently(func(ctx context.Context) error {
 		// The use comes first, so that the queue cannot expire between the lookup and the response.
-		if err := c.server.Commands.Touch(ctx, c.prefix+name, 0); err != nil && !isCode(err, eventstore.ChannelNotFound) {
-			return err
+		found, err := c.resolve(ctx, c.queueAt(name))
+		if err == nil {
+			err = c.server.Commands.Touch(ctx, found.Name, 0)
 		}
-		if m.Passive {
-			_, err = ch.findQueue(ctx, name)
-		} else {
-			err = ch.makeQueue(ctx, name, m)
+		switch {
+		case err != nil && !isFault(err, notFound) && !isCode(err, eventstore.ChannelNotFound):
+		case m.Passive:
+			found, err = ch.findQueue(ctx, name)
+		default:
+			found, err = ch.makeQueue(ctx, name, m)
 		}
 		if err != nil {
 			return err
 		}
-		if answer.MessageCount, err = c.depth(c.prefix + name); err != nil {
+		if answer.MessageCount, err = c.depth(found.Name); err != nil {
 			return err
 		}
-		consumers, err := c.server.Commands.Consumers(ctx, c.prefix+name)
+		consumers, err := c.server.Commands.Consumers(ctx, found.Name)
 		answer.ConsumerCount = uint32(consumers)
 		return err
 	})
@@ -98,45 +103,46 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 }
 
 // makeQueue declares a queue, unless it exists and is the same.
-func (ch *channel) makeQueue(ctx context.Context, name string, m *codec.QueueDeclare) error {
+func (ch *channel) makeQueue(ctx context.Context, name string, m *codec.QueueDeclare) (commands.Declared, error) {
 	c := ch.connection
-	a := attributes{Durable: m.Durable, Exclusive: m.Exclusive, AutoDelete: m.AutoDelete, Arguments: argumentsOf(m.Arguments)}
-	what := "queue '" + name + "' in vhost '" + c.vhost + "'"
 	found, err := ch.findQueue(ctx, name)
 	if err != nil && !isFault(err, notFound) {
-		return err
+		return found, err
 	}
+	d := c.queueDeclaration(name, m, found)
 	if err == nil {
-		return a.differs(attributesOf(found.AMQP), what)
+		return found, d.attributes.differs(attributesOf(found.AMQP), d.Address)
 	}
 	if strings.HasPrefix(m.Queue, "amq.") {
-		return refuse(accessRefused, "queue name '%s' contains reserved prefix 'amq.*'", name)
+		return found, refuse(accessRefused, "queue name '%s' contains reserved prefix 'amq.*'", name)
 	}
-	if err := c.allow(access.Configure, c.prefix+name); err != nil {
-		return err
+	if err := c.allowDeclaration(ctx, d); err != nil {
+		return found, err
 	}
-	spec, err := c.specOf(c.prefix+name, &a, m.Arguments, what)
-	if err != nil {
-		return err
+	if _, _, invalid := rabbitmq.Queue(c.vhost, d.Arguments); invalid != nil {
+		return found, refuse(preconditionFailed, "invalid arg '%s' for %s: %s", invalid.Name, d.Address, invalid.Rule)
 	}
-	if a.Exclusive {
-		a.Owner, a.Connection = c.server.ID, c.id
-	}
-	spec.AMQP = a.json()
-	if a.Fallback != "" {
-		if err := c.allow(access.Configure, a.Fallback); err != nil {
-			return err
-		}
-	}
-	made, created, err := c.server.Commands.DeclareChannel(ctx, c.actor, spec)
-	switch {
-	case err != nil:
-		return err
-	case !created: // by another client, a moment ago
+	made, created, err := c.create(ctx, c.actor, d)
+	if err == nil && !created {
 		return ch.makeQueue(ctx, name, m)
 	}
-	c.adopt(declaredOf(made))
-	return nil
+	c.adopt(made)
+	return made, err
+}
+
+// queueDeclaration adds the default queue type of the virtual host, unless the queue exists with another type.
+func (c *connection) queueDeclaration(name string, m *codec.QueueDeclare, found commands.Declared) declaration {
+	d, arguments := declaration{channel: found.Name, vhost: c.server.Access.VHost(c.vhost)}, m.Arguments
+	if kind := d.vhost.QueueType(); kind != "classic" && m.Durable && !m.Exclusive && !m.AutoDelete && arguments.Get("x-queue-type") == nil &&
+		(found.ID == 0 || rabbitmq.QueueType(attributesOf(found.AMQP).Arguments) == kind) {
+		arguments = append(codec.Table{{Name: "x-queue-type", Value: kind}}, arguments...)
+	}
+	d.Declaration = rabbitmq.Declaration{Address: c.queueAt(name), Arguments: valuesOf(arguments), AutoDelete: m.AutoDelete, Exclusive: m.Exclusive}
+	d.attributes = attributes{Durable: m.Durable, Exclusive: m.Exclusive, AutoDelete: m.AutoDelete, Arguments: argumentsOf(arguments)}
+	if m.Exclusive {
+		d.attributes.Owner, d.attributes.Connection = c.server.ID, c.id
+	}
+	return d
 }
 
 // depth counts the messages that a queue could deliver now.
@@ -180,7 +186,8 @@ func (ch *channel) consumeReplies(m *codec.BasicConsume) error {
 	}
 	name, last := directReplies+"."+rand.Text(), ch.queue
 	err := ch.connection.patiently(func(ctx context.Context) error {
-		return ch.makeQueue(ctx, name, &codec.QueueDeclare{Exclusive: true, AutoDelete: true})
+		_, err := ch.makeQueue(ctx, name, &codec.QueueDeclare{Exclusive: true, AutoDelete: true})
+		return err
 	})
 	if err != nil {
 		return err

@@ -15,7 +15,7 @@ import (
 	"leat/queries"
 )
 
-// Config has the parts of a Server. All fields but Logger, Budget and Version are required.
+// Config has the parts of a Server. All fields but Logger, Budget, Readiness and Version are required.
 type Config struct {
 	Commands *commands.Broker
 	Queries  *queries.Queries
@@ -25,6 +25,10 @@ type Config struct {
 	Budget   *budget.Pool // for messages that are not stored yet; default: its own
 	ID       string       // of the broker, as in leat.brokers
 	Version  string       // of the broker
+	// Readiness decides the health checks of Management; default: it has none.
+	Readiness interface {
+		Ready(ctx context.Context) []api.Check
+	}
 }
 
 // Server serves AMQP connections until Shutdown.

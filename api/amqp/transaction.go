@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
 	"leat/eventstore"
@@ -133,7 +132,7 @@ func (c *connection) requestsOf(ctx context.Context, parts []*txPart) ([]command
 	for i, part := range parts {
 		channel, err := c.channelOf(ctx, part.target)
 		if err == nil {
-			err = c.allow(access.Publish, channel)
+			err = c.allowPublish(part.target, channel)
 		}
 		if err != nil {
 			return nil, err

@@ -20,7 +20,7 @@ const configurationBody = 8 << 20
 // ParseConfiguration reads a configuration in YAML or JSON. The error lists all faults, each with its line.
 func ParseConfiguration(data []byte) (api.Configuration, error) {
 	c, err := strict.DecodeYAML[api.Configuration](data)
-	if err == nil && c.Channels == nil && c.Links == nil && c.Relays == nil && c.Mirrors == nil && c.Schedules == nil && c.Users == nil {
+	if err == nil && c.Channels == nil && c.Links == nil && c.Relays == nil && c.Mirrors == nil && c.Schedules == nil && c.Users == nil && c.VHosts == nil {
 		err = eventstore.NewError(eventstore.InvalidRequest, "The configuration is empty.")
 	}
 	return c, err
@@ -28,7 +28,7 @@ func ParseConfiguration(data []byte) (api.Configuration, error) {
 
 var getConfigurationDoc = operation{
 	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now, or as it was",
-	about:   "Settings that have their defaults are left out. Users are there for administrators only.",
+	about:   "Settings that have their defaults are left out. Users and virtual hosts are there for administrators only.",
 	query:   []parameter{asOfParameter()},
 	answers: ok[api.Configuration]("The configuration."),
 }
@@ -44,10 +44,7 @@ func (s *server) getConfiguration(c *call) error {
 	if err != nil {
 		return err
 	}
-	all := declared.Catalog().Configuration
-	if s.Access.Check(c.identity, access.Administer, "") != nil {
-		all.Users = nil
-	}
+	all := commands.Export(declared.Catalog(), s.Access.Check(c.identity, access.Administer, "") == nil)
 	return c.answer(http.StatusOK, all)
 }
 
@@ -72,7 +69,7 @@ var planConfigurationDoc = operation{
 
 var applyConfigurationDoc = operation{
 	id: "applyConfiguration", summary: "Declare, alter and delete everything that a configuration says, or nothing",
-	about:   "Without a body, this is the configuration that was applied last. A configuration with users needs an administrator.",
+	about:   "Without a body, this is the configuration that was applied last. A configuration with users or virtual hosts needs an administrator.",
 	bodies:  configurationBodies,
 	query:   configurationQuery,
 	answers: ok[api.Plan]("What was done."),
@@ -106,7 +103,7 @@ func (s *server) answerPlan(c *call, apply bool) error {
 		if forbidden != nil && !how.Prune { // an empty section changes nothing, so it needs no right
 			file = file.WithoutEmptySections()
 		}
-		if file.Users != nil && forbidden != nil {
+		if (file.Users != nil || file.VHosts != nil) && forbidden != nil {
 			return forbidden
 		}
 		how.File = &file

@@ -10,11 +10,11 @@ import (
 
 var configurationHistoryDoc = operation{
 	id: "getConfigurationHistory", summary: "List who changed what in the catalog, newest first",
-	about: "Only administrators see users and tokens. A user who cannot read everything must name a channel on which it has a right, " +
+	about: "Only administrators see users, virtual hosts and tokens. A user who cannot read everything must name a channel on which it has a right, " +
 		"and sees the changes of that channel itself.",
 	query: paging(
 		query[string]("channel", "only channels of this name, with their links, relays, mirrors and schedules"),
-		query[string]("kind", "only this kind: channel, link, relay, mirror, schedule, user, token or config"),
+		query[string]("kind", "only this kind: channel, link, relay, mirror, schedule, user, vhost, token or config"),
 		query[string]("actor", "only changes by this user or client"),
 		asOfParameter()),
 	answers: ok[api.RevisionPage]("A page of changes, as far back as the log reaches."),
@@ -45,7 +45,7 @@ func (s *server) configurationHistory(c *call) error {
 func (s *server) allowRevisions(c *call, kind, channel string) ([]string, error) {
 	notAdmin, notReader := s.Access.Check(c.identity, access.Administer, ""), s.Access.Check(c.identity, access.Read, "")
 	switch {
-	case kind == "user", kind == "token":
+	case kind == "user", kind == "vhost", kind == "token":
 		return []string{kind}, notAdmin
 	case notReader != nil && channel != "" && (kind == "" || kind == "channel"):
 		return []string{"channel"}, s.allow(c, access.OnChannel, channel)

@@ -177,8 +177,7 @@ func (s *server) engine() *gin.Engine {
 		engine.Handle(r.method, durable.Root+"*name", s.handle(r))
 	}
 	if s.RabbitMQ != nil {
-		engine.Any("/api/connections", gin.WrapH(s.RabbitMQ))
-		engine.Any("/api/connections/*name", gin.WrapH(s.RabbitMQ))
+		engine.Any("/api/*path", gin.WrapH(s.RabbitMQ))
 	}
 	engine.NoRoute(showConsole(), s.handle(route{need: access.SignedIn, run: s.noRoute}))
 	engine.NoMethod(s.handle(route{need: access.SignedIn, run: s.noMethod}))

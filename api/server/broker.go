@@ -110,6 +110,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	telemetry.metrics.MustRegister(inputGauge(input))
 	b.amqp = amqp.New(amqp.Config{
 		Commands: b.commands, Queries: reader, Access: b.access, Streams: subscriptions, Logger: logger, ID: id, Version: config.Version, Budget: input,
+		Readiness: ready,
 	})
 	b.api = httpapi.New(httpapi.Config{
 		Commands:    b.commands,

@@ -1,6 +1,13 @@
 package rabbitmq
 
-import "leat/commands"
+import (
+	"iter"
+	"net/url"
+	"strings"
+
+	"leat/commands/internal/catalog"
+	"leat/eventstore/spec"
+)
 
 // ExchangeSuffix distinguishes the channel of an exchange from that of a queue with the same name.
 const ExchangeSuffix = ".exchange"
@@ -16,7 +23,121 @@ func Prefix(vhost string) string {
 // BuiltIn returns the type of an exchange that every virtual host has, or "" for other names.
 func BuiltIn(exchange string) string {
 	return map[string]string{
-		"amq.direct": commands.Direct, "amq.fanout": commands.Fanout, "amq.topic": commands.Topic,
-		"amq.headers": commands.Headers, "amq.match": commands.Headers,
+		"amq.direct": catalog.Direct, "amq.fanout": catalog.Fanout, "amq.topic": catalog.Topic,
+		"amq.headers": catalog.Headers, "amq.match": catalog.Headers,
 	}[exchange]
+}
+
+// Address identifies a queue or an exchange as AMQP clients do.
+type Address struct {
+	VHost, Name string
+	Exchange    bool
+}
+
+func (a Address) noun() string {
+	if a.Exchange {
+		return "exchange"
+	}
+	return "queue"
+}
+
+// String names the address as RabbitMQ's errors do.
+func (a Address) String() string { return a.noun() + " '" + a.Name + "' in vhost '" + a.VHost + "'" }
+
+// plain is the preferred name of the channel. Other addresses may have the same one.
+func (a Address) plain() string {
+	if a.Exchange {
+		return Prefix(a.VHost) + a.Name + ExchangeSuffix
+	}
+	return Prefix(a.VHost) + a.Name
+}
+
+func (a Address) qualifier() string {
+	if Prefix(a.VHost) == "" {
+		return ".@" + a.noun()
+	}
+	return ".@" + a.noun() + ":" + url.QueryEscape(a.VHost)
+}
+
+// Qualified returns the channel name that no other address can have.
+func (a Address) Qualified() string { return Prefix(a.VHost) + a.Name + a.qualifier() }
+
+// Candidates returns the names that the channel may have, in the order of lookup.
+func (a Address) Candidates() []string {
+	names := []string{a.Qualified(), a.plain()}
+	if a.Exchange { // one that was declared without AMQP
+		names = append(names, Prefix(a.VHost)+a.Name)
+	}
+	return names
+}
+
+// AddressOf returns the address of a channel within a virtual host.
+func AddressOf(vhost, channel string, exchange bool) Address {
+	a := Address{VHost: vhost, Name: channel, Exchange: exchange}
+	if strings.Contains(channel, ".@") {
+		a.Name = strings.TrimSuffix(channel, a.qualifier())
+	}
+	if exchange && a.Name == channel {
+		a.Name = strings.TrimSuffix(channel, ExchangeSuffix)
+	}
+	a.Name = strings.TrimPrefix(a.Name, Prefix(vhost))
+	return a
+}
+
+// Home returns the virtual host of a channel that names none: the one with the longest matching prefix.
+func Home(channel string, vhosts iter.Seq[string]) string {
+	home := "/"
+	for vhost := range vhosts {
+		if prefix := Prefix(vhost); strings.HasPrefix(channel, prefix) && len(prefix) > len(Prefix(home)) {
+			home = vhost
+		}
+	}
+	return home
+}
+
+// Holder is what has, or has reserved, the name of a channel.
+type Holder struct {
+	VHost    string // "": the channel is visible in each virtual host whose prefix it has
+	Exchange bool
+	Live     bool // false: the channel was deleted, or is an awaited fallback
+}
+
+// Holders has holders by channel name.
+type Holders map[string]Holder
+
+// Add records channels, and reserves the names of their fallbacks.
+func (h Holders) Add(channels map[string]spec.ChannelSpec) {
+	for name, c := range channels {
+		one := Holder{VHost: h[name].VHost, Exchange: c.Kind == catalog.Exchange, Live: true}
+		if !h[name].Live {
+			one.VHost = ""
+		}
+		if a := c.AMQP; a != nil && a.VHost != "" {
+			one.VHost = a.VHost
+			if _, held := h[a.Fallback]; !held && a.Fallback != "" {
+				h[a.Fallback] = Holder{VHost: a.VHost, Exchange: strings.HasSuffix(a.Fallback, ExchangeSuffix)}
+			}
+		}
+		h[name] = one
+	}
+}
+
+// Resolve returns the channel of an address, or the name for a new one: the plain name unless another address holds it.
+func (h Holders) Resolve(a Address) (channel string, exists bool) {
+	own := func(name string) bool {
+		holder, held := h[name]
+		return held && holder.Exchange == a.Exchange && (holder.VHost == "" || AddressOf(holder.VHost, name, a.Exchange) == a)
+	}
+	for _, name := range a.Candidates() {
+		if h[name].Live && own(name) {
+			return name, true
+		}
+	}
+	plain := a.plain()
+	_, taken := h[plain]
+	_, moved := h[a.Qualified()]
+	if own(plain) || !taken && !moved && !strings.Contains(plain, ".@queue") && !strings.Contains(plain, ".@exchange") {
+		return plain, false
+	}
+	return a.Qualified(), false
 }

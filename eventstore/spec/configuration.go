@@ -7,8 +7,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// Configuration declares channels, links, relays, mirrors, schedules and users. Settings that it leaves out have their
-// defaults. It says nothing about a kind that it leaves out as a whole.
+// Configuration declares channels, links, relays, mirrors, schedules, users and virtual hosts. Settings that it leaves out
+// have their defaults. It says nothing about a kind that it leaves out as a whole.
 type Configuration struct {
 	Channels  map[string]ChannelSpec  `json:"channels,omitzero" doc:"queues, streams and exchanges by name"`
 	Links     []LinkSpec              `json:"links,omitzero" nullable:"false" doc:"links between channels"`
@@ -16,6 +16,7 @@ type Configuration struct {
 	Mirrors   map[string]MirrorSpec   `json:"mirrors,omitzero" doc:"mirrors by name"`
 	Schedules map[string]ScheduleSpec `json:"schedules,omitzero" doc:"schedules by name"`
 	Users     map[string]UserSettings `json:"users,omitzero" doc:"users by name; their passwords and tokens are never in a configuration"`
+	VHosts    map[string]VHostSpec    `json:"vhosts,omitzero" doc:"AMQP virtual hosts by name, with their permissions and policies"`
 }
 
 // Plan says what has to change, so that everything is as a configuration says.
@@ -35,7 +36,7 @@ const (
 // Change is a part of a Plan.
 type Change struct {
 	Action   string          `json:"action" enum:"create,change,delete,keep" doc:"keep: the configuration does not list it any more; with prune, it would be deleted"`
-	Kind     string          `json:"kind" enum:"channel,link,relay,mirror,schedule,user"`
+	Kind     string          `json:"kind" enum:"channel,link,relay,mirror,schedule,user,vhost"`
 	Name     string          `json:"name" doc:"of a link: its channels and its match"`
 	Settings []SettingChange `json:"settings,omitempty" nullable:"false" doc:"settings that change; of a new thing: those that are not the default"`
 	Refused  []ProblemItem   `json:"refused,omitempty" nullable:"false" doc:"why this is impossible; then nothing of the configuration can be applied"`
@@ -69,6 +70,7 @@ type ProblemItem struct {
 // Catalog is everything that is declared, in the form that plans compare.
 type Catalog struct {
 	Configuration                        // declares everything, without defaults
+	Exclusive     map[string]bool        // channels that belong to an AMQP connection
 	LinkIDs       []domain.LinkID        // of Links
 	Defaults      map[string]PolicyPatch // of new channels, by kind followed by mode
 	Applied       *Applied               // nil if no configuration was applied; without Drift

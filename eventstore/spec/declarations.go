@@ -15,6 +15,7 @@ type ChannelSpec struct {
 
 // AMQPSpec has the attributes of an AMQP queue or exchange. They do not set its policy.
 type AMQPSpec struct {
+	VHost      string          `json:"vhost,omitempty" doc:"the only virtual host in which AMQP clients find the channel; default: each one whose prefix its name has"`
 	Durable    *bool           `json:"durable,omitempty" doc:"default true"`
 	AutoDelete bool            `json:"autoDelete,omitempty"`
 	Internal   bool            `json:"internal,omitempty"`
@@ -36,7 +37,7 @@ type LinkSpec struct {
 // unmatched goes with all types.
 type Match struct {
 	Type    string          `json:"type,omitempty" enum:"all,exact,topic,headers,unmatched" doc:"unmatched: messages that match no other link of the source; default: the type that the exchange fixes; all for links of queues and streams"`
-	Pattern *string         `json:"pattern,omitempty" maxLength:"255" doc:"exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words"`
+	Pattern *string         `json:"pattern,omitempty" maxLength:"255" doc:"exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words; all: the key of an AMQP fanout binding, which routing ignores"`
 	Headers json.RawMessage `json:"headers,omitempty" doc:"headers: a JSON object of names and values. Values are compared with their types, and null stands for any value"`
 	Mode    string          `json:"mode,omitempty" enum:"all,any" doc:"headers: whether a message needs all of the headers, the default, or any one"`
 }

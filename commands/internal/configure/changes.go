@@ -50,6 +50,7 @@ var itemKinds = []struct {
 	{aMirror, (*changing).mirror},
 	{aSchedule, (*changing).schedule},
 	{aUser, (*changing).user},
+	{aVHost, (*changing).vhost},
 }
 
 func kindIndex(kind string) int {
@@ -171,7 +172,10 @@ func (c *changing) channel(ctx context.Context, action string, change *spec.Chan
 	if _, _, err := c.DeclareChannel(ctx, c.actor, catalog.ChannelSpec{Name: name, Kind: s.Kind, Mode: s.Mode, Type: s.Type}); err != nil {
 		return err
 	}
-	return c.dropping(ctx, change, catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.now.complete(s).Policy)})
+	if err := c.dropping(ctx, change, catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.now.complete(s).Policy)}); err != nil {
+		return err
+	}
+	return c.attributes(ctx, name)
 }
 
 // dropping makes a change that may drop messages, and notes how many. Unless forced, dropping any refuses the configuration.

@@ -29,7 +29,7 @@ type Request struct {
 	File   *spec.Configuration // nil: the configuration that was applied last
 	Apply  bool                // false: only plan
 	Once   bool                // only plan a file that was applied before
-	Users  bool                // the caller may change users
+	Users  bool                // the caller may change users and virtual hosts
 	Prune  bool                // delete what earlier configurations declared and this one does not list
 	Force  bool                // proceed even if messages are lost
 }
@@ -57,12 +57,13 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			return eventstore.NewError(eventstore.NotFound, "No configuration was applied yet.")
 		}
 		if !how.Users {
-			to.Users = nil
+			to.Users, to.VHosts = nil, nil
 		}
 		if err := now.checkLinks(to); err != nil {
 			return err
 		}
-		plan.Changes = now.plan(before, to, how.Prune)
+		var wanted spec.Configuration
+		plan.Changes, wanted = now.plan(before, to, how.Prune)
 		if how.Once && !slices.Contains(before.Files, digest) {
 			// Earlier releases read a blank section as absent. Their files must not be applied a second time.
 			if earlier := digestOf(to.WithoutEmptySections()); slices.Contains(before.Files, earlier) {
@@ -75,7 +76,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			}
 			return errPlanned
 		}
-		work := now.changing(d, to, how)
+		work := now.changing(d, wanted, how)
 		if err := work.carryOut(ctx, plan.Changes); err != nil {
 			return err
 		}
@@ -103,7 +104,8 @@ func Drift(c spec.Catalog) (*spec.Applied, error) {
 		return nil, err
 	}
 	about := *c.Applied
-	for _, change := range now.plan(last, last.Configuration, false) {
+	changes, _ := now.plan(last, last.Configuration, false)
+	for _, change := range changes {
 		if change.Action != spec.ActionKeep {
 			about.Drift++
 		}

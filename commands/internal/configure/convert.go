@@ -6,11 +6,13 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"leat/commands/internal/catalog"
 	"leat/commands/internal/check"
 	"leat/commands/internal/policy"
+	"leat/commands/rabbitmq"
 	"leat/eventstore"
 	"leat/eventstore/spec"
 )
@@ -28,6 +30,8 @@ func ChannelSpec(name string, s spec.ChannelSpec) (c catalog.ChannelSpec, err er
 		return c, invalid("amqp.arguments", "%v", err)
 	case len(a.Arguments) > check.MaxHeaders:
 		return c, invalid("amqp.arguments", "are more than %d bytes", check.MaxHeaders)
+	case a.VHost != "" && (!eventstore.IsName(a.VHost) || !strings.HasPrefix(name, rabbitmq.Prefix(a.VHost))):
+		return c, invalid("amqp.vhost", "must be / or a part of the channel's name up to a dot")
 	case a.Fallback != "" && !eventstore.IsName(a.Fallback):
 		return c, invalid("amqp.fallback", eventstore.NameRule)
 	case a.Fallback != "" && s.Kind == catalog.Stream:

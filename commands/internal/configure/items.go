@@ -22,6 +22,7 @@ const (
 	aMirror   = "mirror"
 	aSchedule = "schedule"
 	aUser     = "user"
+	aVHost    = "vhost"
 )
 
 // aPause is a setting for the moment. So a configuration that leaves it out does not change it.
@@ -58,7 +59,11 @@ func (d declared) items(c spec.Configuration) map[item]spec.Settings {
 	known := map[spec.ChannelSpec]spec.Settings{} // thousands of channels may have the same spec, without a policy
 	for name, s := range c.Channels {
 		if known[s] == nil {
-			known[s] = spec.SettingsOf(d.complete(s))
+			whole := d.complete(s)
+			if vhostOf(s) != "" {
+				whole.AMQP = &spec.AMQPSpec{VHost: s.AMQP.VHost, Fallback: s.AMQP.Fallback}
+			}
+			known[s] = spec.SettingsOf(whole)
 		}
 		items[item{aChannel, name}] = known[s]
 	}
@@ -84,6 +89,9 @@ func (d declared) items(c spec.Configuration) map[item]spec.Settings {
 		slices.SortFunc(user.Permissions, func(a, b spec.Permission) int { return cmp.Compare(a.Channels, b.Channels) })
 		user.Claims = slices.Sorted(slices.Values(user.Claims))
 		items[item{aUser, name}] = spec.SettingsOf(user)
+	}
+	for name, s := range c.VHosts {
+		items[item{aVHost, name}] = s.Settings()
 	}
 	return items
 }

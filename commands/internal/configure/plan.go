@@ -69,16 +69,20 @@ func (a applied) next(c spec.Configuration, file string, changes []spec.Change) 
 	if c.Users == nil {
 		next.Configuration.Users = a.Configuration.Users
 	}
+	if c.VHosts == nil {
+		next.Configuration.VHosts = a.Configuration.VHosts
+	}
 	next.Files = append(slices.DeleteFunc(slices.Clone(a.Files), func(f string) bool { return f == file }), file)
 	next.Files = next.Files[max(0, len(next.Files)-mostFiles):]
 	return next
 }
 
 // plan returns the changes that lead from what is declared now to a configuration. before is what was
-// applied last. With prune, what the configuration does not list any more is deleted.
-func (d declared) plan(before applied, c spec.Configuration, prune bool) []spec.Change {
-	changes := []spec.Change{}
-	live, wanted := d.items(d.Configuration), d.items(c)
+// applied last. With prune, what the configuration does not list any more is deleted. governed is the configuration
+// with the effects of its policies.
+func (d declared) plan(before applied, c spec.Configuration, prune bool) (changes []spec.Change, governed spec.Configuration) {
+	changes, governed = []spec.Change{}, d.governed(before, c, prune)
+	live, wanted := d.items(d.Configuration), d.items(governed)
 	for it, to := range wanted {
 		change := spec.Change{Action: spec.ActionChange, Kind: it.Kind, Name: it.Name}
 		from, exists := live[it]
@@ -104,7 +108,11 @@ func (d declared) plan(before applied, c spec.Configuration, prune bool) []spec.
 		}
 	}
 	for it := range before.owned(d) {
-		if _, listed := wanted[it]; listed || live[it] == nil || !mentions(c, it.Kind) {
+		_, listed := wanted[it]
+		if it.Kind == aChannel {
+			_, listed = c.Channels[it.Name]
+		}
+		if listed || live[it] == nil || !mentions(c, it.Kind) {
 			continue
 		}
 		change := spec.Change{Action: spec.ActionKeep, Kind: it.Kind, Name: it.Name}
@@ -116,7 +124,7 @@ func (d declared) plan(before applied, c spec.Configuration, prune bool) []spec.
 	slices.SortFunc(changes, func(a, b spec.Change) int {
 		return cmp.Or(cmp.Compare(kindIndex(a.Kind), kindIndex(b.Kind)), cmp.Compare(a.Name, b.Name))
 	})
-	return changes
+	return changes, governed
 }
 
 // owned returns what configurations have declared so far.
@@ -133,6 +141,6 @@ func (a applied) owned(d declared) map[item]bool {
 
 // mentions reports whether a configuration says anything about a kind.
 func mentions(c spec.Configuration, kind string) bool {
-	return kind == aChannel && c.Channels != nil || kind == aLink && c.Links != nil ||
+	return kind == aChannel && c.Channels != nil || kind == aLink && c.Links != nil || kind == aVHost && c.VHosts != nil ||
 		kind == aRelay && c.Relays != nil || kind == aMirror && c.Mirrors != nil || kind == aSchedule && c.Schedules != nil || kind == aUser && c.Users != nil
 }

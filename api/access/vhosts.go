@@ -1,0 +1,64 @@
+package access
+
+import (
+	"maps"
+	"slices"
+
+	"leat/commands/rabbitmq"
+	"leat/queries"
+)
+
+func vhostsOf(list []queries.VHost) map[string]rabbitmq.VHost {
+	vhosts := make(map[string]rabbitmq.VHost, len(list))
+	for _, v := range list {
+		compiled, _ := rabbitmq.NewVHost(v.Name, v.VHostSpec) // it was validated; an invalid pattern permits nothing
+		compiled.Revision = v.Revision
+		vhosts[v.Name] = compiled
+	}
+	return vhosts
+}
+
+// VHost returns a virtual host as of the last refresh.
+func (g *Guard) VHost(name string) rabbitmq.VHost { return g.state.Load().vhosts[name] }
+
+// Home returns the virtual host whose permissions cover a channel that names none.
+func (g *Guard) Home(channel string) string {
+	return rabbitmq.Home(channel, maps.Keys(g.state.Load().vhosts))
+}
+
+// Member reports whether the identity is valid and has a permission in a virtual host.
+func (g *Guard) Member(id Identity, vhost string) bool {
+	return g.inVHost(id, vhost, rabbitmq.VHost.Admits)
+}
+
+// Permits reports whether the identity is valid and its permission in a virtual host allows an operation.
+func (g *Guard) Permits(id Identity, op rabbitmq.Operation, at rabbitmq.Address) bool {
+	return g.inVHost(id, at.VHost, func(v rabbitmq.VHost, user string) bool { return v.Permits(user, op, at.Name) })
+}
+
+// Excluded reports whether the identity may not even enter a virtual host. Rights on channels hold in all of them.
+func (g *Guard) Excluded(id Identity, vhost string) bool {
+	s := g.state.Load()
+	if len(s.vhosts) == 0 || g.Open() || g.Member(id, vhost) {
+		return false
+	}
+	u := s.user(id)
+	return u == nil || u.role&OnChannel == 0 && len(u.some) == 0
+}
+
+func (g *Guard) inVHost(id Identity, vhost string, holds func(v rabbitmq.VHost, user string) bool) bool {
+	s := g.state.Load()
+	v, declared := s.vhosts[vhost]
+	if !declared {
+		return false
+	}
+	if _, err := s.valid(id, g.now()); err != nil {
+		return false
+	}
+	if id.claims == nil {
+		return holds(v, id.User)
+	}
+	return slices.ContainsFunc(id.claims, func(claim string) bool {
+		return slices.ContainsFunc(s.claims[claim], func(u *user) bool { return holds(v, u.Name) })
+	})
+}

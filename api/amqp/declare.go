@@ -1,0 +1,64 @@
+package amqp
+
+import (
+	"cmp"
+	"context"
+
+	"leat/api/access"
+	"leat/commands"
+	"leat/commands/rabbitmq"
+	"leat/eventstore"
+)
+
+// declaration is a queue or an exchange that does not exist yet.
+type declaration struct {
+	rabbitmq.Declaration
+	attributes   attributes
+	channel      string
+	exchangeType string
+	vhost        rabbitmq.VHost
+}
+
+// allowDeclaration checks the rights to declare something, and to send messages to the fallback that its arguments name.
+func (c *connection) allowDeclaration(ctx context.Context, d declaration) error {
+	to := rabbitmq.VHost{}.Translate(d.Declaration).Fallback
+	if err := c.permit(access.Configure, d.channel, rabbitmq.Configure, d.Address); err != nil || to.Name == "" {
+		return err
+	}
+	fallback, err := c.resolve(ctx, to)
+	if err != nil && !isFault(err, notFound) {
+		return err
+	}
+	if !to.Exchange {
+		to = c.exchangeAt("")
+	}
+	return cmp.Or(c.permit(access.Configure, d.channel, rabbitmq.Read, d.Address), c.permit(access.Configure, fallback.Name, rabbitmq.Write, to))
+}
+
+// create declares a channel under the policies of the virtual host. If another client took the name or changed the
+// policies meanwhile, created is false, and the caller starts over.
+func (c *connection) create(ctx context.Context, actor string, d declaration) (made commands.Declared, created bool, err error) {
+	t, a := d.vhost.Translate(d.Declaration), d.attributes
+	if a.VHost = c.vhost; t.Fallback.Name != "" {
+		fallback, err := c.server.Commands.Resolve(ctx, t.Fallback)
+		if err != nil && !isCode(err, eventstore.ChannelNotFound) {
+			return made, false, err
+		}
+		a.Fallback = fallback.Name
+	}
+	changed, err := c.server.Commands.Change(ctx, actor, commands.RequireVHost{Name: c.vhost, Revision: d.vhost.Revision}, commands.DeclareChannel{
+		Spec: commands.ChannelSpec{Name: d.channel, Kind: t.Kind, Type: d.exchangeType, Policy: commands.PolicyPatchOf(t.Settings), AMQP: a.json()},
+	})
+	switch {
+	case err == nil && changed[1].Created:
+		return declaredOf(changed[1].Channel), true, nil
+	case isCode(err, eventstore.Busy) && c.server.Access.Refresh(ctx) == nil && c.server.Access.VHost(c.vhost).Revision != d.vhost.Revision:
+		return made, false, nil
+	case err != nil && !isCode(err, eventstore.ChannelConflict):
+		return made, false, err
+	}
+	if now, err := c.resolve(ctx, d.Address); isFault(err, notFound) && now.Name == d.channel && d.channel == d.Qualified() {
+		return made, false, refuse(preconditionFailed, "cannot declare %s: the channel name '%s' is taken", d.Address, d.channel)
+	}
+	return made, false, nil
+}

@@ -1,0 +1,129 @@
+package management
+
+import (
+	"cmp"
+	"encoding/json"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"leat/api/internal/strict"
+	"leat/commands"
+	"leat/commands/rabbitmq"
+	"leat/eventstore"
+	"leat/eventstore/spec"
+)
+
+const (
+	maxBody    = 8 << 20
+	readWithin = time.Minute
+)
+
+// amend applies what edit derives from the body and the current configuration.
+func (c *call) amend(edit func(body []byte, current spec.Configuration) (spec.Configuration, error)) error {
+	account, size := c.Budget.Account(), c.r.ContentLength
+	defer account.Close()
+	if size < 0 || size > maxBody {
+		size = maxBody
+	}
+	if err := account.Take(size); err != nil {
+		return err
+	}
+	control := http.NewResponseController(c.w)
+	_ = control.SetReadDeadline(time.Now().Add(readWithin)) // not every writer has deadlines
+	body, err := io.ReadAll(io.LimitReader(c.r.Body, maxBody+1))
+	_ = control.SetReadDeadline(time.Time{})
+	if err != nil {
+		return invalid("The body is incomplete: %v.", err)
+	} else if len(body) > maxBody {
+		return eventstore.NewError(eventstore.PayloadTooLarge, "The body has more than %d MiB.", maxBody>>20)
+	}
+	if err := account.Take(strict.YAMLCost(body)); err != nil {
+		return err
+	}
+	ctx := c.r.Context()
+	how := commands.ConfigureRequest{Reader: c.Queries, Actor: cmp.Or(c.identity.User, "management"), Force: c.r.URL.Query().Get("force") == "true"}
+	err = c.Commands.Amend(ctx, how, func(current spec.Configuration) (spec.Configuration, error) { return edit(body, current) })
+	if err == nil {
+		_ = c.Access.Refresh(ctx) // it logs the error, and retries
+	}
+	return err
+}
+
+// amendVHost decodes the body, if there is one, and then edits the virtual host of the path.
+func (c *call) amendVHost(request any, edit func(v *spec.VHostSpec) error) error {
+	return c.amend(func(body []byte, current spec.Configuration) (to spec.Configuration, err error) {
+		if err := json.Unmarshal(body, request); err != nil && len(body) > 0 {
+			return to, invalid("The body is invalid: %v.", err)
+		}
+		v := current.VHosts[c.vhost].Clone()
+		err = edit(&v)
+		return spec.Configuration{VHosts: map[string]spec.VHostSpec{c.vhost: v}}, err
+	})
+}
+
+func (c *call) putVHost() (any, error) {
+	var request rabbitmq.VHostDefinition
+	return nil, c.amendVHost(&request, func(v *spec.VHostSpec) error {
+		v.DefaultQueueType = cmp.Or(strings.TrimPrefix(request.DefaultQueueType, "undefined"), v.DefaultQueueType)
+		return nil
+	})
+}
+
+func (c *call) putPolicy() (any, error) {
+	var p struct {
+		rabbitmq.PolicyDefinition
+		Pattern *string `json:"pattern"`
+	}
+	return nil, c.amendVHost(&p, func(v *spec.VHostSpec) error {
+		if p.Pattern == nil {
+			return invalid("A policy needs a pattern.")
+		}
+		v.Policies[c.name] = spec.VHostPolicy{Pattern: *p.Pattern, ApplyTo: p.ApplyTo, Priority: p.Priority, Definition: p.Definition}
+		return nil
+	})
+}
+
+func (c *call) putPermission() (any, error) {
+	var p struct{ Configure, Write, Read *string }
+	return nil, c.amendVHost(&p, func(v *spec.VHostSpec) error {
+		if p.Configure == nil || p.Write == nil || p.Read == nil {
+			return invalid("A permission needs configure, write and read.")
+		}
+		v.Permissions[c.name] = spec.VHostPermission{Configure: *p.Configure, Write: *p.Write, Read: *p.Read}
+		return nil
+	})
+}
+
+func (c *call) deletePolicy() (any, error) {
+	return nil, c.amendVHost(new(any), func(v *spec.VHostSpec) error { return remove(v.Policies, c.name) })
+}
+
+func (c *call) deletePermission() (any, error) {
+	return nil, c.amendVHost(new(any), func(v *spec.VHostSpec) error { return remove(v.Permissions, c.name) })
+}
+
+func remove[T any](from map[string]T, name string) error {
+	if _, ok := from[name]; !ok {
+		return missing(name)
+	}
+	delete(from, name)
+	return nil
+}
+
+// importDefinitions responds with its notes, if there are any.
+func (c *call) importDefinitions() (any, error) {
+	var notes []string
+	err := c.amend(func(body []byte, current spec.Configuration) (to spec.Configuration, err error) {
+		if to, notes, err = rabbitmq.Import(body, c.vhost, current); err != nil {
+			return to, invalid("Cannot %v.", err)
+		}
+		return to, nil
+	})
+	if err != nil || notes == nil {
+		return nil, err
+	}
+	c.Logger.WarnContext(c.r.Context(), "definitions were imported with differences", "notes", notes) // most tools ignore the response
+	return object{"notes": notes}, nil
+}

@@ -1,0 +1,183 @@
+// Package management serves a subset of RabbitMQ's management HTTP API.
+//
+// Users see the virtual hosts in which they have a permission, and the channels on which they have a right. Definitions
+// and changes need an administrator. Changes go through the planner of configurations, so each is one transaction.
+package management
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"leat/api"
+	"leat/api/access"
+	"leat/api/internal/budget"
+	"leat/commands"
+	"leat/eventstore"
+	"leat/queries"
+)
+
+// Config has the parts of the API. Only Readiness is optional.
+type Config struct {
+	Commands  *commands.Broker
+	Queries   *queries.Queries
+	Access    *access.Guard
+	Logger    *slog.Logger
+	Budget    *budget.Pool
+	Readiness interface {
+		Ready(ctx context.Context) []api.Check
+	}
+	Node, Version string // of this broker
+	Compatible    string // version of RabbitMQ
+	Connections   func() []Connection
+	Listener      func() string // AMQP address, or ""
+}
+
+type object = map[string]any
+
+// call is an authenticated request.
+type call struct {
+	*Config
+	w           http.ResponseWriter
+	r           *http.Request
+	identity    access.Identity
+	vhost, name string // from the path; "" selects all
+	status      int
+}
+
+type route struct {
+	method, paths string
+	need          access.Right
+	run           func(*call) (any, error) // nil is 204
+}
+
+var routes = []route{
+	{"GET", "overview", access.SignedIn, (*call).overview},
+	{"GET", "whoami", access.SignedIn, (*call).whoami},
+	{"GET", "health/checks/{check} health/checks/{check}/{name} healthchecks/node aliveness-test/{vhost}", access.SignedIn, (*call).health},
+	{"GET", "connections connections/{name} vhosts/{vhost}/connections", access.SignedIn, (*call).connections},
+	{"DELETE", "connections/{name}", access.Operate, (*call).closeConnection},
+	{"GET", "consumers consumers/{vhost}", access.SignedIn, (*call).consumers},
+	{"GET", "queues queues/{vhost} queues/{vhost}/{name}", access.SignedIn, (*call).queues},
+	{"GET", "exchanges exchanges/{vhost} exchanges/{vhost}/{name}", access.SignedIn, (*call).exchanges},
+	{"GET", "bindings bindings/{vhost} bindings/{vhost}/e/{source}/q/{queue} bindings/{vhost}/e/{source}/e/{exchange}", access.SignedIn, (*call).bindings},
+	{"GET", "exchanges/{vhost}/{source}/bindings/source exchanges/{vhost}/{exchange}/bindings/destination", access.SignedIn, (*call).bindings},
+	{"GET", "queues/{vhost}/{queue}/bindings", access.SignedIn, (*call).bindings},
+	{"GET", "vhosts vhosts/{name}", access.SignedIn, (*call).vhosts},
+	{"PUT", "vhosts/{vhost}", access.Administer, (*call).putVHost},
+	{"GET", "policies policies/{vhost} policies/{vhost}/{name}", access.SignedIn, (*call).policies},
+	{"PUT", "policies/{vhost}/{name}", access.Administer, (*call).putPolicy},
+	{"DELETE", "policies/{vhost}/{name}", access.Administer, (*call).deletePolicy},
+	{"GET", "permissions permissions/{vhost}/{name} vhosts/{vhost}/permissions", access.Administer, (*call).permissions},
+	{"PUT", "permissions/{vhost}/{name}", access.Administer, (*call).putPermission},
+	{"DELETE", "permissions/{vhost}/{name}", access.Administer, (*call).deletePermission},
+	{"GET", "definitions definitions/{vhost}", access.Administer, (*call).exportDefinitions},
+	{"POST", "definitions definitions/{vhost}", access.Administer, (*call).importDefinitions},
+}
+
+// defaultVHost replaces the segment %2F, which http.ServeMux takes for a trailing slash. No name has a control character.
+const defaultVHost = "\x01"
+
+// New returns the handler.
+func New(config Config) http.Handler {
+	mux := http.NewServeMux()
+	for _, r := range routes {
+		for path := range strings.FieldsSeq(r.paths) {
+			mux.Handle(r.method+" /api/"+path, config.handle(r))
+		}
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		segments := strings.Split(strings.TrimSuffix(r.URL.EscapedPath(), "/"), "/")
+		for i, segment := range segments {
+			if strings.EqualFold(segment, "%2F") {
+				segments[i] = url.PathEscape(defaultVHost)
+			}
+		}
+		r = r.Clone(r.Context())
+		r.URL.RawPath = strings.Join(segments, "/")
+		r.URL.Path, _ = url.PathUnescape(r.URL.RawPath) // it was escaped above
+		mux.ServeHTTP(w, r)
+	})
+}
+
+func (config *Config) handle(to route) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		c := &call{Config: config, w: w, r: r, status: http.StatusOK}
+		c.vhost, c.name = c.path("vhost"), c.path("name")
+		var response any
+		err := c.authorize(to.need)
+		if err == nil {
+			response, err = to.run(c)
+		}
+		w.Header().Set("Content-Type", "application/json")
+		if err != nil {
+			response = c.failure(err)
+		} else if response == nil {
+			w.WriteHeader(http.StatusNoContent)
+			return
+		}
+		w.WriteHeader(c.status)
+		_ = json.NewEncoder(w).Encode(response) // it fails only if the client has gone
+	}
+}
+
+func (c *call) path(name string) string {
+	return strings.ReplaceAll(c.r.PathValue(name), defaultVHost, "/")
+}
+
+func (c *call) authorize(need access.Right) (err error) {
+	_, password, _ := c.r.BasicAuth()
+	if _, _, token := commands.ParseSecret(password); token { // RabbitMQ's tools only send passwords
+		c.r.Header.Set("Authorization", "Bearer "+password)
+	}
+	if c.identity, err = c.Access.Identify(c.r, ""); err == nil {
+		err = c.Access.Check(c.identity, need, "")
+	}
+	if err != nil {
+		c.Access.Note(c.r, err, c.identity, c.identity.User, access.Denied{Route: c.r.Pattern})
+	}
+	return err
+}
+
+// failure returns a problem that also has RabbitMQ's fields.
+func (c *call) failure(err error) object {
+	problem, _ := api.ProblemOf(err)
+	if c.status = problem.Status; c.status == http.StatusInternalServerError && c.r.Context().Err() == nil {
+		c.Logger.ErrorContext(c.r.Context(), "a management request failed", "route", c.r.Pattern, "error", err)
+	}
+	c.w.Header().Set("Content-Type", api.ContentProblem)
+	name := string(problem.Code)
+	if c.status == http.StatusNotFound {
+		name = "Object Not Found"
+	}
+	return with(problem, object{"error": name, "reason": problem.Detail})
+}
+
+// with adds the fields of a struct to an object.
+func with(fields any, o object) object {
+	text, _ := json.Marshal(fields) // all callers pass structs with a JSON form
+	_ = json.Unmarshal(text, &o)
+	return o
+}
+
+func missing(name string) error {
+	return eventstore.NewError(eventstore.NotFound, "There is no %.300q.", name)
+}
+
+func invalid(format string, args ...any) error {
+	return eventstore.NewError(eventstore.InvalidRequest, format, args...)
+}
+
+// seesAll reports whether the user sees everything in a virtual host.
+func (c *call) seesAll(vhost string) bool {
+	return c.Access.Member(c.identity, vhost) || c.Access.Check(c.identity, access.OnChannel, "") == nil
+}
+
+func (c *call) sees(vhost, channel string) bool {
+	return c.Access.Member(c.identity, vhost) || c.Access.Check(c.identity, access.OnChannel, channel) == nil
+}
+
+func (c *call) selects(vhost string) bool { return c.vhost == "" || c.vhost == vhost }

@@ -1,0 +1,109 @@
+package management
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"leat/commands"
+	"leat/commands/rabbitmq"
+	"leat/eventstore"
+	"leat/eventstore/spec"
+	"leat/queries"
+)
+
+// counts are the figures of one or more queues.
+type counts struct {
+	ready, unacked, consumers int64
+	publish, deliver, ack     float64 // per second
+}
+
+func (n *counts) add(m counts) {
+	*n = counts{n.ready + m.ready, n.unacked + m.unacked, n.consumers + m.consumers, n.publish + m.publish, n.deliver + m.deliver, n.ack + m.ack}
+}
+
+func (n *counts) into(o object) object {
+	o["messages"], o["messages_ready"], o["messages_unacknowledged"] = n.ready+n.unacked, n.ready, n.unacked
+	return o
+}
+
+func (n *counts) rates() object {
+	return object{"publish_details": object{"rate": n.publish}, "deliver_get_details": object{"rate": n.deliver}, "ack_details": object{"rate": n.ack}}
+}
+
+type queue struct {
+	rabbitmq.Resource
+	counts    counts
+	Exclusive bool   `json:"exclusive"`
+	Policy    string `json:"policy,omitempty"`
+}
+
+func (c *call) queues() (any, error) {
+	list, err := c.readQueues(c.name)
+	if err != nil {
+		return nil, err
+	}
+	var items []object
+	for _, q := range list {
+		items = append(items, with(q, q.counts.into(object{
+			"node": c.Node, "state": "running", "consumers": q.counts.consumers, "message_stats": q.counts.rates(),
+		})))
+	}
+	return c.list(items, "name")
+}
+
+// readQueues returns the queues and streams that the user sees, or only the one with this name.
+func (c *call) readQueues(name string) (list []queue, err error) {
+	channels, only, err := c.readChannels(name)
+	if err != nil {
+		return nil, err
+	}
+	rates, err := c.readRates(only)
+	for i := range channels {
+		ch := &channels[i]
+		var a struct {
+			spec.AMQPSpec
+			Exclusive bool
+		}
+		_ = json.Unmarshal(ch.AMQP, &a) // it is absent unless an AMQP client declared the channel
+		vhost := cmp.Or(a.VHost, c.Access.Home(ch.Name))
+		if ch.Kind == commands.Exchange || !c.sees(vhost, ch.Name) || name == "" && !c.selects(vhost) {
+			continue
+		}
+		s := spec.ChannelSpec{Kind: ch.Kind, AMQP: &a.AMQPSpec}
+		q := queue{Resource: rabbitmq.ResourceOf(cmp.Or(c.vhost, vhost), ch.Name, s), counts: rates[ch.Name], Exclusive: a.Exclusive}
+		q.Policy = c.Access.VHost(a.VHost).Translate(rabbitmq.DeclarationOf(vhost, ch.Name, s)).Policy
+		q.counts.add(counts{ready: ch.Ready + int64(ch.Stream.End-ch.Stream.First), unacked: ch.InFlight, consumers: *cmp.Or(ch.Consumers, new(int64))})
+		list = append(list, q)
+	}
+	return list, err
+}
+
+func (c *call) readChannels(name string) (channels []queries.ChannelStatus, only string, err error) {
+	ctx := c.r.Context()
+	if name == "" {
+		page, err := c.Queries.Channels(ctx, queries.ChannelsFilter{})
+		return page.Channels, "", err
+	}
+	found, err := c.Commands.Resolve(ctx, rabbitmq.Address{VHost: c.vhost, Name: name})
+	if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
+		err = missing(name) // as for a queue that the user does not see
+	}
+	if err != nil {
+		return nil, "", err
+	}
+	status, err := c.Queries.Channel(ctx, found.Name)
+	return []queries.ChannelStatus{status}, found.Name, err
+}
+
+// readRates averages over the previous and the current minute.
+func (c *call) readRates(channel string) (map[string]counts, error) {
+	now := time.Now()
+	list, span, err := c.Queries.Statistics(c.r.Context(), queries.StatisticsFilter{Channel: channel, From: now.Add(-time.Minute), To: now})
+	rates, seconds := map[string]counts{}, now.Sub(span.From).Seconds()
+	for _, s := range list {
+		rates[s.Channel] = counts{publish: float64(s.Published+s.Copied) / seconds, deliver: float64(s.Delivered) / seconds, ack: float64(s.Acked) / seconds}
+	}
+	return rates, err
+}

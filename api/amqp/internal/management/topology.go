@@ -1,0 +1,180 @@
+package management
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"net/url"
+	"slices"
+
+	"leat/commands"
+	"leat/commands/rabbitmq"
+	"leat/eventstore/spec"
+)
+
+// topology returns what the user sees of the selected virtual hosts. An export omits exclusive queues.
+func (c *call) topology(export bool) (d rabbitmq.Definitions, err error) {
+	declared, err := c.Queries.Declared(c.r.Context())
+	if err != nil {
+		return d, err
+	}
+	all := declared.Catalog()
+	d.Queues, d.Exchanges, d.Bindings = []rabbitmq.Resource{}, []rabbitmq.Resource{}, []rabbitmq.Binding{}
+	vhosts, seen := map[string]bool{}, map[string]rabbitmq.Address{}
+	for _, name := range slices.Sorted(maps.Keys(all.Channels)) {
+		s := all.Channels[name]
+		vhost := cmp.Or(cmp.Or(s.AMQP, &spec.AMQPSpec{}).VHost, c.Access.Home(name))
+		if !c.selects(vhost) || !c.sees(vhost, name) || export && all.Exclusive[name] {
+			continue
+		}
+		vhosts[vhost], seen[name] = true, rabbitmq.AddressOf(vhost, name, s.Kind == commands.Exchange)
+		if r := rabbitmq.ResourceOf(vhost, name, s); s.Kind != commands.Exchange {
+			d.Queues = append(d.Queues, r)
+		} else if rabbitmq.BuiltIn(r.Name) == "" {
+			d.Exchanges = append(d.Exchanges, r)
+		}
+	}
+	for _, l := range all.Links {
+		if b, ok := rabbitmq.BindingOf(l, seen[l.Source], seen[l.Target]); ok {
+			d.Bindings = append(d.Bindings, b)
+		}
+	}
+	for _, name := range append(slices.Collect(maps.Keys(all.VHosts)), "/") {
+		if c.selects(name) && c.seesAll(name) {
+			vhosts[name] = true
+		}
+	}
+	d.Policies = []rabbitmq.PolicyDefinition{}
+	for _, name := range slices.Sorted(maps.Keys(vhosts)) {
+		addVHost(&d, name, all.VHosts[name])
+	}
+	for _, u := range declared.Users {
+		d.Users = append(d.Users, rabbitmq.UserDefinition{Name: u.Name, Tags: tagsOf(u.Role)})
+	}
+	if c.vhost != "" && len(vhosts) == 0 {
+		return d, missing(c.vhost)
+	}
+	return d, nil
+}
+
+func addVHost(d *rabbitmq.Definitions, vhost string, s spec.VHostSpec) {
+	v := rabbitmq.VHostDefinition{Name: vhost, DefaultQueueType: cmp.Or(s.DefaultQueueType, "classic")}
+	v.Metadata.DefaultQueueType = v.DefaultQueueType
+	d.VHosts = append(d.VHosts, v)
+	for _, name := range slices.Sorted(maps.Keys(s.Policies)) {
+		p := s.Policies[name]
+		d.Policies = append(d.Policies, rabbitmq.PolicyDefinition{
+			Name: name, VHost: vhost, Pattern: p.Pattern, ApplyTo: cmp.Or(p.ApplyTo, "all"), Priority: p.Priority, Definition: p.Definition,
+		})
+	}
+	for _, user := range slices.Sorted(maps.Keys(s.Permissions)) {
+		p := s.Permissions[user]
+		d.Permissions = append(d.Permissions, rabbitmq.PermissionDefinition{User: user, VHost: vhost, Configure: p.Configure, Write: p.Write, Read: p.Read})
+	}
+}
+
+func tagsOf(role string) []string {
+	switch role {
+	case commands.RoleAdmin:
+		return []string{"administrator"}
+	case commands.RoleOperator, commands.RoleAuditor:
+		return []string{"monitoring"}
+	}
+	return []string{}
+}
+
+func objects[T any](list []T) (items []object) {
+	for _, one := range list {
+		items = append(items, with(one, object{}))
+	}
+	return items
+}
+
+// allExchanges adds the exchanges that each virtual host has.
+func allExchanges(d rabbitmq.Definitions) []rabbitmq.Resource {
+	for _, v := range d.VHosts {
+		for _, name := range []string{"", "amq.direct", "amq.fanout", "amq.headers", "amq.match", "amq.topic"} {
+			d.Exchanges = append(d.Exchanges, rabbitmq.Resource{
+				Name: name, VHost: v.Name, Type: cmp.Or(rabbitmq.BuiltIn(name), commands.Direct), Durable: new(true), Arguments: json.RawMessage("{}"),
+			})
+		}
+	}
+	return d.Exchanges
+}
+
+func (c *call) exchanges() (any, error) {
+	d, err := c.topology(false)
+	if err != nil {
+		return nil, err
+	}
+	return c.list(objects(allExchanges(d)), "name")
+}
+
+func (c *call) bindings() (any, error) {
+	d, err := c.topology(false)
+	if err != nil {
+		return nil, err
+	}
+	for _, q := range d.Queues {
+		d.Bindings = append(d.Bindings, rabbitmq.Binding{
+			VHost: q.VHost, Destination: q.Name, DestinationType: "queue", RoutingKey: q.Name, Arguments: map[string]json.RawMessage{},
+		})
+	}
+	var items []object
+	source, anywhere := c.path("source"), c.path("queue")+c.path("exchange") == ""
+	for _, b := range d.Bindings {
+		if (source == "" || source == cmp.Or(b.Source, "amq.default")) && (anywhere || c.path(b.DestinationType) == b.Destination) {
+			items = append(items, with(b, object{"properties_key": cmp.Or(url.QueryEscape(b.RoutingKey), "~")}))
+		}
+	}
+	return c.list(items, "source")
+}
+
+func (c *call) vhosts() (any, error) {
+	d, err := c.topology(false)
+	if err != nil {
+		return nil, err
+	}
+	queues, err := c.readQueues("")
+	if err != nil {
+		return nil, err
+	}
+	var items []object
+	for _, v := range d.VHosts {
+		var sum counts
+		for i := range queues {
+			if queues[i].VHost == v.Name {
+				sum.add(queues[i].counts)
+			}
+		}
+		items = append(items, with(v, sum.into(object{"description": "", "tags": []string{}, "tracing": false, "cluster_state": object{c.Node: "running"}})))
+	}
+	return c.list(items, "name")
+}
+
+func (c *call) policies() (any, error) {
+	d, err := c.topology(false)
+	if err != nil {
+		return nil, err
+	}
+	return c.list(objects(slices.DeleteFunc(d.Policies, func(p rabbitmq.PolicyDefinition) bool { return !c.seesAll(p.VHost) })), "name")
+}
+
+func (c *call) permissions() (any, error) {
+	d, err := c.topology(false)
+	if err != nil {
+		return nil, err
+	}
+	return c.list(objects(d.Permissions), "user")
+}
+
+func (c *call) exportDefinitions() (any, error) {
+	d, err := c.topology(true)
+	if c.vhost != "" {
+		d.VHosts, d.Users, d.Permissions = nil, nil, nil
+	}
+	return struct {
+		Version string `json:"rabbit_version"`
+		rabbitmq.Definitions
+	}{c.Compatible, d}, err
+}

@@ -1,0 +1,68 @@
+package amqp
+
+import (
+	"cmp"
+	"strings"
+
+	"leat/api/access"
+	"leat/commands"
+	"leat/commands/rabbitmq"
+)
+
+func (c *connection) user() access.Identity {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.identity
+}
+
+// permit requires either a right on a channel, or the permission that RabbitMQ requires.
+func (c *connection) permit(need access.Right, channel string, op rabbitmq.Operation, at rabbitmq.Address) error {
+	guard, user := c.server.Access, c.user()
+	if guard.Permits(user, op, at) {
+		return nil
+	}
+	err := guard.Check(user, need, channel)
+	switch {
+	case err == nil || !guard.Member(user, c.vhost):
+		return err
+	case !at.Exchange && strings.HasPrefix(at.Name, directReplies+"."): // RabbitMQ has no such queue to protect
+		return nil
+	}
+	at.Name = cmp.Or(at.Name, "amq.default")
+	return refuse(accessRefused, "%s access to %s refused for user '%s'", op, at, user.User)
+}
+
+// allow checks that the client may take the messages of a queue.
+func (c *connection) allow(need access.Right, channel string) error {
+	return c.permit(need, channel, rabbitmq.Read, c.queueAt(c.queueName(channel)))
+}
+
+func (c *connection) allowPublish(t target, channel string) error {
+	if channel == nowhere { // channelOf has checked
+		return nil
+	}
+	return c.permit(access.Publish, channel, rabbitmq.Write, c.exchangeAt(t.exchange))
+}
+
+// allowChange checks a change of the topology that RabbitMQ counts as op on this channel.
+func (c *connection) allowChange(op rabbitmq.Operation, found commands.Declared) error {
+	return c.permit(access.Configure, found.Name, op, rabbitmq.AddressOf(c.vhost, found.Name, found.Kind == commands.Exchange))
+}
+
+// enter checks that the user may be in the virtual host.
+func (c *connection) enter() error {
+	if user := c.user(); c.server.Access.Excluded(user, c.vhost) {
+		return refuse(notAllowed, "access to vhost '%s' refused for user '%s'", c.vhost, user.User)
+	}
+	return nil
+}
+
+// confine keeps a permission within its virtual host. A channel that names none is also visible from those with a shorter
+// prefix, where it takes full rights on the channel itself.
+func (c *connection) confine(found commands.Declared) error {
+	guard, user := c.server.Access, c.user()
+	if !guard.Member(user, c.vhost) || attributesOf(found.AMQP).VHost != "" || guard.Home(found.Name) == c.vhost {
+		return nil
+	}
+	return cmp.Or(guard.Check(user, access.Configure, found.Name), guard.Check(user, access.Publish, found.Name), guard.Check(user, access.Consume, found.Name))
+}

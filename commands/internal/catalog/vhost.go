@@ -1,0 +1,42 @@
+package catalog
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+
+	"leat/commands/internal/check"
+	"leat/eventstore"
+	"leat/eventstore/spec"
+)
+
+// DeclareVHost creates or replaces a virtual host. Only package configure uses it, which validates the settings and
+// applies the policies to existing channels.
+func DeclareVHost(name string, s spec.VHostSpec) Change {
+	permissions, policies := map[string]spec.VHostPermission{}, map[string]spec.VHostPolicy{}
+	maps.Copy(permissions, s.Permissions)
+	maps.Copy(policies, s.Policies)
+	return request{
+		"op": "declare_vhost", "name": name, "default_queue_type": cmp.Or(s.DefaultQueueType, "classic"),
+		"permissions": permissions, "policies": policies,
+	}
+}
+
+// DeleteVHost removes the permissions and policies of a virtual host. Its channels stay.
+func DeleteVHost(name string) Change { return request{"op": "delete_vhost", "name": name} }
+
+// AlterAMQP assigns a channel to a virtual host, or changes its fallback.
+func AlterAMQP(channel string, attributes json.RawMessage) Change {
+	return request{"op": "alter_amqp", "name": channel, "amqp": attributes}
+}
+
+// RequireVHost is a Change that fails with busy unless a virtual host still has this revision. An undeclared one has 0.
+type RequireVHost struct {
+	Name     string
+	Revision eventstore.Position
+}
+
+func (c RequireVHost) encode(f *check.Faults) request {
+	f.Label("vhost", c.Name)
+	return request{"op": "require_vhost", "name": c.Name, "revision": c.Revision}
+}

@@ -1,0 +1,187 @@
+package configure
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/catalog"
+	"leat/commands/rabbitmq"
+	"leat/eventstore/spec"
+)
+
+// governor computes the effects of RabbitMQ policies on channels.
+type governor struct {
+	declared
+	holders   rabbitmq.Holders
+	now, next map[string]rabbitmq.VHost
+}
+
+func (d declared) governor() governor {
+	g := governor{declared: d, holders: rabbitmq.Holders{}, now: compile(d.VHosts)}
+	g.next = maps.Clone(g.now)
+	g.holders.Add(d.Channels)
+	return g
+}
+
+func compile(vhosts map[string]spec.VHostSpec) map[string]rabbitmq.VHost {
+	compiled := map[string]rabbitmq.VHost{}
+	for name, s := range vhosts {
+		compiled[name], _ = rabbitmq.NewVHost(name, s) // changing.vhost reports errors
+	}
+	return compiled
+}
+
+func vhostOf(s spec.ChannelSpec) string { return cmp.Or(s.AMQP, &spec.AMQPSpec{}).VHost }
+
+// governed returns the configuration with the effects of its policies, including the unlisted channels that they change.
+func (d declared) governed(before applied, c spec.Configuration, prune bool) spec.Configuration {
+	g := d.governor()
+	maps.Copy(g.next, compile(c.VHosts))
+	if prune {
+		for it := range before.owned(d) {
+			if _, listed := c.VHosts[it.Name]; it.Kind == aVHost && c.VHosts != nil && !listed {
+				delete(g.next, it.Name)
+			} else if _, listed := c.Channels[it.Name]; it.Kind == aChannel && c.Channels != nil && !listed {
+				delete(g.holders, it.Name)
+			}
+		}
+	}
+	g.holders.Add(c.Channels)
+	channels := make(map[string]spec.ChannelSpec, len(c.Channels))
+	for name, s := range c.Channels {
+		channels[name] = g.listed(name, s)
+	}
+	for name, s := range d.Channels {
+		vhost := vhostOf(s)
+		if _, listed := channels[name]; listed || vhost == "" || c.VHosts == nil || !g.holders[name].Live {
+			continue
+		}
+		if moved := g.move(name, s, g.now[vhost], g.next[vhost]); moved != s {
+			channels[name] = moved
+		}
+	}
+	c.Channels = channels
+	return c
+}
+
+// listed returns a channel of the file under its policy, which overrides the settings that it changes.
+func (g governor) listed(name string, s spec.ChannelSpec) spec.ChannelSpec {
+	live, exists := g.Channels[name]
+	vhost := cmp.Or(vhostOf(s), vhostOf(live))
+	if vhost == "" {
+		return s
+	}
+	if exists && vhostOf(live) == vhost { // it keeps its attributes
+		s.AMQP = g.move(name, live, g.now[vhost], rabbitmq.VHost{}).AMQP
+	}
+	s = g.move(name, s, rabbitmq.VHost{}, g.next[vhost])
+	if cmp.Or(s.Kind, catalog.Queue) == catalog.Queue && s.Policy.DeadLetterTo == nil && g.holders[s.AMQP.Fallback].Live {
+		s.Policy.DeadLetterTo = &s.AMQP.Fallback
+	}
+	return s
+}
+
+// move changes the settings of a channel that differ between two sets of policies, and keeps the others.
+func (g governor) move(name string, s spec.ChannelSpec, from, to rabbitmq.VHost) spec.ChannelSpec {
+	d := rabbitmq.DeclarationOf(s.AMQP.VHost, name, s)
+	d.Exclusive = g.Exclusive[name]
+	was, is := from.Translate(d), to.Translate(d)
+	if was.Policy == "" && is.Policy == "" {
+		return s
+	}
+	defaults := g.complete(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy
+	s.Policy = is.Settings.Or(defaults).Without(was.Settings.Or(defaults)).Or(s.Policy)
+	if was.Fallback == is.Fallback {
+		return s
+	}
+	s.AMQP = new(*s.AMQP)
+	s.AMQP.Fallback, s.Policy.DeadLetterTo = "", nil
+	if is.Fallback.Name != "" {
+		var exists bool
+		if s.AMQP.Fallback, exists = g.holders.Resolve(is.Fallback); exists && !d.Exchange {
+			s.Policy.DeadLetterTo = &s.AMQP.Fallback
+		}
+	}
+	return s
+}
+
+// Export returns a configuration that declares the catalog, except for exclusive queues. With access it has users and
+// virtual hosts, and channels lack what their policies add.
+func Export(c spec.Catalog, access bool) spec.Configuration {
+	all := c.Configuration
+	if !access {
+		all.Users, all.VHosts = nil, nil
+	}
+	g, implied := declared{c}.governor(), map[string]string{} // alternate exchanges of policies
+	all.Channels = maps.Clone(c.Channels)
+	for name, s := range c.Channels {
+		if vhost := vhostOf(s); c.Exclusive[name] {
+			delete(all.Channels, name)
+		} else if len(all.VHosts[vhost].Policies) > 0 {
+			bare := g.move(name, s, g.now[vhost], rabbitmq.VHost{})
+			bare.Policy = bare.Policy.Without(g.complete(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy)
+			if all.Channels[name] = bare; bare.AMQP.Fallback != s.AMQP.Fallback {
+				implied[name] = s.AMQP.Fallback
+			}
+		}
+		if s := all.Channels[name]; s.Policy.DeadLetterTo != nil && c.Exclusive[*s.Policy.DeadLetterTo] {
+			s.Policy.DeadLetterTo = nil
+			all.Channels[name] = s
+		}
+	}
+	all.Links = slices.DeleteFunc(slices.Clone(c.Links), func(l spec.LinkSpec) bool {
+		return c.Exclusive[l.Source] || c.Exclusive[l.Target] || l.Match.Type == catalog.MatchUnmatched && implied[l.Source] == l.Target
+	})
+	return all
+}
+
+func (c *changing) vhost(ctx context.Context, action string, change *spec.Change) error {
+	command := catalog.DeleteVHost(change.Name)
+	if s := c.to.VHosts[change.Name]; action != spec.ActionDelete {
+		if _, err := rabbitmq.NewVHost(change.Name, s); err != nil {
+			return err
+		}
+		command = catalog.DeclareVHost(change.Name, s)
+	}
+	_, err := c.Change(ctx, c.actor, command)
+	return err
+}
+
+// attributes gives an existing channel its virtual host or its new fallback.
+func (c *changing) attributes(ctx context.Context, name string) error {
+	s := c.to.Channels[name]
+	live, exists := c.now.Channels[name]
+	if !exists || vhostOf(s) == "" || vhostOf(s) == vhostOf(live) && s.AMQP.Fallback == live.AMQP.Fallback {
+		return nil
+	}
+	channel, err := ChannelSpec(name, s)
+	if err == nil {
+		_, err = c.Change(ctx, c.actor, catalog.AlterAMQP(name, channel.AMQP))
+	}
+	return err
+}
+
+// Amend applies the partial configuration that edit derives from the catalog, in one transaction. It counts as a change by
+// hand, not as an applied file. Of the request it uses Reader, Actor and Force.
+func Amend(ctx context.Context, d catalog.Declarations, how Request, edit func(spec.Configuration) (spec.Configuration, error)) error {
+	return catalog.Together(ctx, d, func(tx pgx.Tx, d catalog.Declarations) error {
+		stored, err := how.Reader.CatalogTx(ctx, tx)
+		if err != nil {
+			return err
+		}
+		to, err := edit(stored.Configuration)
+		if err != nil {
+			return err
+		}
+		now := declared{stored}
+		changes, wanted := now.plan(applied{}, to, false)
+		if err := now.changing(d, wanted, how).carryOut(ctx, changes); err != nil {
+			return err
+		}
+		return refusalOf(changes)
+	})
+}

@@ -1,0 +1,58 @@
+package usage
+
+import (
+	"context"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/core"
+	"leat/commands/rabbitmq"
+	"leat/eventstore"
+)
+
+// A name is held by its channel, or else by a channel that waits for it as a fallback, or else by a deleted one.
+const holdersSQL = `-- commands.holders
+select n.name, h.id, h.kind, case when h.kind = 'exchange' then h.mode else '' end, h.amqp, coalesce(h.amqp ->> 'vhost', ''),
+    coalesce(h.id > 0 and h.amqp ->> 'owner' <> $2 and leat_core.broker_is_dead(h.amqp ->> 'owner'), false)
+from unnest($1::text[]) n (name)
+cross join lateral (
+    select c.id, c.kind, c.mode, c.amqp
+    from leat.channels c
+    where c.name = n.name and c.deleted_at is null
+    union all
+    select 0, case when n.name like '%.exchange' and not c.amqp @> '{"arguments": {"x-dead-letter-exchange": ""}}' then 'exchange' else 'queue' end,
+        '', c.amqp
+    from leat.channels c
+    where c.amqp ->> 'fallback' = n.name and c.deleted_at is null and c.amqp ? 'vhost'
+    union all
+    select 0, c.kind, '', c.amqp
+    from leat.channels c
+    where c.name = n.name and c.amqp ? 'vhost'
+    limit 1
+) h`
+
+// Resolve looks up the channel of an AMQP queue or exchange. If the error is channel_not_found, the result has only
+// the name that a declaration has to use.
+func (b *Broker) Resolve(ctx context.Context, at rabbitmq.Address) (Declared, error) {
+	names := slices.DeleteFunc(at.Candidates(), func(name string) bool { return !eventstore.IsName(name) })
+	rows, err := b.env.Pool.Query(ctx, holdersSQL, names, b.env.Notifier.Broker())
+	if err != nil {
+		return Declared{}, eventstore.FromPg(err)
+	}
+	holders := rabbitmq.Holders{}
+	list, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (d Declared, err error) {
+		var vhost string
+		err = row.Scan(&d.Name, &d.ID, &d.Kind, &d.Type, &d.AMQP, &vhost, &d.Orphan)
+		holders[d.Name] = rabbitmq.Holder{VHost: vhost, Exchange: d.Kind == "exchange", Live: d.ID != 0}
+		return d, err
+	})
+	if err != nil {
+		return Declared{}, eventstore.FromPg(err)
+	}
+	name, exists := holders.Resolve(at)
+	if !exists {
+		return Declared{Name: name}, core.ChannelNotFound(name)
+	}
+	return list[slices.IndexFunc(list, func(d Declared) bool { return d.Name == name })], nil
+}

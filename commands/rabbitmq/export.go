@@ -1,0 +1,53 @@
+package rabbitmq
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"strings"
+
+	"leat/commands/internal/catalog"
+	"leat/eventstore/spec"
+)
+
+// DeclarationOf returns the declaration of a channel in a virtual host.
+func DeclarationOf(vhost, channel string, c spec.ChannelSpec) Declaration {
+	a := cmp.Or(c.AMQP, &spec.AMQPSpec{})
+	d := Declaration{Address: AddressOf(vhost, channel, c.Kind == catalog.Exchange), Arguments: map[string]any{}, AutoDelete: a.AutoDelete}
+	maps.Copy(d.Arguments, ParseArguments(a.Arguments))
+	if c.Kind == catalog.Stream {
+		d.Arguments[queueTypeKey] = stream
+	}
+	return d
+}
+
+// ResourceOf describes a channel as a queue or an exchange.
+func ResourceOf(vhost, channel string, c spec.ChannelSpec) Resource {
+	a, d := cmp.Or(c.AMQP, &spec.AMQPSpec{}), DeclarationOf(vhost, channel, c)
+	r := Resource{Name: d.Name, VHost: vhost, Type: c.Type, Durable: cmp.Or(a.Durable, new(true)), Internal: a.Internal, AutoDelete: a.AutoDelete}
+	r.Arguments, _ = json.Marshal(d.Arguments) // they were read from JSON
+	if !d.Exchange {
+		r.Type = QueueType(d.Arguments)
+	} else if d.Arguments[delayedKey] != nil {
+		r.Type = delayedType
+	}
+	return r
+}
+
+// BindingOf describes a link as a binding, if it is one.
+func BindingOf(l spec.LinkSpec, from, to Address) (b Binding, ok bool) {
+	b = Binding{
+		Source: from.Name, VHost: from.VHost, Destination: to.Name, DestinationType: to.noun(),
+		RoutingKey: *cmp.Or(l.Match.Pattern, new("")), Arguments: map[string]json.RawMessage{},
+	}
+	if len(l.Match.Headers) > 0 && json.Unmarshal(l.Match.Headers, &b.Arguments) == nil && b.Arguments != nil {
+		withX := ""
+		for name := range b.Arguments {
+			if strings.HasPrefix(name, "x-") {
+				withX = "-with-x"
+			}
+		}
+		b.Arguments["x-match"], _ = json.Marshal(cmp.Or(l.Match.Mode, catalog.AllHeaders) + withX) // a string always has a JSON form
+	}
+	return b, from.Exchange && from.VHost == to.VHost && l.Match.Type != catalog.MatchUnmatched && (l.Enabled == nil || *l.Enabled)
+}

@@ -1,0 +1,250 @@
+package rabbitmq
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"leat/commands/internal/catalog"
+	"leat/eventstore"
+	"leat/eventstore/spec"
+)
+
+// file has the definitions, and the sections that an import only reports.
+type file struct {
+	Definitions
+	TopicPermissions []struct{ User, VHost, Exchange, Write, Read string } `json:"topic_permissions"`
+	Parameters       []struct{ Component, Name string }                    `json:"parameters"`
+	GlobalParameters []struct{ Name string }                               `json:"global_parameters"`
+}
+
+type converter struct {
+	file
+	into    string // virtual host that replaces those of the file, or ""
+	current spec.Configuration
+	made    spec.Configuration
+	holders Holders
+	links   map[string]bool
+	notes   map[string][]string
+}
+
+// Convert returns a configuration, and notes on everything that it leaves out or changes.
+func Convert(data []byte) (spec.Configuration, []string, error) {
+	made, notes, err := Import(data, "", spec.Configuration{})
+	if made.Channels != nil && !slices.ContainsFunc(slices.Collect(maps.Values(made.VHosts)), func(v spec.VHostSpec) bool {
+		return v.DefaultQueueType != "" || len(v.Permissions)+len(v.Policies) > 0
+	}) {
+		made.VHosts = nil // the section would only make the file need an administrator
+	}
+	return made, notes, err
+}
+
+// Import returns what definitions add to the current configuration. Existing channels keep their settings, and existing
+// users their roles. With a vhost, all goes into that virtual host, except users and permissions.
+func Import(data []byte, vhost string, current spec.Configuration) (spec.Configuration, []string, error) {
+	c := converter{into: vhost, current: current, holders: Holders{}, links: map[string]bool{}, notes: map[string][]string{}}
+	if err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\uFEFF")), &c.file); err != nil {
+		return c.made, nil, fmt.Errorf("read the definitions: %w", err)
+	}
+	if c.Queues == nil && c.Exchanges == nil && c.Bindings == nil && c.Policies == nil && c.VHosts == nil && c.Users == nil && c.Permissions == nil {
+		return c.made, nil, errors.New("read the definitions: there are no queues, exchanges, bindings, policies, virtual hosts, users or permissions")
+	}
+	c.made.Channels, c.made.VHosts = map[string]spec.ChannelSpec{}, map[string]spec.VHostSpec{}
+	c.holders.Add(current.Channels)
+	for _, l := range current.Links {
+		c.links[l.Name()] = true
+	}
+	if vhost == "" {
+		c.vhosts()
+		c.users()
+	}
+	c.policies()
+	for _, e := range c.Exchanges {
+		c.exchange(e)
+	}
+	for _, q := range c.Queues {
+		c.queue(q)
+	}
+	for _, b := range c.Bindings {
+		c.link(b)
+	}
+	c.fallbacks()
+	for _, p := range c.Parameters {
+		c.note(p.Component+" has no equivalent", "parameter "+p.Name)
+	}
+	for _, p := range c.GlobalParameters {
+		c.note("has no equivalent", "global parameter "+p.Name)
+	}
+	if len(c.made.Channels) == 0 && c.Queues == nil && c.Exchanges == nil {
+		c.made.Channels = nil // or applying with prune would delete channels
+	}
+	return c.made, c.told(), nil
+}
+
+// note says what gets lost, or has another form in Leat.
+func (c *converter) note(text, about string) { c.notes[text] = append(c.notes[text], about) }
+
+// told returns one line for each note, with everything that it is about.
+func (c *converter) told() (lines []string) {
+	for _, text := range slices.Sorted(maps.Keys(c.notes)) {
+		lines = append(lines, strings.Join(slices.Compact(c.notes[text]), ", ")+": "+text)
+	}
+	return lines
+}
+
+func (c *converter) address(vhost, name string, exchange bool) Address {
+	return Address{cmp.Or(c.into, vhost, "/"), name, exchange}
+}
+
+// label names something in notes.
+func label(noun, name, vhost string) string {
+	if Prefix(vhost) == "" {
+		return noun + " " + name
+	}
+	return noun + " " + name + " in " + vhost
+}
+
+func (a Address) label() string { return label(a.noun(), a.Name, a.VHost) }
+
+// ExchangeType returns the type by which an exchange routes, or "" if Leat has no such type.
+func ExchangeType(declared string, arguments map[string]any) string {
+	if declared == delayedType {
+		declared, _ = arguments[delayedKey].(string)
+	}
+	if !slices.Contains([]string{catalog.Direct, catalog.Fanout, catalog.Topic, catalog.Headers}, declared) {
+		return ""
+	}
+	return declared
+}
+
+const delayedType = "x-delayed-message"
+
+func (c *converter) exchange(e Resource) {
+	at, arguments := c.address(e.VHost, e.Name, true), ParseArguments(e.Arguments)
+	of := ExchangeType(e.Type, arguments)
+	if of == "" {
+		c.note("type "+e.Type+" has no equivalent, and neither have its bindings", at.label())
+		return
+	}
+	if of == e.Type {
+		delete(arguments, delayedKey)
+	}
+	if e.Type = of; e.Name != "" {
+		c.channel(at, e, arguments)
+	}
+}
+
+func (c *converter) queue(q Resource) {
+	at, arguments := c.address(q.VHost, q.Name, false), map[string]any{}
+	maps.Copy(arguments, ParseArguments(q.Arguments))
+	if _, known := queueTypes[q.Type]; !known {
+		q.Type = ""
+	}
+	if !q.AutoDelete && (q.Durable == nil || *q.Durable) {
+		q.Type = cmp.Or(q.Type, c.vhost(at.VHost).DefaultQueueType)
+	}
+	if arguments[queueTypeKey] == nil && cmp.Or(q.Type, classic) != classic {
+		arguments[queueTypeKey] = q.Type
+	}
+	s := settings{arguments: maps.Clone(arguments)}
+	s.queue(at.VHost)
+	for _, invalid := range s.invalid {
+		c.note(invalid.Name+" was left out: "+invalid.Rule, at.label())
+	}
+	for name := range s.arguments {
+		if name = strings.TrimPrefix(name, "x-"); !slices.Contains(ignored, name) {
+			c.note(name+" has no equivalent", at.label())
+		}
+	}
+	q.Type = ""
+	c.channel(at, q, arguments)
+}
+
+// channel adds a channel without the effects of policies, which are added when the configuration is applied.
+func (c *converter) channel(at Address, r Resource, arguments map[string]any) {
+	name, exists := c.holders.Resolve(at)
+	switch {
+	case exists && c.holders[name].VHost != "":
+		return
+	case !eventstore.IsName(name) || !eventstore.IsName(at.VHost):
+		c.note("was left out, because a channel cannot have this name", fmt.Sprintf("%s %q", at.noun(), name))
+		return
+	case name == at.Qualified():
+		c.note("is the channel "+name+", because its usual name is taken", at.label())
+	}
+	t := VHost{}.Translate(Declaration{Address: at, Arguments: arguments, AutoDelete: r.AutoDelete})
+	made := spec.ChannelSpec{Kind: t.Kind, Type: r.Type, Policy: t.Settings}
+	if exists {
+		made = c.current.Channels[name]
+	}
+	made.AMQP = &spec.AMQPSpec{VHost: at.VHost, AutoDelete: r.AutoDelete, Internal: r.Internal}
+	if r.Durable != nil && !*r.Durable {
+		made.AMQP.Durable = r.Durable
+	}
+	if len(arguments) > 0 {
+		made.AMQP.Arguments, _ = json.Marshal(arguments) // they were read from JSON
+	}
+	c.made.Channels[name], c.holders[name] = made, Holder{at.VHost, at.Exchange, true}
+}
+
+// fallbacks names the dead-letter and alternate exchanges, once all channels have their names.
+func (c *converter) fallbacks() {
+	for _, name := range slices.Sorted(maps.Keys(c.made.Channels)) {
+		made := c.made.Channels[name]
+		d := DeclarationOf(made.AMQP.VHost, name, made)
+		to := VHost{}.Translate(d).Fallback
+		fallback, exists := c.holders.Resolve(to)
+		if to.Name == "" || !eventstore.IsName(fallback) {
+			continue
+		}
+		if made.AMQP.Fallback = fallback; !exists {
+			c.holders[fallback] = Holder{VHost: to.VHost, Exchange: to.Exchange}
+			c.note("is connected to "+to.label()+" once a client declares that", d.label())
+		}
+	}
+}
+
+// end returns the channel at one end of a binding. Exports do not list the built-in exchanges.
+func (c *converter) end(at Address) (string, bool) {
+	if _, exists := c.holders.Resolve(at); !exists && at.Exchange && BuiltIn(at.Name) != "" {
+		c.channel(at, Resource{Type: BuiltIn(at.Name)}, nil)
+	}
+	return c.holders.Resolve(at)
+}
+
+func (c *converter) link(b Binding) {
+	if b.Source == "" { // each queue has such a binding to the default exchange
+		return
+	}
+	about := label("binding", b.Source+" -> "+b.Destination, b.VHost)
+	source, hasSource := c.end(c.address(b.VHost, b.Source, true))
+	target, hasTarget := c.end(c.address(b.VHost, b.Destination, b.DestinationType == "exchange"))
+	if !hasSource || !hasTarget {
+		c.note("was left out, because one end is missing", about)
+		return
+	}
+	match, err := Match(cmp.Or(c.made.Channels[source].Type, c.current.Channels[source].Type), b.RoutingKey, b.Arguments)
+	if err != nil {
+		c.note("was left out: "+err.Error(), about)
+		return
+	}
+	match = Keyed(match, c.holders[source].VHost, b.RoutingKey)
+	match.Type, match.Mode = "", strings.TrimPrefix(match.Mode, catalog.AllHeaders) // the defaults
+	if made := (spec.LinkSpec{Source: source, Target: target, Match: match}); !c.links[made.Name()] {
+		c.made.Links, c.links[made.Name()] = append(c.made.Links, made), true
+	}
+}
+
+// Keyed adds the key of a fanout binding to its match. An exchange without a virtual host may have bindings whose keys
+// were never stored, so there all keys share a link.
+func Keyed(m spec.Match, vhost, key string) spec.Match {
+	if m.Type == catalog.MatchAll && vhost != "" && key != "" {
+		m.Pattern = &key
+	}
+	return m
+}

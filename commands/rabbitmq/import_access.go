@@ -1,0 +1,123 @@
+package rabbitmq
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"leat/commands/internal/catalog"
+	"leat/eventstore/spec"
+)
+
+// vhost returns a virtual host of the result, which starts as a copy of the current one.
+func (c *converter) vhost(name string) spec.VHostSpec {
+	if _, ok := c.made.VHosts[name]; !ok {
+		c.made.VHosts[name] = c.current.VHosts[name].Clone()
+	}
+	return c.made.VHosts[name]
+}
+
+func (c *converter) vhosts() {
+	for _, v := range c.VHosts {
+		made := c.vhost(v.Name)
+		switch kind := cmp.Or(v.Metadata.DefaultQueueType, v.DefaultQueueType); kind {
+		case quorum, stream:
+			made.DefaultQueueType = kind
+		case classic:
+			made.DefaultQueueType = ""
+		}
+		c.made.VHosts[v.Name] = made
+		c.limits(v.Limits, "vhost "+v.Name)
+	}
+}
+
+func (c *converter) limits(limits any, about string) {
+	object, _ := limits.(map[string]any)
+	if list, _ := limits.([]any); len(object)+len(list) > 0 {
+		c.note("limits have no equivalent", about)
+	}
+}
+
+func (c *converter) policies() {
+	for _, p := range c.Policies {
+		about, definition := label("policy", p.Name, p.VHost), ParseArguments(p.Definition)
+		if definition["overflow"] == "reject-publish-dlx" { // without the key, a full queue would drop messages
+			definition["overflow"] = "reject-publish"
+			c.note("rejects messages when a queue is full, without dead-lettering them", about)
+		}
+		for _, key := range slices.Backward(slices.Sorted(maps.Keys(definition))) { // the dead-letter exchange depends on its key
+			if rule := brokenRule(key, definition); rule != "" {
+				c.note(key+" was left out: "+rule, about)
+				delete(definition, key)
+			}
+		}
+		made := spec.VHostPolicy{Pattern: p.Pattern, ApplyTo: p.ApplyTo, Priority: p.Priority}
+		made.Definition, _ = json.Marshal(definition) // it was read from JSON
+		if _, invalid := newPolicy(p.Name, made); invalid != nil {
+			c.note("was left out: "+invalid.Error(), about)
+		} else {
+			c.vhost(cmp.Or(c.into, p.VHost, "/")).Policies[p.Name] = made
+		}
+	}
+}
+
+func (c *converter) users() {
+	users := map[string]spec.UserSettings{}
+	for _, u := range c.Users {
+		if _, exists := c.current.Users[u.Name]; exists {
+			continue
+		}
+		about := "user " + u.Name
+		users[u.Name], c.made.Users = spec.UserSettings{}, users
+		for tag := range strings.FieldsFuncSeq(fmt.Sprint(u.Tags), func(r rune) bool { return strings.ContainsRune("[], ", r) }) {
+			if tag == "administrator" { // who can give itself any permission in RabbitMQ too
+				users[u.Name] = spec.UserSettings{Role: catalog.RoleAdmin}
+				c.note("is an administrator, with all rights in all virtual hosts", about)
+			} else if u.Tags != nil && tag != "management" {
+				c.note("the tag "+tag+" was left out", about)
+			}
+		}
+		c.note("passwords are left out: make a token with leat token create", about)
+		c.limits(u.Limits, about)
+	}
+	for _, p := range c.Permissions {
+		_, listed := users[p.User]
+		if _, exists := c.current.Users[p.User]; listed || exists {
+			c.permission(p)
+		} else {
+			c.note("was left out, because the user is missing", label("permission of", p.User, p.VHost))
+		}
+	}
+}
+
+func (c *converter) permission(p PermissionDefinition) {
+	about, patterns := label("permission of", p.User, p.VHost), []string{p.Configure, p.Write, p.Read}
+	for op := range patterns {
+		patterns[op] = c.withoutTopics(p, Operation(op), patterns[op], about)
+		if _, err := Compile(patterns[op]); err != nil {
+			c.note(Operation(op).String()+" was left out: "+err.Error(), about)
+			patterns[op] = ""
+		}
+	}
+	c.vhost(cmp.Or(p.VHost, "/")).Permissions[p.User] = spec.VHostPermission{Configure: patterns[Configure], Write: patterns[Write], Read: patterns[Read]}
+}
+
+// withoutTopics excludes the exchanges on which a topic permission restricts the user: ignoring it would widen the right.
+func (c *converter) withoutTopics(p PermissionDefinition, op Operation, pattern, about string) string {
+	var excluded []string
+	for _, t := range c.TopicPermissions {
+		keys := []string{".*", t.Write, t.Read}[op]
+		if t.User == p.User && t.VHost == p.VHost && pattern != "" && !slices.Contains([]string{".*", "^.*", "^.*$"}, keys) {
+			excluded = append(excluded, regexp.QuoteMeta(t.Exchange))
+			c.note(op.String()+" excludes "+t.Exchange+", because topic permissions have no equivalent", about)
+		}
+	}
+	if excluded == nil {
+		return pattern
+	}
+	return "^(?!(?:" + strings.Join(excluded, "|") + ")$).*?(?:" + pattern + ")"
+}

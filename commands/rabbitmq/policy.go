@@ -1,0 +1,117 @@
+package rabbitmq
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+
+	"leat/commands/internal/check"
+	"leat/eventstore/spec"
+)
+
+// policyKeys are the keys of a definition that have an effect.
+var policyKeys = strings.Fields(`alternate-exchange dead-letter-exchange dead-letter-routing-key delivery-limit expires
+	max-age max-length max-length-bytes message-ttl overflow`)
+
+// ignored are arguments and policy keys about how RabbitMQ stores and replicates a queue.
+var ignored = strings.Fields(`queue-mode queue-version queue-master-locator queue-leader-locator quorum-initial-group-size
+	quorum-target-group-size target-group-size initial-cluster-size stream-max-segment-size-bytes stream-filter-size-bytes
+	max-in-memory-length max-in-memory-bytes ha-mode ha-params ha-sync-mode ha-sync-batch-size ha-promote-on-shutdown
+	ha-promote-on-failure dead-letter-strategy`)
+
+type policy struct {
+	name, applyTo string
+	priority      int
+	matches       Pattern
+	definition    map[string]any
+}
+
+func newPolicy(name string, s spec.VHostPolicy) (p policy, invalid *ArgumentError) {
+	matches, err := Compile(s.Pattern)
+	p = policy{name, cmp.Or(s.ApplyTo, "all"), s.Priority, matches, ParseArguments(s.Definition)}
+	switch {
+	case err != nil:
+		return p, &ArgumentError{"pattern", err.Error()}
+	case !slices.Contains([]string{"all", "queues", "classic_queues", "quorum_queues", "streams", "exchanges"}, p.applyTo):
+		return p, &ArgumentError{"applyTo", "must be all, queues, classic_queues, quorum_queues, streams or exchanges"}
+	case p.definition == nil || len(s.Definition) > check.MaxHeaders || check.Headers(s.Definition) != nil:
+		return p, &ArgumentError{"definition", "must be an object of policy keys"}
+	}
+	for _, key := range slices.Sorted(maps.Keys(p.definition)) {
+		if rule := brokenRule(key, p.definition); rule != "" {
+			return p, &ArgumentError{"definition." + key, rule}
+		}
+	}
+	return p, nil
+}
+
+// brokenRule says what is wrong with an entry of a definition, or returns "".
+func brokenRule(key string, definition map[string]any) string {
+	value := definition[key]
+	arguments := map[string]any{"x-dead-letter-exchange": "x", "x-dead-letter-routing-key": "k"} // each may need the other
+	switch {
+	case slices.Contains(ignored, key):
+		return ""
+	case !slices.Contains(policyKeys, key):
+		return "is not supported"
+	case strings.HasPrefix(key, "max-length") && value == int64(0), key == "overflow" && value == "reject-publish-dlx",
+		key == "dead-letter-routing-key" && value == "", key == "dead-letter-exchange" && value == "" && definition["dead-letter-routing-key"] == nil:
+		return "can have this value only as a queue argument" // no channel setting expresses it
+	case key == "max-age":
+		arguments[queueTypeKey] = stream
+	case key == alternateKey:
+		key = "dead-letter-exchange" // it has the same rule
+	}
+	arguments["x-"+key] = value
+	if _, _, invalid := Queue("/", arguments); invalid != nil {
+		return invalid.Rule
+	}
+	return ""
+}
+
+// ParseArguments reads a JSON object, with int64 for whole numbers. It returns nil for other text.
+func ParseArguments(text json.RawMessage) (arguments map[string]any) {
+	if json.Unmarshal(text, &arguments) != nil {
+		return nil
+	}
+	for name, value := range arguments {
+		if n, ok := value.(float64); ok && n == float64(int64(n)) {
+			arguments[name] = int64(n)
+		}
+	}
+	return arguments
+}
+
+// policyOf returns the policy that applies, or the zero value. As in RabbitMQ, a policy does not match a queue whose
+// type rejects one of its keys.
+func (v VHost) policyOf(at Address, kind string) policy {
+	classes, rejected := []string{"all", "queues", queueTypes[kind].class}, queueTypes[kind].rejected
+	if at.Exchange {
+		classes, rejected = []string{"all", "exchanges"}, nil
+	}
+	for _, p := range v.policies {
+		unfit := slices.ContainsFunc(rejected, func(key string) bool { return p.definition[key] != nil })
+		if slices.Contains(classes, p.applyTo) && !unfit && p.matches(at.Name) {
+			return p
+		}
+	}
+	return policy{}
+}
+
+// merge returns the arguments of a queue under the policy. The policy wins in streams, and for the overflow of quorum
+// queues. Elsewhere the lower of two numbers wins, and otherwise the argument.
+func (p policy) merge(arguments map[string]any, kind string) map[string]any {
+	merged := map[string]any{}
+	maps.Copy(merged, arguments)
+	for key, value := range p.definition {
+		own, isNumber := merged["x-"+key].(int64)
+		limit, _ := value.(int64)
+		lower := isNumber && uint64(limit) < uint64(own) // negative is unlimited
+		if value != nil && (merged["x-"+key] == nil || lower || kind == stream || kind == quorum && key == "overflow") {
+			merged["x-"+key] = value
+		}
+	}
+	return merged
+}

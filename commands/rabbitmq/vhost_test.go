@@ -1,0 +1,67 @@
+package rabbitmq_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+
+	"leat/commands/rabbitmq"
+	"leat/eventstore/spec"
+)
+
+func TestAddressesNeverCollide(t *testing.T) {
+	t.Parallel()
+	words := rapid.SliceOfN(rapid.SampledFrom([]string{"a", "exchange", "@queue", "@exchange", "@queue:a"}), 1, 3)
+	vhosts := rapid.SampledFrom([]string{"/", "a", "a.a", "a.@queue"})
+	rapid.Check(t, func(t *rapid.T) {
+		holders, channels := rabbitmq.Holders{}, map[rabbitmq.Address]string{}
+		for range 200 {
+			at := rabbitmq.Address{VHost: vhosts.Draw(t, "vhost"), Name: strings.Join(words.Draw(t, "name"), "."), Exchange: rapid.Bool().Draw(t, "exchange")}
+			name, exists := holders.Resolve(at)
+			require.Equal(t, channels[at] != "", exists)
+			require.Equal(t, exists, holders[name].Live, name)
+			require.Equal(t, at, rabbitmq.AddressOf(at.VHost, name, at.Exchange))
+			channels[at], holders[name] = name, rabbitmq.Holder{VHost: at.VHost, Exchange: at.Exchange, Live: true}
+		}
+	})
+}
+
+func TestPolicyPrecedence(t *testing.T) {
+	t.Parallel()
+	v, err := rabbitmq.NewVHost("/", spec.VHostSpec{Policies: map[string]spec.VHostPolicy{
+		"all":   {Pattern: `^(?!amq\.)`, Definition: []byte(`{"max-length-bytes": 5}`)},
+		"top":   {Pattern: "^top", Priority: 1, Definition: []byte(`{"dead-letter-exchange": "dlx", "overflow": "reject-publish"}`)},
+		"limit": {Pattern: "^limit", Priority: 1, Definition: []byte(`{"delivery-limit": 1}`)},
+	}})
+	require.NoError(t, err)
+	queue := func(name, arguments string) rabbitmq.Translation {
+		return v.Translate(rabbitmq.Declaration{Address: rabbitmq.Address{VHost: "/", Name: name}, Arguments: rabbitmq.ParseArguments([]byte(arguments))})
+	}
+	require.Empty(t, queue("amq.gen", `{}`).Policy)
+	require.EqualValues(t, 5, *queue("q", `{"x-max-length-bytes": 9}`).Settings.Limit.Bytes)
+	require.EqualValues(t, 2, *queue("q", `{"x-max-length-bytes": 2}`).Settings.Limit.Bytes)
+	require.EqualValues(t, 5, *queue("q", `{"x-max-length-bytes": 2, "x-queue-type": "stream"}`).Settings.Retention.Bytes)
+	require.Nil(t, queue("top", `{}`).Settings.Limit.Bytes)
+	require.Equal(t, "own", queue("top", `{"x-dead-letter-exchange": "own"}`).Fallback.Name)
+	require.Equal(t, "reject", *queue("top", `{"x-overflow": "drop-head", "x-queue-type": "quorum"}`).Settings.Limit.Overflow)
+	require.Equal(t, "all", queue("limit", `{}`).Policy)
+	require.Equal(t, 2, *queue("limit", `{"x-queue-type": "quorum", "x-delivery-limit": -1}`).Settings.MaxDeliveries)
+}
+
+func TestImportNeverWidensRights(t *testing.T) {
+	t.Parallel()
+	made, notes, err := rabbitmq.Convert([]byte(`{"users": [{"name": "u"}],
+		"permissions": [{"user": "u", "vhost": "/", "configure": "(", "write": "^a|b", "read": ""}],
+		"topic_permissions": [{"user": "u", "vhost": "/", "exchange": "amq.topic", "write": "^mine", "read": ""}]}`))
+	require.NoError(t, err)
+	require.Len(t, notes, 3)
+	require.Nil(t, made.Channels, "pruning keeps them")
+	v, err := rabbitmq.NewVHost("/", made.VHosts["/"])
+	require.NoError(t, err)
+	for name, want := range map[string]bool{"a": true, "xb": true, "xa": false, "amq.topic": false} {
+		require.Equal(t, want, v.Permits("u", rabbitmq.Write, name), name)
+		require.False(t, v.Permits("u", rabbitmq.Read, name) || v.Permits("u", rabbitmq.Configure, name), name)
+	}
+}

@@ -1,0 +1,55 @@
+-- Decides changes of AMQP virtual hosts. The caller alters the channels that a changed policy affects,
+-- in the same transaction.
+
+create function leat_core.declare_vhost(vhost leat.vhosts, actor text) returns void
+language sql set search_path = '' as $$
+    select leat_core.find_user(u.name) from jsonb_object_keys(vhost.permissions) u (name);
+    select leat_core.record_catalog('vhost.declared', null, actor, jsonb_build_object('vhost', vhost.name,
+        'default_queue_type', vhost.default_queue_type, 'permissions', vhost.permissions, 'policies', vhost.policies));
+$$;
+
+-- Removes the permissions of a user, so that a later user of this name does not inherit them.
+create function leat_core.leave_vhosts(user_name text, actor text) returns void
+language plpgsql set search_path = '' as $$
+declare
+    vhost leat.vhosts;
+begin
+    for vhost in select * from leat.vhosts v where v.permissions ? user_name order by v.name loop
+        vhost.permissions := vhost.permissions - user_name;
+        perform leat_core.declare_vhost(vhost, actor);
+    end loop;
+end
+$$;
+
+-- Fails if a declaration was translated with outdated policies. An undeclared virtual host has revision 0.
+create function leat_core.require_vhost(vhost text, expected bigint) returns void
+language plpgsql set search_path = '' as $$
+begin
+    perform leat_core.lock_topology();
+    if expected <> coalesce((select v.revision from leat.vhosts v where v.name = vhost), 0) then
+        raise exception 'Virtual host % has changed.', to_json(vhost) using errcode = 'serialization_failure';
+    end if;
+end
+$$;
+
+-- Merges attributes into those of a channel, and connects it to its new fallback.
+create function leat_core.alter_amqp(name text, attributes jsonb, actor text) returns void
+language plpgsql set search_path = '' as $$
+declare
+    channel leat.channels;
+begin
+    perform leat_core.lock_topology();
+    channel := leat_core.hold_channel(name, '{}', false, actor);
+    if channel.amqp ->> 'vhost' <> attributes ->> 'vhost' then
+        raise exception 'Channel % belongs to virtual host %.', name, channel.amqp -> 'vhost' using errcode = 'LE004', column = 'amqp.vhost';
+    end if;
+    perform leat_core.change_link('link.deleted', l.id, '{}', actor)
+    from leat.links l
+    join leat.channels t on t.id = l.target_id
+    where l.source_id = channel.id and l.match = 'unmatched'
+      and t.name = channel.amqp ->> 'fallback' and t.name is distinct from attributes ->> 'fallback';
+    channel.amqp := (coalesce(channel.amqp, '{}') - 'fallback') || attributes;
+    perform leat_core.record_catalog('channel.altered', channel.id, actor, leat_core.channel_data(channel));
+    perform leat_core.connect_fallbacks(channel, actor);
+end
+$$;

@@ -1,0 +1,55 @@
+package spec
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+)
+
+// VHostSpec declares an AMQP virtual host.
+type VHostSpec struct {
+	DefaultQueueType string                     `json:"defaultQueueType,omitempty" enum:"classic,quorum,stream" doc:"x-queue-type of durable queues that clients declare without one; default classic"`
+	Permissions      map[string]VHostPermission `json:"permissions,omitempty" doc:"what users may do over AMQP, by user, besides their other rights"`
+	Policies         map[string]VHostPolicy     `json:"policies,omitempty" doc:"RabbitMQ policies by name"`
+}
+
+// VHostPermission has RabbitMQ's regular expressions for names of queues and exchanges. An empty one matches nothing.
+type VHostPermission struct {
+	Configure string `json:"configure,omitempty" doc:"regular expression for what the user may declare and delete"`
+	Write     string `json:"write,omitempty" doc:"regular expression for what the user may publish to, and for destinations of bindings"`
+	Read      string `json:"read,omitempty" doc:"regular expression for what the user may consume and purge, and for sources of bindings"`
+}
+
+// VHostPolicy adds arguments to the queues and exchanges whose names match.
+type VHostPolicy struct {
+	Pattern    string          `json:"pattern" doc:"regular expression for names"`
+	ApplyTo    string          `json:"applyTo,omitempty" enum:"all,queues,classic_queues,quorum_queues,streams,exchanges" doc:"default all"`
+	Priority   int             `json:"priority,omitempty" doc:"only the matching policy with the highest priority applies"`
+	Definition json.RawMessage `json:"definition" doc:"a JSON object, such as {\"max-length\": 1000}"`
+}
+
+// Settings returns the settings of the virtual host, with one for each permission and policy.
+func (s VHostSpec) Settings() Settings {
+	all := Settings{}
+	set := func(path string, value any) {
+		text, _ := json.Marshal(value) // it was parsed before
+		all[path] = canonical(text)
+	}
+	set("defaultQueueType", cmp.Or(s.DefaultQueueType, "classic"))
+	for user, p := range s.Permissions {
+		set("permissions."+user, p)
+	}
+	for name, p := range s.Policies {
+		p.ApplyTo = cmp.Or(p.ApplyTo, "all")
+		set("policies."+name, p)
+	}
+	return all
+}
+
+// Clone returns a copy with its own maps, which are not nil.
+func (s VHostSpec) Clone() VHostSpec {
+	c := VHostSpec{s.DefaultQueueType, map[string]VHostPermission{}, map[string]VHostPolicy{}}
+	maps.Copy(c.Permissions, s.Permissions)
+	maps.Copy(c.Policies, s.Policies)
+	return c
+}
