@@ -13,11 +13,11 @@ from leat._message import Handler, dumps, duration, moment
 from leat._publisher import Publisher
 from leat._reader import readers
 from leat._subscription import Subscription
-from leat._transport import Transport
+from leat._versions import EventStore
 from leat.types import Channel, PolicyPatch, Published
 
 
-class AsyncClient(Transport):
+class AsyncClient(EventStore):
     """Calls a broker from one event loop. Use it with `async with`, or close it."""
 
     def __init__(

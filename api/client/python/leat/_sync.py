@@ -68,6 +68,12 @@ class Client:
     publish = waiting(AsyncClient.publish)
     consume = waiting(AsyncClient.consume, reads=True)
     subscribe = waiting(AsyncClient.subscribe, reads=True)
+    load = waiting(AsyncClient.load)
+    append = waiting(AsyncClient.append)
+    update = waiting(AsyncClient.update)
+    transact = waiting(AsyncClient.transact)
+    wait_for_point = waiting(AsyncClient.wait_for_point)
+    fail_point = waiting(AsyncClient.fail_point)
     call = waiting(AsyncClient.call)
 
     def _start(self) -> None:

@@ -672,6 +672,36 @@ class KeyCircuit(TypedDict):
     """halfOpen: the broker tries one message; closing: the circuit closes in a moment, and the dead letters of the key are recovered"""
 
 
+class KeyHead(TypedDict):
+    message: NotRequired[StreamMessage]
+    """absent if retention has removed it"""
+    routingKey: str
+    version: int
+    """number of messages that the key has had"""
+
+
+class KeyHeadPage(TypedDict):
+    keys: list[KeyHead]
+    nextCursor: NotRequired[str]
+    """absent on the last page"""
+
+
+class KeyPage(TypedDict):
+    first: int
+    """lowest version that is kept; above 1 if retention has removed messages"""
+    messages: list[StreamMessage]
+    next: NotRequired[int]
+    """the value of from for the next page; absent on the last page"""
+    version: int
+    """current version of the key; 0 if it has never had a message"""
+
+
+class KeyVersion(TypedDict):
+    routingKey: str
+    version: int
+    """number of messages that the key has had"""
+
+
 class Latencies(TypedDict):
     count: int
     """number of messages; 0: there are no percentiles"""
@@ -840,6 +870,8 @@ class Message(TypedDict):
     """time from now before which the message is not delivered. A stream accepts neither delay, deliverAt, ttl nor expiresAt"""
     deliverAt: NotRequired[str]
     """time before which the message is not delivered; instead of delay"""
+    expectedVersion: NotRequired[int]
+    """versioned streams: the version that the routing key must have before this message, 0 for a new key; otherwise the response is version_conflict"""
     expiresAt: NotRequired[str]
     """time at which the message expires; instead of ttl"""
     headers: NotRequired[Any]
@@ -974,10 +1006,14 @@ class Point(TypedDict):
     """age of the oldest message that is not committed; 0 if there is none"""
     lost: NotRequired[int]
     """number of messages from next on that retention has removed; readers get offset_gone until the point is reset"""
+    maxAttempts: NotRequired[int]
+    """reported failures after which the point gives up on a message"""
     members: list[PointMember]
     """consumers that read with the point now"""
     next: int
     """offset where a subscriber resumes; for a group, the lowest one of its partitions"""
+    parkIn: NotRequired[str]
+    """queue for such messages; absent: the point stops at them"""
     partitions: NotRequired[list[PointPartition]]
     """partitions of a group"""
     paused: NotRequired[str]
@@ -995,10 +1031,22 @@ class PointCommit(TypedDict):
     """offset of the last message that was processed"""
 
 
+class PointFailure(TypedDict):
+    offset: int | None
+    """offset of the message; commit those before it first"""
+    reason: NotRequired[str]
+    """for people; the log keeps its first 1000 characters"""
+
+
 class PointMember(TypedDict):
     broker: str
     """id of the broker that the consumer is connected to, as in the status"""
     member: str
+
+
+class PointOutcome(TypedDict):
+    outcome: Literal["retry", "stopped", "parked"]
+    """retry: attempts are left; stopped: the point is paused at the message; parked: parkIn has a copy, and the point has moved on"""
 
 
 class PointPage(TypedDict):
@@ -1014,7 +1062,11 @@ class PointPartition(TypedDict):
 
 
 class PointPatch(TypedDict):
-    paused: str | None
+    maxAttempts: NotRequired[int]
+    """reported failures after which the point gives up on a message; 5 for a new point"""
+    parkIn: NotRequired[str]
+    """queue that gets a copy of such a message, while the point moves on; \"\": the point stops instead"""
+    paused: NotRequired[str]
     """why the readers get no messages from now on; \"\": they get them again"""
 
 PointSpec = TypedDict(
@@ -1086,6 +1138,8 @@ class Policy(TypedDict):
     retention: NotRequired[Retention]
     """bounds of a stream; the oldest messages that exceed a bound are removed"""
     retry: NotRequired[Retry]
+    versioned: NotRequired[bool]
+    """whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off"""
 
 
 class PolicyPatch(TypedDict):
@@ -1134,6 +1188,8 @@ class PolicyPatch(TypedDict):
     retention: NotRequired[RetentionPatch]
     """bounds of a stream; the oldest messages that exceed a bound are removed"""
     retry: NotRequired[RetryPatch]
+    versioned: NotRequired[bool]
+    """whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off; default false"""
 
 
 class PollRequest(TypedDict):
@@ -1156,6 +1212,8 @@ class PollResult(TypedDict):
 class Problem(TypedDict):
     code: str
     """for programs; codes are never renamed"""
+    current: NotRequired[KeyVersion]
+    """version_conflict: the key and its current version"""
     detail: str
     """one sentence for people"""
     errors: NotRequired[list[ProblemItem]]
@@ -1235,6 +1293,8 @@ class ProjectionResult(TypedDict):
 
 
 class PublishRequest(TypedDict):
+    expectedVersions: NotRequired[dict[str, int]]
+    """versioned streams: versions that up to 1000 routing keys must have before this request"""
     messages: list[Message]
 
 
@@ -1260,6 +1320,8 @@ class Published(TypedDict):
     originMessageId: NotRequired[int]
     routedTo: list[str]
     """channels that got a copy through links"""
+    version: NotRequired[int]
+    """versioned streams: number of the message among those of its routing key, from 1"""
 
 
 class PurgeDeadLettersRequest(TypedDict):
@@ -1811,6 +1873,8 @@ class StreamMessage(TypedDict):
     publishedAt: str
     """for a copy, when the copy was made"""
     routingKey: str
+    version: NotRequired[int]
+    """versioned streams: number of the message among those of its routing key, from 1"""
 
 
 class StreamPage(TypedDict):
@@ -1927,6 +1991,47 @@ class TokenSpec(TypedDict):
     """tells people what the token is for"""
     ttl: NotRequired[str]
     """how long the token is valid; default: for ever"""
+
+
+class Transaction(TypedDict):
+    ack: NotRequired[list[TransactionAck]]
+    commit: NotRequired[list[TransactionCommit]]
+    publish: NotRequired[list[TransactionPublish]]
+
+
+class TransactionAck(TypedDict):
+    queue: str
+    receipts: list[str]
+
+TransactionCommit = TypedDict(
+    "TransactionCommit",
+    {
+        # epoch of the stream; the commit is refused if the stream has another epoch now
+        "epoch": "NotRequired[int]",
+        # first offset that the transaction covers, where the point must be; default: offset
+        "from": "NotRequired[int]",
+        # lease of the message, for a member of a group. The commit moves only this partition, and is refused if another member has the partition now
+        "lease": "NotRequired[str]",
+        # offset of the last message that was processed
+        "offset": "int | None",
+        "point": "str",
+        "stream": "str",
+    },
+)
+
+
+class TransactionPublish(TypedDict):
+    channel: str
+    expectedVersions: NotRequired[dict[str, int]]
+    """versioned streams: versions that up to 1000 routing keys must have before this request"""
+    messages: list[Message]
+
+
+class TransactionResult(TypedDict):
+    duplicate: bool
+    """true: all acks and commits were done before, so nothing was published now"""
+    publish: list[PublishResult]
+    """in the order of the request; empty for a duplicate"""
 
 
 class User(TypedDict):

@@ -1,8 +1,8 @@
 import { type ConsumeOptions, Consumer, type Delivery } from './consumer.js'
 import { Publisher } from './publisher.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
-import { Transport } from './transport.js'
 import { type Published, type Schemas, toBase64 } from './types.js'
+import { EventStore } from './versions.js'
 
 export interface PublishOptions extends Omit<Schemas['Message'], 'payload' | 'payloadBase64' | 'routingKey' | 'headers'> {
   /** The routing key. */
@@ -16,7 +16,7 @@ export interface PublishOptions extends Omit<Schemas['Message'], 'payload' | 'pa
 }
 
 /** Calls a broker. It has nothing to close: it keeps connections only while it consumes or subscribes. */
-export class Client extends Transport {
+export class Client extends EventStore {
   private readonly publishers = new Map<string, Publisher>()
   private readonly id = Array.from(crypto.getRandomValues(new Uint32Array(4)), (n) => n.toString(36)).join('')
   private published = 0

@@ -2,6 +2,7 @@
 import './publish.js'
 import './consume.js'
 import './subscribe.js'
+import './versions.js'
 import './torture.js'
 import './package.js'
 import './access.js'

@@ -1,0 +1,110 @@
+from __future__ import annotations
+
+import asyncio
+import base64
+import inspect
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from leat._errors import Error
+from leat._message import Message, duration, pauses
+from leat._transport import Transport
+from leat.types import Point, Published, Transaction, TransactionResult
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """The messages of a routing key in a versioned stream."""
+
+    version: int
+    """of the key; 0 if it is new"""
+    first: int
+    """the version of the first message; above 1 if retention has removed some"""
+    messages: list[Message]
+
+
+class EventStore(Transport):
+    """Versioned streams, transactions and read models."""
+
+    async def load(self, stream: str, key: str) -> History:
+        """Returns all messages of a key that a versioned stream keeps."""
+        messages: list[Message] = []
+        query = {"routingKey": key, "limit": 1000, "from": 0}
+        while True:
+            page = await self.call("GET", "/v1/streams/{name}/keys/-", name=stream, **query)
+            if page["first"] > query["from"]:  # retention has overtaken the earlier pages
+                messages.clear()
+            messages.extend(map(Message.of, page["messages"]))
+            if "next" not in page:
+                return History(page["version"], page["version"] - len(messages) + 1, messages)
+            query["from"] = page["next"]
+
+    async def append(
+        self,
+        stream: str,
+        key: str,
+        *payloads: Any,
+        expected_version: int,
+        expected_versions: Mapping[str, int] | None = None,
+        headers: Mapping[str, Any] | None = None,
+        dedup_id: str | None = None,
+    ) -> list[Published]:
+        """Stores JSON values or bytes under a key, all or none. Raises version_conflict if the key has moved on.
+
+        :param expected_version: 0 for a new key.
+        :param expected_versions: of other keys that must be unchanged.
+        :param dedup_id: names the call, so that it can be repeated after an uncertain error.
+        """
+        messages: list[dict[str, Any]] = []
+        for n, payload in enumerate(payloads):
+            message = {"routingKey": key, "expectedVersion": expected_version + n, "headers": dict(headers or {})}
+            if dedup_id:
+                message["dedupId"] = f"{dedup_id}/{n}"
+            if isinstance(payload, bytes | bytearray | memoryview):
+                messages.append({**message, "payloadBase64": base64.b64encode(payload).decode()})
+            else:
+                messages.append({**message, "payload": payload})
+        body = {"messages": messages, "expectedVersions": dict(expected_versions or {})}
+        result = await self.call("POST", "/v1/channels/{name}/messages", body, name=stream)
+        return list(result["messages"])
+
+    async def update(
+        self, stream: str, key: str, decide: Callable[[History], Sequence[Any] | Awaitable[Sequence[Any]]]
+    ) -> list[Published]:
+        """Loads a key and appends the payloads that decide returns. After a version conflict it starts over.
+
+        :param decide: an async function, or a plain one, which runs in a thread. It must have no side effects.
+        """
+        backoff = pauses(0.002, 0.2)
+        while True:
+            history = await self.load(stream, key)
+            decided = await asyncio.to_thread(decide, history)
+            payloads = await decided if inspect.isawaitable(decided) else decided
+            if not isinstance(payloads, list | tuple):
+                raise TypeError("decide must return a list of payloads")
+            if not payloads:
+                return []
+            try:
+                return await self.append(stream, key, *payloads, expected_version=history.version)
+            except Error as error:
+                if error.code != "version_conflict":
+                    raise
+            await asyncio.sleep(next(backoff))
+
+    async def transact(self, transaction: Transaction) -> TransactionResult:
+        """Publishes, acks and commits points atomically. With an ack or a commit, the call is idempotent."""
+        result: TransactionResult = await self.call("POST", "/v1/transactions", transaction)
+        return result
+
+    async def wait_for_point(self, stream: str, point: str, offset: int, *, wait: float = 5) -> Point:
+        """Returns when a point has committed an offset. Raises busy after wait seconds, which are at most 30."""
+        path = "/v1/streams/{name}/points/{point}"
+        found: Point = await self.call("GET", path, name=stream, point=point, minOffset=offset, wait=duration(wait))
+        return found
+
+    async def fail_point(self, stream: str, point: str, offset: int, reason: str) -> str:
+        """Reports a failed attempt at the next message of a point. Returns retry, stopped or parked."""
+        body = {"offset": offset, "reason": reason}
+        result = await self.call("POST", "/v1/streams/{name}/points/{point}/fail", body, name=stream, point=point)
+        return str(result["outcome"])
