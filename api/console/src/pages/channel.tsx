@@ -16,6 +16,7 @@ const tabs = {
   },
   stream: {
     live: ['Live', lazy(() => import('./stream_live'))],
+    keys: ['Keys', lazy(() => import('./stream_keys'))],
     points: ['Replication points', lazy(() => import('./stream_points'))],
     try: ['Try it', lazy(() => import('./try'))],
     settings: ['Settings', lazy(() => import('./settings'))],
@@ -49,7 +50,9 @@ export default function ChannelPage({ params }: { params: { name: string } }) {
       {(asOf || channel.error?.status === 404 || channel.data?.kind === 'queue') && <Past of={name} />}
       <Answer of={channel}>
         {(channel) => {
-          const own = Object.entries(tabs[channel.kind]).filter(([tab]) => !asOf || tab !== 'try')
+          const own = Object.entries(tabs[channel.kind]).filter(
+            ([tab]) => (!asOf || tab !== 'try') && (tab !== 'keys' || channel.policy.versioned),
+          )
           const [chosen, [, Tab]] = own.find(([tab]) => tab === query.get('tab')) ?? (own[0] as (typeof own)[number])
           return (
             <>

@@ -1,0 +1,98 @@
+import { Link, useSearchParams } from 'wouter-preact'
+import type { Schemas } from '../api'
+import { moment } from '../format'
+import { useGet } from '../live'
+import { Filter, Filters } from '../ui/filters'
+import { Answer, Section } from '../ui/page'
+import { Beginning } from '../ui/payload'
+import { Pages, Table } from '../ui/table'
+import { KeyName, MessageLink } from '../ui/value'
+
+interface Listing {
+  name: string
+  cursor?: string
+}
+
+/** The routing keys of a versioned stream, or the timeline of one of them. */
+export default function StreamKeys({ channel }: { channel: Schemas['Channel'] }) {
+  const [query] = useSearchParams()
+  const key = query.get('key')
+  const listing = { name: channel.name, cursor: query.get('cursor') ?? undefined }
+  return (
+    <>
+      <Filters label="Show">
+        <Filter name="key" label="Routing key" />
+      </Filters>
+      {key === null ? <Keys {...listing} /> : <Timeline {...listing} routingKey={key} />}
+    </>
+  )
+}
+
+function Keys({ name, cursor }: Listing) {
+  const page = useGet('/v1/streams/{name}/keys', { path: { name }, query: { cursor } }, { every: 10 })
+  return (
+    <Answer of={page}>
+      {({ keys, nextCursor }) => (
+        <>
+          <Table
+            label="Keys"
+            head={['Key', 'Version', 'Last message', 'Published', 'Payload']}
+            empty="The stream has no keys yet."
+          >
+            {keys.map(({ routingKey, version, message }) => (
+              <tr key={routingKey}>
+                <td>
+                  <Link href={`?${new URLSearchParams({ tab: 'keys', key: routingKey })}`}>
+                    <KeyName of={routingKey} />
+                  </Link>
+                </td>
+                <td>{version}</td>
+                {message ? <Cells of={message} /> : <td colSpan={3}>Removed by retention</td>}
+              </tr>
+            ))}
+          </Table>
+          <Pages next={nextCursor} />
+        </>
+      )}
+    </Answer>
+  )
+}
+
+function Timeline({ name, cursor, routingKey }: Listing & { routingKey: string }) {
+  const query = { routingKey, backwards: true, from: Number(cursor) || undefined }
+  const page = useGet('/v1/streams/{name}/keys/{key}', { path: { name, key: '-' }, query }, { every: 5 })
+  return (
+    <Answer of={page}>
+      {({ version, first, messages, next }) => (
+        <Section title={`Timeline up to version ${version}`}>
+          <Table label="Timeline" head={['Version', 'Message', 'Published', 'Payload']} empty="The key has no messages.">
+            {messages.map((message) => (
+              <tr key={message.offset}>
+                <td>{message.version}</td>
+                <Cells of={message} />
+              </tr>
+            ))}
+          </Table>
+          {first > 1 && <p>Retention has removed the versions below {first}.</p>}
+          <Pages next={next?.toString()} />
+        </Section>
+      )}
+    </Answer>
+  )
+}
+
+function Cells({ of }: { of: Schemas['StreamMessage'] }) {
+  return (
+    <>
+      <td>
+        <MessageLink id={of.messageId} />
+      </td>
+      <td>
+        <time dateTime={of.publishedAt}>{moment(of.publishedAt)}</time>
+      </td>
+      <td>
+        <Beginning of={of} />
+      </td>
+    </>
+  )
+}
