@@ -16,7 +16,7 @@ import (
 func archiveCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "archive",
-		Short: "Write the new events of the log to an archive of compressed files",
+		Short: "Append new log events to a compressed archive",
 		Long: "Write the events that the archive does not have yet to compressed files, and write a manifest.json with the\n" +
 			"digests of the files and of the log's chain. The command seals the log first. For each file, the log gets an\n" +
 			"event log.archived. leat log --archive reads the archive. Its files may have both formats:\n\n" +
@@ -26,7 +26,7 @@ func archiveCommand(c *cli) *cobra.Command {
   leat archive --to /backup/leat-tables --format parquet
   leat log --archive /backup/leat --channel orders --since 2026-01-01T00:00:00Z`,
 	}
-	to := cmd.Flags().String("to", "", "folder of the archive")
+	to := cmd.Flags().String("to", "", "archive directory")
 	name := cmd.Flags().String("format", "", "format of the new files: ndjson or parquet (default: the format of the archive's last file, or ndjson in a new archive)")
 	cmd.RunE = c.remote(func(c *call) error {
 		if *to == "" {

@@ -48,7 +48,7 @@ const (
 func benchCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bench",
-		Short: "Put load on a broker and measure it",
+		Short: "Benchmark a broker's throughput and latency",
 		Long: "Put load on a broker with the Go client, by HTTP and WebSockets, and measure throughput and latency.\n" +
 			"Each message has one of 10,000 routing keys, two headers and a dedup id.\n\n" +
 			"It uses the broker at --url. If none is named and none answers, it starts one in this process, with\n" +
@@ -58,10 +58,10 @@ func benchCommand(c *cli) *cobra.Command {
 			"the events of these messages, as it keeps all others.",
 	}
 	cmd.AddCommand(
-		benchWork(c, benchPublish, "Publish into a queue", "The latency is the time from a request to its answer."),
+		benchWork(c, benchPublish, "Publish into a queue", "The latency is the time from a request to its response."),
 		benchWork(c, benchConsume, "Consume messages from a full queue",
 			"It publishes --count messages first, and then measures how fast they are polled and acked.\n"+
-				"The latency is the time from a poll to the answer of its ack; with --push there is none."),
+				"The latency is the time from a poll to the response of its ack; with --push there is none."),
 		benchWork(c, benchBoth, "Publish and consume at the same time",
 			"--workers publish and as many consume. Publishers wait while 1,000 messages, or two requests of each\n"+
 				"publisher, are not consumed. The latency of consumers is the time from the publish to the delivery."),
@@ -69,7 +69,7 @@ func benchCommand(c *cli) *cobra.Command {
 			"Consumers take messages by WebSocket. The time counts from when a message was due to be published,\n"+
 				"so it includes delays of the publisher."),
 		benchWork(c, benchStream, "Publish into a stream that has many subscribers",
-			"Each subscriber gets all messages, and the rate of the consumers counts all of these deliveries.\n"+
+			"Each subscriber gets all messages, and consumer throughput counts all of these deliveries.\n"+
 				"The latency of consumers is the time from the publish to the delivery."),
 	)
 	return cmd
@@ -79,7 +79,7 @@ func benchWork(c *cli, work, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: work, Short: short, Long: short + ".\n\n" + long}
 	config := benchConfig{work: work, batch: 1, push: work == benchLatency}
 	flags := cmd.Flags()
-	flags.IntVarP(&config.workers, "workers", "w", 8, fmt.Sprintf("publishers, or consumers, at once, 1 to %d", benchMaxWorkers))
+	flags.IntVarP(&config.workers, "workers", "w", 8, fmt.Sprintf("concurrent publishers or consumers, 1 to %d", benchMaxWorkers))
 	flags.IntVarP(&config.size, "size", "s", 256, fmt.Sprintf("bytes of a payload, %d to %d", benchMinSize, benchMaxSize))
 	flags.BoolVar(&config.bare, "bare", false, "send only a payload: no routing key, headers or dedup id")
 	if work == benchConsume {

@@ -23,11 +23,11 @@ func channelCommand(c *cli) *cobra.Command {
 func channelListCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list",
-		Short: "List channels, with the number of their messages; without a flag, all of them",
+		Short: "List channels with message counts",
 	}
 	var filter client.ChannelsFilter
 	flags := cmd.Flags()
-	flags.StringVar(&filter.Search, "search", "", "only channels with this text in their name, in any case")
+	flags.StringVar(&filter.Search, "search", "", "only channels whose name contains this text, case-insensitive")
 	flags.StringVar(&filter.Kind, "kind", "", "only channels of this kind: queue, stream or exchange")
 	flags.StringVar(&filter.Sort, "sort", "", "dead: most dead letters first; ready: most ready messages first; oldest: oldest ready message first (default name)")
 	flags.StringVar(&filter.Cursor, "cursor", "", "continue after the previous page")
@@ -62,7 +62,7 @@ func channelListCommand(c *cli) *cobra.Command {
 func channelShowCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "show <channel>",
-		Short: "Show a channel, with its policy and the number of its messages",
+		Short: "Show a channel, with its policy and message counts",
 	}
 	past := addAsOf(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
@@ -79,7 +79,7 @@ func channelShowCommand(c *cli) *cobra.Command {
 func channelDeclareCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "declare <channel>",
-		Short: "Create a channel; if it exists with these settings, nothing changes",
+		Short: "Create a channel (idempotent)",
 	}
 	kind := cmd.Flags().String("kind", "queue", "queue; stream, where every consumer reads all messages in order; or exchange, which stores nothing and copies messages along its links")
 	mode := cmd.Flags().String("mode", "", "mode of a queue: standard (the default), or fifo, which keeps the order of each routing key")

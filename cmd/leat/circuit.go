@@ -13,8 +13,8 @@ import (
 func circuitCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "circuit",
-		Short: "List, open and close the circuits of FIFO queues",
-		Long: "List, open and close the circuits of FIFO queues. When a message dies, the circuit of its routing key\n" +
+		Short: "List, open and close the circuit breakers of FIFO queues",
+		Long: "List, open and close the circuit breakers of FIFO queues. When a message dies, the circuit of its routing key\n" +
 			"opens. Then all other messages of the key go to the dead letters, in order, until the circuit closes.",
 	}
 	cmd.AddCommand(circuitListCommand(c), circuitOpenCommand(c), circuitCloseCommand(c))
@@ -22,7 +22,7 @@ func circuitCommand(c *cli) *cobra.Command {
 }
 
 func circuitListCommand(c *cli) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the circuits that are not closed"}
+	cmd := &cobra.Command{Use: "list", Short: "List circuit breakers that are not closed"}
 	var filter client.CircuitsFilter
 	flags := cmd.Flags()
 	flags.StringVarP(&filter.Channel, "queue", "q", "", "only circuits of this queue")
@@ -63,8 +63,8 @@ func circuitListCommand(c *cli) *cobra.Command {
 func circuitOpenCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "open <queue> <routing-key>",
-		Short: "Open a circuit: all waiting and new messages of the routing key go to the dead letters",
-		Long: "Open a circuit: all waiting and new messages of the routing key go to the dead letters. A circuit that was\n" +
+		Short: "Open a circuit breaker: dead-letter all waiting and new messages of the routing key",
+		Long: "Open a circuit breaker: dead-letter all waiting and new messages of the routing key. A circuit that was\n" +
 			"opened by hand stays open until it is closed by hand.",
 		RunE: c.remote(func(c *call) error {
 			result, err := c.broker.OpenCircuit(c.ctx(), c.args[0], c.args[1])
@@ -82,7 +82,7 @@ func circuitOpenCommand(c *cli) *cobra.Command {
 func circuitCloseCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "close <queue> <routing-key>",
-		Short: "Close a circuit, so that the messages of the routing key are delivered again",
+		Short: "Close a circuit breaker: resume delivery for the routing key",
 	}
 	recoverDead := cmd.Flags().Bool("recover", false, "also recover the dead letters of the key, in order and before newer messages")
 	cmd.RunE = c.remote(func(c *call) error {

@@ -22,11 +22,11 @@ type cli struct {
 func (c *cli) addFlags(cmd *cobra.Command) {
 	flags := cmd.PersistentFlags()
 	flags.StringVar(&c.url, "url", "http://127.0.0.1:8080", "URL of the broker")
-	flags.StringVar(&c.client, "client", userName(), "your name in the log")
+	flags.StringVar(&c.client, "client", userName(), "actor name recorded in the log")
 	flags.StringVar(&c.tokens, "token-file", "", "file with your token, which may be replaced before it expires; "+tokenVariable+" can have the token itself")
 	fromEnvironment(flags, "url", "client", "token-file")
 	c.output = tableOutput
-	flags.VarP(&c.output, "output", "o", "table for people, or json for programs, with the fields of the HTTP API")
+	flags.VarP(&c.output, "output", "o", "output format: table, or json with the fields of the HTTP API")
 }
 
 // userName returns user@host. It returns "" if the system does not know the user. Then the

@@ -37,8 +37,8 @@ func configCommand(c *cli) *cobra.Command {
 func configPlanCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "plan [file]",
-		Short: "Show what apply would change; without a file, what differs from the file that was applied last",
-		Long: "Show what apply would change. Without a file, show what differs from the file that was applied last.\n" +
+		Short: "Show what apply would change; without a file, the drift from the last applied file",
+		Long: "Show what apply would change. Without a file, show the drift from the last applied file.\n" +
 			"The exit code is 0 if there is nothing to change, 3 if there are changes, and 5 if one is impossible.",
 	}
 	options := addConfigFlags(cmd)
@@ -63,7 +63,7 @@ func configPlanCommand(c *cli) *cobra.Command {
 func configApplyCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "apply [file]",
-		Short: "Make all changes that plan shows, or none",
+		Short: "Apply the planned changes atomically",
 		Long: "Make all changes that plan shows, in one transaction. If one is impossible, nothing changes. Without a file,\n" +
 			"undo what was changed since a file was applied.",
 	}
@@ -145,7 +145,7 @@ func valueText(value json.RawMessage) string {
 }
 
 func configExportCommand(c *cli) *cobra.Command {
-	cmd := &cobra.Command{Use: "export", Short: "Print a file that declares everything as it is now, or as it was"}
+	cmd := &cobra.Command{Use: "export", Short: "Export the current or a past configuration"}
 	past := addAsOf(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
 		past.lookAt(c)

@@ -44,13 +44,13 @@ func consumeCommand(c *cli) *cobra.Command {
 	flags.IntVarP(&f.count, "count", "n", 0, "end after this many messages")
 	flags.BoolVar(&f.noAck, "no-ack", false, "only print the messages, and release them at the end")
 	flags.StringVar(&f.command, "exec", "", "run this command for each message")
-	flags.IntVar(&f.Concurrency, "concurrency", 1, "how many commands run at the same time, 1 to 1000")
-	flags.IntVar(&f.Prefetch, "prefetch", 0, "how many messages to hold at the same time, 1 to 1000 (default: twice the concurrency, and at least 20)")
+	flags.IntVar(&f.Concurrency, "concurrency", 1, "number of concurrent commands, 1 to 1000")
+	flags.IntVar(&f.Prefetch, "prefetch", 0, "maximum unacknowledged messages, 1 to 1000 (default: twice the concurrency, and at least 20)")
 	flags.DurationVar(&f.Lease, "lease", 0, "lease of the messages, which is extended (default: the lease of the queue's policy)")
-	flags.BoolVar(&f.Exclusive, "exclusive", false, "keep all other consumers away from the queue")
-	flags.BoolVar(&f.Single, "single", false, "get messages only when all consumers with this flag that came earlier have left")
+	flags.BoolVar(&f.Exclusive, "exclusive", false, "be the queue's exclusive consumer")
+	flags.BoolVar(&f.Single, "single", false, "single active consumer: receive only after all earlier consumers with this flag have left")
 	flags.IntVar(&f.Priority, "priority", 0, "the waiting consumers with the highest priority get messages first")
-	flags.StringArrayVarP(&f.RoutingKeys, "key", "k", nil, "only messages with this routing key; repeat it for more keys")
+	flags.StringArrayVarP(&f.RoutingKeys, "key", "k", nil, "only messages with this routing key (repeatable)")
 	cmd.RunE = c.remote(func(c *call) error {
 		if err := f.check(cmd); err != nil {
 			return err

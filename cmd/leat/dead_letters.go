@@ -14,7 +14,7 @@ import (
 )
 
 func deadLettersCommand(c *cli) *cobra.Command {
-	cmd := &cobra.Command{Use: "dead-letters", Short: "Count, list, recover and remove dead letters"}
+	cmd := &cobra.Command{Use: "dead-letters", Short: "Inspect, redrive and purge dead-letter queues"}
 	cmd.AddCommand(deadLettersCountCommand(c), deadLettersListCommand(c), deadLettersRecoverCommand(c), deadLettersPurgeCommand(c))
 	return cmd
 }
@@ -51,7 +51,7 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 	flags := cmd.Flags()
 	key := flags.StringP("key", "k", "", "only dead letters with this routing key")
 	limit := flags.IntP("limit", "n", 100, "show at most this many groups, 1 to 1000")
-	byKey := flags.Bool("by-key", false, "divide the groups by routing key")
+	byKey := flags.Bool("by-key", false, "also group by routing key")
 	var dead deadFlags
 	dead.add(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
@@ -152,7 +152,7 @@ type choiceFlags struct {
 func addChoiceFlags(cmd *cobra.Command) *choiceFlags {
 	f := &choiceFlags{}
 	flags := cmd.Flags()
-	flags.Var(&f.ids, "id", "id of a dead letter; repeat it for more ids, or separate them by commas")
+	flags.Var(&f.ids, "id", "id of a dead letter (repeatable, comma-separated)")
 	flags.StringVarP(&f.key, "key", "k", "", "only dead letters with this routing key")
 	flags.BoolVar(&f.all, "all", false, "all dead letters of the queue")
 	f.add(cmd)
@@ -195,7 +195,7 @@ const choiceHelp = "\nExit code 5: some of the ids were refused; the command has
 func deadLettersRecoverCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "recover <queue>",
-		Short: "Recover dead letters into their queue, or into another channel",
+		Short: "Recover dead letters to their queue, or redrive them to another channel",
 		Long: "Recover dead letters into their queue, with the same ids and before all newer messages of their\n" +
 			"routing key. With --to, they become new messages of another channel. Dead letters that you select by\n" +
 			"a filter or by --all stay dead letters while the circuit of their key is not closed. If you interrupt\n" +
@@ -206,7 +206,7 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 	}
 	choice := addChoiceFlags(cmd)
 	ttl := cmd.Flags().Duration("ttl", 0, "time from now after which the messages expire (default: what the queue says)")
-	to := cmd.Flags().String("to", "", "recover into this channel instead of the queue")
+	to := cmd.Flags().String("to", "", "redrive to this channel instead of the queue")
 	cmd.RunE = c.remote(func(c *call) error {
 		ids, filter, err := choice.read(cmd)
 		if err != nil {
@@ -246,8 +246,8 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 func deadLettersPurgeCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "purge <queue>",
-		Short: "Remove dead letters from a queue; the log keeps them",
-		Long:  "Remove dead letters from a queue; the log keeps them. The command asks first. Without a terminal it needs --yes." + choiceHelp,
+		Short: "Purge the dead letters of a queue; the log keeps them",
+		Long:  "Purge the dead letters of a queue; the log keeps them. The command asks first. Without a terminal it needs --yes." + choiceHelp,
 	}
 	choice := addChoiceFlags(cmd)
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask before removing them")

@@ -12,9 +12,9 @@ import (
 func doctorCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "doctor",
-		Short: "Examine the database, and tell how to mend what is wrong",
+		Short: "Diagnose database problems and suggest fixes",
 		Long: "Examine a database, its server, and the rights of the role in its URL. There is a line for each check: ok, or what\n" +
-			"is wrong, why it matters, and the SQL or the command that mends it. The exit code is 0 only if nothing is wrong.\n\n" +
+			"is wrong, why it matters, and the SQL or the command that fixes it. The exit code is 0 only if nothing is wrong.\n\n" +
 			"With --database-url, the command needs no broker. A broker also knows its disk and its maintenance tasks.",
 	}
 	c.onViews(cmd, func(ctx context.Context, k keeper, p printer) error {
@@ -47,7 +47,7 @@ func examined(c api.Check) string {
 		text += ": " + plain(c.Detail)
 	}
 	if c.Mend != "" {
-		text += ". Mend it: " + plain(c.Mend)
+		text += ". Fix: " + plain(c.Mend)
 	}
 	return text
 }

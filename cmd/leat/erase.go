@@ -21,8 +21,8 @@ type eraseResult struct {
 func eraseCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "erase",
-		Short: "Erase the payloads and headers of messages for good",
-		Long: "Erase the payloads and headers of messages for good, in all queues and streams. Messages that wait in a queue\n" +
+		Short: "Permanently erase message payloads and headers",
+		Long: "Permanently erase message payloads and headers, in all queues and streams. Messages that wait in a queue\n" +
 			"are removed from it. The log keeps the events of the messages, and names the user that erased them. Routing keys stay.\n" +
 			"The command counts the messages and asks first. Without a terminal it needs --yes. After an error, repeat it.",
 		Example: `  leat erase --key customer-4711 --reason 'request of the customer' --dry-run
@@ -32,14 +32,14 @@ func eraseCommand(c *cli) *cobra.Command {
 	request := api.EraseRequest{}
 	headers := publishFlags{}
 	flags := cmd.Flags()
-	flags.Var((*messageIDs)(&request.MessageIDs), "id", "id of a message, or of a copy of it; repeat it for more ids, or separate them by commas")
+	flags.Var((*messageIDs)(&request.MessageIDs), "id", "id of a message, or of a copy of it (repeatable, comma-separated)")
 	key := flags.StringP("key", "k", "", "only messages with this routing key")
-	flags.VarP(&headers.header, "header", "H", "only messages with this header, as name=value; repeat it for more headers")
+	flags.VarP(&headers.header, "header", "H", "only messages with this header, as name=value (repeatable)")
 	flags.StringVar(&headers.headers, "headers", "", "only messages with these headers, as a JSON object; for values that are not strings")
 	flags.StringVar(&request.Channel, "channel", "", "only messages that were published or copied to this channel (default: all channels)")
 	flags.StringVar(&request.Reason, "reason", "", "why the messages are erased; the log keeps it")
 	flags.BoolVar(&request.DryRun, "dry-run", false, "only count the messages")
-	dir := flags.String("archive", "", "folder of an archive, where the messages are erased, too")
+	dir := flags.String("archive", "", "archive directory in which to erase the messages too")
 	yes := flags.BoolP("yes", "y", false, "do not ask before erasing them")
 	cmd.RunE = c.remote(func(c *call) error {
 		request.RoutingKey = given(cmd, "key", key)

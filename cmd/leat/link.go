@@ -23,7 +23,7 @@ func linkCommand(c *cli) *cobra.Command {
 func linkDeclareCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "declare <source> <target>",
-		Short: "Create a link; if it exists with these settings, nothing changes",
+		Short: "Create a link (idempotent)",
 		Long: "Create a link; if it exists with these settings, nothing changes. The link copies each matching message\n" +
 			"of the source to the target, in the transaction that publishes the message.",
 	}
@@ -97,7 +97,7 @@ func linkShowCommand(c *cli) *cobra.Command {
 }
 
 func linkSwitchCommand(c *cli, on bool) *cobra.Command {
-	cmd := &cobra.Command{Use: "enable <link>", Short: "Let a disabled link copy messages again"}
+	cmd := &cobra.Command{Use: "enable <link>", Short: "Enable a disabled link"}
 	if !on {
 		cmd.Use, cmd.Short = "disable <link>", "Let a link copy no more messages"
 	}

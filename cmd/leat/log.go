@@ -32,7 +32,7 @@ func logCommand(c *cli) *cobra.Command {
 		Use:   "log",
 		Short: "Print the events of the log",
 		Long: "Print the events of the log up to the settled position, as NDJSON: one event in each line, with the\n" +
-			"fields of the HTTP API. With -o table, the lines are for people.\n\n" +
+			"fields of the HTTP API. With -o table, the output is human-readable.\n\n" +
 			"With --follow, the command then prints new events until you interrupt it. If the connection is lost,\n" +
 			"leat says so on stderr and connects again. If reading fails, the error says how to continue.",
 		Example: `  leat log --channel orders --since 1h
@@ -46,7 +46,7 @@ func logCommand(c *cli) *cobra.Command {
 	flags.Var(&f.since, "since", "only events at this time or later, or at most this long ago")
 	flags.Var(&f.until, "until", "only events before this time, or longer ago")
 	flags.StringVar(&f.channel, "channel", "", "only events of this channel, which may be deleted")
-	flags.StringArrayVar(&f.kinds, "kind", nil, "only events of this kind, such as message.acked; repeat it for more kinds")
+	flags.StringArrayVar(&f.kinds, "kind", nil, "only events of this kind, such as message.acked (repeatable)")
 	flags.Int64Var(&f.message, "message", 0, "only events that name this message")
 	flags.StringVarP(&f.key, "key", "k", "", "only events about this routing key: message.published, copies that all have the key, and circuits")
 	flags.StringVar(&f.actor, "actor", "", "only events that this client, or this user with any client, caused")
@@ -54,8 +54,8 @@ func logCommand(c *cli) *cobra.Command {
 	flags.BoolVarP(&f.reverse, "reverse", "r", false, "print the last event first")
 	flags.BoolVar(&f.kept, "kept", false, "include the events that retention has kept before the beginning of the log")
 	flags.BoolVarP(&f.follow, "follow", "f", false, "then print new events as they are appended")
-	flags.StringVar(&f.cursor, "cursor", "", "continue after an earlier answer")
-	dir := flags.String("archive", "", "read the archive in this folder instead of the broker's log")
+	flags.StringVar(&f.cursor, "cursor", "", "continue after an earlier response")
+	dir := flags.String("archive", "", "read the archive in this directory instead of the broker's log")
 	cmd.RunE = c.remote(func(c *call) error {
 		filter, err := f.filter(cmd)
 		if err != nil {

@@ -43,7 +43,7 @@ func more(t *table, cursor string) {
 func peekCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "peek <channel>",
-		Short: "Show the messages of a queue without taking them, or with --from the messages of a stream",
+		Short: "Browse a queue without consuming, or a stream with --from",
 	}
 	page := addPageFlags(cmd)
 	cmd.Flags().StringVar(&page.filter.State, "state", "", "only messages in this state: ready, delayed, inFlight or dead")

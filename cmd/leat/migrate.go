@@ -20,7 +20,7 @@ func database(cmd *cobra.Command, otherwise string) *string {
 func migrateCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "migrate",
-		Short: "Bring the schema of a database up to date",
+		Short: "Apply pending schema migrations",
 		Long:  "Bring the schema of a database to the version of this program. leat serve does the same when it starts.",
 	}
 	url := database(cmd, "")

@@ -23,8 +23,8 @@ func mirrorDeclareCommand(c *cli) *cobra.Command {
 	var spec api.MirrorSpec
 	cmd := &cobra.Command{
 		Use:   "declare <mirror>",
-		Short: "Create a mirror, or give it other settings",
-		Long: "Create a mirror, or give it other settings. An existing mirror continues at its place. A new one continues\n" +
+		Short: "Create or update a mirror",
+		Long: "Create or update a mirror. An existing mirror continues at its place. A new one continues\n" +
 			"after the last message that its target has.",
 	}
 	flags := cmd.Flags()
@@ -77,8 +77,8 @@ func mirrorShowCommand(c *cli) *cobra.Command {
 func mirrorSkipCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "skip <mirror> <offset>",
-		Short: "Leave out the next message, if the target refuses it",
-		Long:  "Leave out the next message, if the target refuses it. The mirror stops at such a message, and its failure names\nthe offset.",
+		Short: "Skip the next message if the target rejects it",
+		Long:  "Skip the next message if the target rejects it. The mirror stops at such a message, and its failure names\nthe offset.",
 		RunE: c.remote(func(c *call) error {
 			offset, err := strconv.ParseInt(c.args[1], 10, 64)
 			if err != nil {
@@ -93,7 +93,7 @@ func mirrorSkipCommand(c *cli) *cobra.Command {
 func mirrorStopCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "stop <mirror>",
-		Short: "Stop a mirror and forget it; what it has copied stays at the target",
+		Short: "Delete a mirror; copied messages stay at the target",
 		RunE: c.remote(func(c *call) error {
 			if err := c.broker.DeleteMirror(c.ctx(), c.args[0]); err != nil {
 				return err

@@ -11,7 +11,7 @@ import (
 func openAPICommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "openapi",
-		Short: "Print the OpenAPI document of the HTTP API, from which tools make clients",
+		Short: "Print the OpenAPI document of the HTTP API, for client generators",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s\n", httpapi.Document(version))
 			return err

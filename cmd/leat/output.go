@@ -56,18 +56,18 @@ func (p printer) show(value any, people func(t *table)) error {
 	if p.json {
 		line, err := api.Marshal(value)
 		if err != nil {
-			return fmt.Errorf("write answer: %w", err)
+			return fmt.Errorf("write output: %w", err)
 		}
 		text.Write(append(line, '\n'))
 	} else {
 		t := &table{tabwriter.NewWriter(&text, 0, 8, 2, ' ', 0)}
 		people(t)
 		if err := t.w.Flush(); err != nil {
-			return fmt.Errorf("write answer: %w", err)
+			return fmt.Errorf("write output: %w", err)
 		}
 	}
 	if _, err := p.out.Write(text.Bytes()); err != nil {
-		return fmt.Errorf("write answer: %w", err)
+		return fmt.Errorf("write output: %w", err)
 	}
 	return nil
 }

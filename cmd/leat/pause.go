@@ -15,7 +15,7 @@ func pauseCommand(c *cli) *cobra.Command {
 		Long: "Pause a queue, or a replication point of a stream: its consumers get no messages until leat resume. They\n" +
 			"stay connected, and can settle or commit what they have. Publishes go on.",
 	}
-	reason := cmd.Flags().String("reason", "", "why, for all who wonder (default: by your name in the log)")
+	reason := cmd.Flags().String("reason", "", "reason for the pause (default: who paused it)")
 	cmd.RunE = c.remote(func(call *call) error {
 		return call.pause(cmp.Or(*reason, "by "+cmp.Or(c.client, "an unknown client")))
 	})

@@ -60,7 +60,7 @@ func pointCreateCommand(c *cli) *cobra.Command {
 		Short: "Create a point; an existing point does not move",
 	}
 	start := startFlags(cmd, "latest")
-	partitions := cmd.Flags().Int("partitions", 0, "2 to 64 partitions make a group, whose members share the stream by routing key (default: the partitions that the point has, or 1 for a new point)")
+	partitions := cmd.Flags().Int("partitions", 0, "2 to 64 partitions make a consumer group, whose members share the stream by routing key (default: the partitions that the point has, or 1 for a new point)")
 	cmd.RunE = c.remote(func(c *call) error {
 		point, err := c.broker.DeclarePoint(c.ctx(), c.args[0], c.args[1], api.PointSpec{From: start.From, Epoch: start.Epoch, Partitions: *partitions})
 		return c.point(&point, err)
@@ -90,8 +90,8 @@ func pointCommitCommand(c *cli) *cobra.Command {
 func pointResetCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reset <stream> <point>",
-		Short: "Move a point to any place",
-		Long: "Move a point to any place, back or ahead. Its readers are disconnected, and begin at the new place when\n" +
+		Short: "Reset a replication point to any offset",
+		Long: "Reset a replication point to any offset, back or ahead. Its readers are disconnected, and begin at the new place when\n" +
 			"they connect again.",
 	}
 	start := startFlags(cmd, "")
@@ -121,7 +121,7 @@ func pointDeleteCommand(c *cli) *cobra.Command {
 // startFlags adds the flags for a position in a stream.
 func startFlags(cmd *cobra.Command, otherwise string) *api.PointStart {
 	var start api.PointStart
-	cmd.Flags().StringVar(&start.From, "from", otherwise, "place of the point: earliest, latest, an offset, or a time such as 2006-01-02T15:04:05Z")
+	cmd.Flags().StringVar(&start.From, "from", otherwise, "start offset: earliest, latest, an offset, or a time such as 2006-01-02T15:04:05Z")
 	cmd.Flags().Int64Var((*int64)(&start.Epoch), "epoch", 0, "epoch of the offset: refuse the request if the stream has another epoch now")
 	return &start
 }

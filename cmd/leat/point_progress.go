@@ -10,7 +10,7 @@ import (
 )
 
 func pointAlterCommand(c *cli) *cobra.Command {
-	cmd := &cobra.Command{Use: "alter <stream> <point>", Short: "Change what a point does with a message that keeps failing"}
+	cmd := &cobra.Command{Use: "alter <stream> <point>", Short: "Change the failure policy of a replication point"}
 	attempts := cmd.Flags().Int("max-attempts", 0, "reported failures after which the point gives up on a message")
 	queue := cmd.Flags().String("park-in", "", `queue for such messages; "": the point stops at them`)
 	cmd.RunE = c.remote(func(c *call) error {

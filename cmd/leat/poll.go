@@ -9,15 +9,15 @@ import (
 func pollCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "poll <queue>",
-		Short: "Take messages under a lease",
+		Short: "Poll a queue and lease its messages",
 		Long: "Take messages under a lease. Settle them by their receipts, with ack, nack or release, before\n" +
 			"the lease ends. Exit code 4: no message came.",
 	}
 	flags := cmd.Flags()
 	most := flags.IntP("max", "n", 1, "take at most this many messages, 1 to 1000")
-	wait := flags.Duration("wait", 0, "how long to wait for the first message, at most 1m")
+	wait := flags.Duration("wait", 0, "long polling: how long to wait for the first message, at most 1m")
 	lease := flags.Duration("lease", 0, "lease of the messages (default: the lease of the queue's policy)")
-	keys := flags.StringArrayP("key", "k", nil, "only messages with this routing key; repeat it for more keys")
+	keys := flags.StringArrayP("key", "k", nil, "only messages with this routing key (repeatable)")
 	cmd.RunE = c.remote(func(c *call) error {
 		if err := checkPositive(cmd, "max", "lease"); err != nil {
 			return err

@@ -49,7 +49,7 @@ broker stores all messages of a batch or none; with --partial, it stores the goo
 func publishCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "publish <channel> [payload|-]",
-		Short: "Publish a message, or many",
+		Short: "Publish a message or a batch",
 		Long:  publishHelp,
 		Example: `  leat publish orders '{"order":4711}' --key customer-1
   leat publish images --file photo.jpg --content-type image/jpeg
@@ -61,10 +61,10 @@ func publishCommand(c *cli) *cobra.Command {
 	flags.DurationVar(&f.delay, "delay", 0, "time from now before which the message is not delivered")
 	flags.Var(&f.deliverAt, "deliver-at", "time before which the message is not delivered")
 	flags.Var(&f.expiresAt, "expires-at", "time at which the message expires")
-	flags.StringVar(&f.dedupID, "dedup-id", "", "names the message, so that a repeated publish does not store it again")
+	flags.StringVar(&f.dedupID, "dedup-id", "", "idempotency key: a repeated publish is deduplicated")
 	flags.Int64Var(&f.expected, "expected-version", 0, "version that the key must have in a versioned stream; 0 for a new key")
 	flags.BoolVar(&f.ndjson, "ndjson", false, "publish many messages: each line, also of --file, is a JSON object")
-	flags.BoolVar(&f.partial, "partial", false, "with --ndjson: store the good messages even if others are refused")
+	flags.BoolVar(&f.partial, "partial", false, "with --ndjson: store the valid messages even if others are rejected")
 	cmd.RunE = c.remote(func(c *call) error {
 		if err := f.check(c); err != nil {
 			return err
@@ -85,7 +85,7 @@ func publishCommand(c *cli) *cobra.Command {
 // addContent adds the flags for what a message has, whenever it is published.
 func (f *publishFlags) addContent(flags *pflag.FlagSet) {
 	flags.StringVarP(&f.key, "key", "k", "", "routing key, up to 255 bytes")
-	flags.VarP(&f.header, "header", "H", "header as name=value; repeat it for more headers")
+	flags.VarP(&f.header, "header", "H", "header as name=value (repeatable)")
 	flags.StringVar(&f.headers, "headers", "", "all headers as a JSON object")
 	flags.IntVar(&f.priority, "priority", 0, "0 to 9; messages with a higher priority are delivered first; a FIFO queue accepts 0 only")
 	flags.DurationVar(&f.ttl, "ttl", 0, "time from the publish after which the message expires; 0: never")

@@ -72,7 +72,7 @@ func (c *call) confirm(question string) error {
 	fmt.Fprintf(c.cmd.ErrOrStderr(), "%s [y/N] ", question)
 	answer, err := bufio.NewReader(c.cmd.InOrStdin()).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
-		return fmt.Errorf("read answer: %w", err)
+		return fmt.Errorf("read response: %w", err)
 	}
 	if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
 		return errNotPurged

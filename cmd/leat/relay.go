@@ -24,7 +24,7 @@ func relayCommand(c *cli) *cobra.Command {
 
 func relayDeclareCommand(c *cli) *cobra.Command {
 	var spec api.RelaySpec
-	cmd := &cobra.Command{Use: "declare <relay>", Short: "Create a relay; if it exists with these settings, nothing changes"}
+	cmd := &cobra.Command{Use: "declare <relay>", Short: "Create a relay (idempotent)"}
 	flags := cmd.Flags()
 	flags.StringVar(&spec.Topic, "topic", "", "topic of the publisher, whose table is watermill_<topic>")
 	flags.StringVar(&spec.Table, "table", "", "name of the table, instead of --topic")
@@ -32,7 +32,7 @@ func relayDeclareCommand(c *cli) *cobra.Command {
 	flags.StringVar(&spec.Channel, "to", "", "channel that gets the rows as messages")
 	flags.StringVar(&spec.Key, "key", "", "name of the metadata whose value becomes the routing key")
 	flags.BoolVar(&spec.Delete, "delete", false, "delete the rows that were moved; then no long transaction holds the relay back")
-	flags.DurationVar((*time.Duration)(&spec.Every), "every", 0, "time between two reads of the table (default 1s)")
+	flags.DurationVar((*time.Duration)(&spec.Every), "every", 0, "polling interval of the table (default 1s)")
 	flags.StringVar(&spec.From, "from", "earliest", "earliest, or latest, which skips the rows that are in the table already")
 	cmd.RunE = c.remote(func(c *call) error {
 		if (spec.Topic == "") == (spec.Table == "") || spec.Channel == "" {
@@ -78,8 +78,8 @@ func relayShowCommand(c *cli) *cobra.Command {
 func relaySkipCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "skip <relay> <offset>",
-		Short: "Skip the next row, if its channel refuses it",
-		Long: "Skip the next row, if its channel refuses it. The relay stops at such a row, and its failure names the\n" +
+		Short: "Skip the next row if its channel rejects it",
+		Long: "Skip the next row if its channel rejects it. The relay stops at such a row, and its failure names the\n" +
 			"offset. A relay that deletes rows also deletes this one.",
 		RunE: c.remote(func(c *call) error {
 			offset, err := strconv.ParseInt(c.args[1], 10, 64)
@@ -95,7 +95,7 @@ func relaySkipCommand(c *cli) *cobra.Command {
 func relayDeleteCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete <relay>",
-		Short: "Delete a relay and its place in the table; the table and the channel stay",
+		Short: "Delete a relay and its offset; the table and the channel stay",
 		RunE: c.remote(func(c *call) error {
 			if err := c.broker.DeleteRelay(c.ctx(), c.args[0]); err != nil {
 				return err
@@ -127,7 +127,7 @@ func (c *call) relay(r api.Relay, err error) error {
 		t.row("lag", r.Lag)
 		t.row("failure", failureText(&r))
 		if r.RestoredAt != nil {
-			t.row("found its place anew at", *r.RestoredAt)
+			t.row("offset recovered at", *r.RestoredAt)
 		}
 		t.row("declared at", r.DeclaredAt)
 	})

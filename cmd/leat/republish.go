@@ -14,8 +14,8 @@ import (
 func republishCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "republish",
-		Short: "Publish again the messages that a channel had in the past",
-		Long: "Publish again the messages that a channel had in the past. Any channel can get them as new messages, in\n" +
+		Short: "Republish a channel's past messages",
+		Long: "Republish a channel's past messages. Any channel can get them as new messages, in\n" +
 			"the old order and with the old payloads and origins. If a republish is interrupted, you can resume it.\n" +
 			"Then no message is missed or repeated.",
 	}
@@ -37,8 +37,8 @@ type republishFlags struct {
 func republishStartCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "start <source> <target>",
-		Short: "Publish the past messages of the source again, into the target",
-		Long: "Publish the past messages of the source again, into the target. Without flags, these are all messages up\n" +
+		Short: "Republish past messages from the source to the target",
+		Long: "Republish past messages from the source to the target. Without flags, these are all messages up\n" +
 			"to now. The source may be deleted. The target may be the source.",
 		Example: `  leat republish start orders orders-check --since 24h --until 12h --dry-run
   leat republish start orders orders-check --since 24h --until 12h --rate 500

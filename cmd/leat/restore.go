@@ -17,7 +17,7 @@ import (
 func restoreCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore",
-		Short: "Fill an empty database from an archive",
+		Short: "Restore an archive into an empty database",
 		Long: "Load an archive into an empty database or data folder, verify it against its seals, and rebuild the catalog,\n" +
 			"queues, dead letters, streams and points. Repeat the command to resume after an interruption.\n" +
 			"It lists the credentials that have to be set again.",
@@ -30,9 +30,9 @@ func restoreCommand(c *cli) *cobra.Command {
 		until  asOfFlag
 	)
 	flags := cmd.Flags()
-	flags.StringVar(&from.Dir, "archive", "", "folder of the archive")
+	flags.StringVar(&from.Dir, "archive", "", "archive directory")
 	flags.StringVar(&config.DatabaseURL, "database-url", "", "URL of an empty database, as its owner")
-	flags.StringVar(&config.Data, "data", "", "folder for a private PostgreSQL, instead of --database-url")
+	flags.StringVar(&config.Data, "data", "", "data directory of a private PostgreSQL, instead of --database-url")
 	flags.Var(&until, "until", "restore the commands that were complete at this position, at this time, or this long ago (default: all)")
 	flags.BoolVar(&from.Reseal, "reseal", false, "accept events that do not match their seals, and drop the seals from there on")
 	flags.StringVar(&config.TokenFile, "new-token-file", "", "file for a new token of an administrator, if there are users (default: admin.token in --data, or in the current folder)")

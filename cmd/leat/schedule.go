@@ -13,8 +13,8 @@ import (
 func scheduleCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "schedule",
-		Short: "Publish messages again and again, at the times of a cron expression",
-		Long: "Publish messages again and again, at the times of a cron expression. The running brokers do this, each\n" +
+		Short: "Publish recurring messages on a cron schedule",
+		Long: "Publish recurring messages on a cron schedule. The running brokers publish each\n" +
 			"message exactly once. These commands declare, list and delete the schedules.",
 	}
 	cmd.AddCommand(scheduleDeclareCommand(c), scheduleListCommand(c), scheduleShowCommand(c), scheduleDeleteCommand(c))
@@ -24,8 +24,8 @@ func scheduleCommand(c *cli) *cobra.Command {
 func scheduleDeclareCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "declare <schedule> [payload|-]",
-		Short: "Create a schedule, or give an existing one these settings",
-		Long: "Create a schedule, or give an existing one these settings. The payload of its messages is the argument, the\n" +
+		Short: "Create or update a schedule",
+		Long: "Create or update a schedule. The payload of its messages is the argument, the\n" +
 			"file of --file, or stdin.",
 		Example: `  leat schedule declare nightly '{"report":"sales"}' --cron '0 3 * * *' --zone Europe/Berlin --to reports`,
 	}
@@ -69,7 +69,7 @@ func scheduleDeclareCommand(c *cli) *cobra.Command {
 func scheduleListCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
-		Short: "List schedules, with the next time at which each is due",
+		Short: "List schedules, with their next run time",
 		RunE: c.remote(func(c *call) error {
 			schedules, err := c.broker.Schedules(c.ctx())
 			if err != nil {
@@ -89,7 +89,7 @@ func scheduleListCommand(c *cli) *cobra.Command {
 func scheduleShowCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show <schedule>",
-		Short: "Show a schedule, with the next times at which it is due",
+		Short: "Show a schedule, with its next run times",
 		RunE: c.remote(func(c *call) error {
 			schedule, err := c.broker.Schedule(c.ctx(), c.args[0])
 			return c.schedule(&schedule, err)

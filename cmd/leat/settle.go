@@ -22,8 +22,8 @@ Exit code 5: some were refused; the others are settled.`
 func ackCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "ack <queue> <receipt>...",
-		Short: "Say that messages are processed",
-		Long:  "Say that messages are processed." + receiptsHelp,
+		Short: "Acknowledge messages as processed",
+		Long:  "Acknowledge messages as processed." + receiptsHelp,
 		Example: `  leat ack orders 8:3
   leat ack orders 3                      # take it from the consumer that has it now
   leat poll orders -n 10 | awk 'NR > 1 { print $1 }' | leat ack orders -`,
@@ -36,14 +36,14 @@ func ackCommand(c *cli) *cobra.Command {
 func nackCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "nack <queue> <receipt>...",
-		Short: "Say that messages were not processed: retry, dead-letter or discard them",
+		Short: "Negatively acknowledge messages: retry, dead-letter or discard them",
 		Long:  "Say that messages were not processed." + receiptsHelp,
 	}
 	flags := cmd.Flags()
 	action := flags.String("action", "retry", "retry, deadLetter or discard")
-	delay := flags.Duration("delay", 0, "delay before the retry (default: the delay of the queue's policy)")
-	reason := flags.String("reason", "", "reason for people, which the log keeps")
-	class := flags.String("error-class", "", "reason for programs; a non-retryable class of the queue makes the messages dead letters")
+	delay := flags.Duration("delay", 0, "retry delay (default: the queue's backoff)")
+	reason := flags.String("reason", "", "human-readable reason, which the log keeps")
+	class := flags.String("error-class", "", "machine-readable reason; a non-retryable class of the queue dead-letters the messages")
 	cmd.RunE = c.settle(func(c *call, receipts []string) (api.SettleResult, error) {
 		return c.broker.Nack(c.ctx(), c.args[0], api.NackRequest{
 			Receipts: receipts, Action: *action, Delay: (*api.Duration)(given(cmd, "delay", delay)),
@@ -72,8 +72,8 @@ func extendCommand(c *cli) *cobra.Command {
 func releaseCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "release <queue> <receipt>...",
-		Short: "Give messages back without counting the attempt",
-		Long:  "Give messages back without counting the attempt." + receiptsHelp,
+		Short: "Release messages without counting the attempt",
+		Long:  "Release messages without counting the attempt." + receiptsHelp,
 		RunE: c.settle(func(c *call, receipts []string) (api.SettleResult, error) {
 			return c.broker.Release(c.ctx(), c.args[0], receipts...)
 		}),

@@ -13,14 +13,14 @@ import (
 func statsCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "stats [channel]",
-		Short: "Show statistics of channels, and how long messages took",
+		Short: "Show channel statistics and latencies",
 		Long: "Show statistics of channels in the last hour, or in another time: counts, and the time from the publish, or\n" +
 			"from the due time, to the first delivery and to the ack. Percentiles have an error of at most 1 %.\n" +
 			"-o json has all counts.",
 	}
 	var since, until moment
 	flags := cmd.Flags()
-	flags.Var(&since, "since", "begin of the statistics, at most 31 days before --until (default: 1h before --until)")
+	flags.Var(&since, "since", "start of the statistics, at most 31 days before --until (default: 1h before --until)")
 	flags.Var(&until, "until", "end of the statistics (default: now)")
 	step := flags.Duration("step", 0, "length of each interval, in whole minutes (default: one interval for the whole time)")
 	total := flags.Bool("total", false, "show one row for each interval, for all channels together")

@@ -31,11 +31,11 @@ func statusCommand(c *cli) *cobra.Command {
 func readyCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ready",
-		Short: "Check whether the broker can serve, for example as the health check of a container",
+		Short: "Check readiness, for example as a container health check",
 		// This check needs no token, and a new container has none yet.
 		PreRun: func(*cobra.Command, []string) { c.tokens = "" },
 	}
-	patience := cmd.Flags().Duration("wait", 0, "how long to wait until the broker can serve")
+	patience := cmd.Flags().Duration("wait", 0, "how long to wait for readiness")
 	cmd.RunE = c.remote(func(c *call) error {
 		until := time.Now().Add(*patience)
 		ready, err := c.broker.Ready(c.ctx())

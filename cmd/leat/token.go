@@ -11,8 +11,8 @@ import (
 func tokenCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "token",
-		Short: "Create and revoke tokens, with which programs log in",
-		Long: "Create and revoke tokens, with which programs log in. leat reads your own token from " + tokenVariable + ", or\n" +
+		Short: "Create and revoke API tokens",
+		Long: "Create and revoke API tokens. leat reads your own token from " + tokenVariable + ", or\n" +
 			"from the file that --token-file names.",
 	}
 	cmd.AddCommand(tokenCreateCommand(c), tokenRevokeCommand(c), tokenListCommand(c))
@@ -26,8 +26,8 @@ func tokenCreateCommand(c *cli) *cobra.Command {
 		Short:   "Create a token for a user, and print it; it is shown only once",
 		Example: `  leat token create shop --label 'web-1' --ttl 2160h > shop.token`,
 	}
-	cmd.Flags().StringVar(&spec.Label, "label", "", "tells people what the token is for")
-	cmd.Flags().DurationVar((*time.Duration)(&spec.TTL), "ttl", 0, "how long the token is valid, such as 2160h (default for ever)")
+	cmd.Flags().StringVar(&spec.Label, "label", "", "description of the token's purpose")
+	cmd.Flags().DurationVar((*time.Duration)(&spec.TTL), "ttl", 0, "how long the token is valid, such as 2160h (default: no expiry)")
 	cmd.RunE = c.remote(func(c *call) error {
 		if err := checkPositive(cmd, "ttl"); err != nil {
 			return err

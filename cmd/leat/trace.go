@@ -15,7 +15,7 @@ import (
 func traceCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "trace <message-id>",
-		Short: "Show the history of a message and of its whole family",
+		Short: "Show the history and lineage of a message",
 		Long: "Show what happened to a message, to its origin and to every copy, with one event in each line. Copies are\n" +
 			"indented, and come after the message that they were made from.",
 	}

@@ -19,8 +19,8 @@ import (
 func userCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "user",
-		Short: "Create users, and say what they may do",
-		Long: "Create users, and say what they may do. As soon as there is a user, every request needs credentials.\n\n" +
+		Short: "Manage users and permissions",
+		Long: "Manage users and permissions. As soon as there is a user, every request needs credentials.\n\n" +
 			"Roles:\n" +
 			"  admin        may do everything\n" +
 			"  operator     may do everything but change users\n" +
@@ -83,7 +83,7 @@ func userCreateCommand(c *cli) *cobra.Command {
 func userAlterCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "alter <user>",
-		Short:   "Change a user; what the flags do not name stays as it is",
+		Short:   "Update the given settings of a user",
 		Example: `  leat user alter shop --allow 'publish,consume:orders.#'`,
 	}
 	flags := cmd.Flags()
@@ -136,7 +136,7 @@ func userDeleteCommand(c *cli) *cobra.Command {
 func userListCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
-		Short: "List users, with what they may do",
+		Short: "List users with their permissions",
 		RunE: c.remote(func(c *call) error {
 			users, err := c.broker.Users(c.ctx())
 			if err != nil {
@@ -155,7 +155,7 @@ func userListCommand(c *cli) *cobra.Command {
 func userShowCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show [user]",
-		Short: "Show a user; without a name, the user that you are for the broker",
+		Short: "Show a user; without a name, the authenticated user",
 		RunE: c.remote(func(c *call) error {
 			if len(c.args) > 0 {
 				user, err := c.broker.User(c.ctx(), c.args[0])

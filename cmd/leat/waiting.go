@@ -17,8 +17,8 @@ func alterCommand(c *cli) *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "alter <queue> <message-id>",
-		Short: "Change when a waiting message is delivered, or its priority",
-		Long: "Change when a waiting message is delivered, or its priority. A message of a FIFO queue keeps its place: until\n" +
+		Short: "Reschedule a waiting message or change its priority",
+		Long: "Reschedule a waiting message or change its priority. A message of a FIFO queue keeps its place: until\n" +
 			"it is due, the rest of its routing key waits behind it.",
 	}
 	cmd.Flags().Var(&at, "deliver-at", "time before which the message is not delivered")
