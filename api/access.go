@@ -9,7 +9,7 @@ type UserSpec struct {
 	Password    string       `json:"password,omitempty" doc:"8 to 1000 bytes; default: the user has no password"`
 	Permissions []Permission `json:"permissions,omitempty" nullable:"false" doc:"rights on some channels, besides those of the role"`
 	Claims      []string     `json:"claims,omitempty" nullable:"false" doc:"such as groups=platform: a person whose OIDC token has one of these claims has the rights of the user"`
-	Token       bool         `json:"token,omitempty" doc:"whether to make a token, too; only this answer shows it"`
+	Token       bool         `json:"token,omitempty" doc:"whether to make a token, too; only this response shows it"`
 }
 
 // UserPatch changes a user. Missing fields keep their values.
@@ -40,7 +40,7 @@ type UserList struct {
 
 // TokenSpec describes a new token.
 type TokenSpec struct {
-	Label string   `json:"label,omitempty" maxLength:"255" doc:"tells people what the token is for"`
+	Label string   `json:"label,omitempty" maxLength:"255" doc:"description of the token's purpose"`
 	TTL   Duration `json:"ttl,omitempty" doc:"how long the token is valid; default: for ever"`
 }
 
@@ -53,7 +53,7 @@ type Token struct {
 	ExpiresAt  *time.Time `json:"expiresAt,omitempty"`
 	LastUsedAt *time.Time `json:"lastUsedAt,omitempty" doc:"up to a minute late"`
 	RevokedAt  *time.Time `json:"revokedAt,omitempty"`
-	Token      string     `json:"token,omitempty" doc:"the whole token; only the answer that creates it has it"`
+	Token      string     `json:"token,omitempty" doc:"the whole token; only the response that creates it has it"`
 }
 
 // TokenList lists tokens by user and age.
@@ -66,7 +66,7 @@ type Session struct {
 	User        string       `json:"user" doc:"empty if the broker has no users"`
 	Role        string       `json:"role" doc:"admin if the broker has no users"`
 	Permissions []Permission `json:"permissions" nullable:"false"`
-	ExpiresAt   *time.Time   `json:"expiresAt,omitempty" doc:"end of the new session, whose cookie the answer has"`
+	ExpiresAt   *time.Time   `json:"expiresAt,omitempty" doc:"end of the new session, whose cookie the response has"`
 }
 
 // Ticket lets a browser open one connection.

@@ -20,8 +20,8 @@ type Channel struct {
 	Policy     *Policy         `json:"policy,omitempty" doc:"settings of the channel"`
 	DeclaredAt time.Time       `json:"declaredAt"`
 	Epoch      domain.Position `json:"epoch" doc:"tells this channel from an earlier one of the same name"`
-	Counts     *Counts         `json:"counts,omitempty" doc:"messages of a queue by state; only in answers to GET"`
-	Stream     *StreamStatus   `json:"stream,omitempty" doc:"offsets and size of a stream; only in answers to GET"`
+	Counts     *Counts         `json:"counts,omitempty" doc:"messages of a queue by state; only in responses to GET"`
+	Stream     *StreamStatus   `json:"stream,omitempty" doc:"offsets and size of a stream; only in responses to GET"`
 	Dropped    int64           `json:"dropped,omitempty" doc:"how many messages the new limit or retention removes; only in responses to PATCH"`
 }
 

@@ -15,7 +15,7 @@ type EraseRequest struct {
 	Headers    json.RawMessage    `json:"headers,omitempty" doc:"a JSON object: only messages that have these headers with these values"`
 	Reason     string             `json:"reason,omitempty" maxLength:"1024" doc:"why the messages are erased; the log keeps it"`
 	DryRun     bool               `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing"`
-	From       domain.Position    `json:"from,omitempty" doc:"next of a request that broke off; default: the beginning of the log"`
+	From       domain.Position    `json:"from,omitempty" doc:"next of an interrupted request; default: the beginning of the log"`
 }
 
 // Erasure is the result of an EraseRequest, or its progress.

@@ -18,7 +18,7 @@ type FindRequest struct {
 	Until      *time.Time        `json:"until,omitempty" doc:"only messages that came before this time"`
 	From       domain.Position   `json:"from,omitempty" doc:"first position of the log to search"`
 	To         domain.Position   `json:"to,omitempty" doc:"last position of the log to search"`
-	Limit      int               `json:"limit,omitempty" minimum:"1" maximum:"1000" doc:"greatest number of messages; default 100"`
+	Limit      int               `json:"limit,omitempty" minimum:"1" maximum:"1000" doc:"maximum number of messages; default 100"`
 }
 
 // Found has the messages that a FindRequest has found.

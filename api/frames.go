@@ -141,25 +141,25 @@ type CommitFrame struct {
 // SettleFrame comes from a push consumer, and is an ack or a release.
 type SettleFrame struct {
 	Type     string   `json:"type" enum:"ack,release"`
-	ID       int64    `json:"id,omitempty" doc:"any number; the answer repeats it"`
+	ID       int64    `json:"id,omitempty" doc:"any number; the response repeats it"`
 	Receipts []string `json:"receipts" nullable:"false" minItems:"1"`
 }
 
 // NackFrame comes from a push consumer, and says that messages were not processed.
 type NackFrame struct {
 	Type       string    `json:"type" enum:"nack"`
-	ID         int64     `json:"id,omitempty" doc:"any number; the answer repeats it"`
+	ID         int64     `json:"id,omitempty" doc:"any number; the response repeats it"`
 	Receipts   []string  `json:"receipts" nullable:"false" minItems:"1"`
 	Action     string    `json:"action,omitempty" enum:"retry,deadLetter,discard" doc:"default retry"`
 	Delay      *Duration `json:"delay,omitempty" doc:"retry: delay, instead of the delay of the queue's retry policy"`
-	Reason     string    `json:"reason,omitempty" doc:"reason for people; the log keeps 1,024 bytes of it, and says if it was cut"`
-	ErrorClass string    `json:"errorClass,omitempty" doc:"reason for programs; a class in the queue's nonRetryable list makes the messages dead letters at once"`
+	Reason     string    `json:"reason,omitempty" doc:"human-readable reason; the log keeps 1,024 bytes of it, and says if it was cut"`
+	ErrorClass string    `json:"errorClass,omitempty" doc:"machine-readable reason; a class in the queue's nonRetryable list dead-letters the messages at once"`
 }
 
 // ExtendFrame comes from a push consumer, and extends leases.
 type ExtendFrame struct {
 	Type     string   `json:"type" enum:"extend"`
-	ID       int64    `json:"id,omitempty" doc:"any number; the answer repeats it"`
+	ID       int64    `json:"id,omitempty" doc:"any number; the response repeats it"`
 	Receipts []string `json:"receipts" nullable:"false" minItems:"1"`
 	Lease    Duration `json:"lease,omitempty" doc:"time from now until the leases end; default: the lease of the consumer"`
 }

@@ -109,7 +109,7 @@ type ArchivedRange struct {
 	File   string          `json:"file"`
 	SHA256 string          `json:"sha256" doc:"digest of the file, in hexadecimal"`
 	Digest string          `json:"digest" doc:"digest of the seal that ends there"`
-	Erased domain.Position `json:"erased,omitempty" doc:"the file was written anew without the messages that were erased up to this position; then the range may have left the log"`
+	Erased domain.Position `json:"erased,omitempty" doc:"the file was rewritten without the messages that were erased up to this position; then the range may have left the log"`
 }
 
 // ArchiveResult is the answer to an ArchivedRange.

@@ -19,7 +19,7 @@ type Message struct {
 	DeliverAt     *time.Time      `json:"deliverAt,omitempty" doc:"time before which the message is not delivered; instead of delay"`
 	TTL           Duration        `json:"ttl,omitempty" doc:"time from now after which the message expires; default 0s: never"`
 	ExpiresAt     *time.Time      `json:"expiresAt,omitempty" doc:"time at which the message expires; instead of ttl"`
-	DedupID       string          `json:"dedupId,omitempty" doc:"names the message, so that a repeated publish does not store it again; the channel remembers the id for its dedupWindow"`
+	DedupID       string          `json:"dedupId,omitempty" doc:"idempotency key: a repeated publish is deduplicated; the channel remembers the id for its dedupWindow"`
 
 	ExpectedVersion *int64 `json:"expectedVersion,omitempty" minimum:"0" doc:"versioned streams: the version that the routing key must have before this message, 0 for a new key; otherwise the response is version_conflict"`
 }
@@ -57,7 +57,7 @@ type StoredMessage struct {
 	Channel         string           `json:"channel"`
 	RoutingKey      string           `json:"routingKey"`
 	Content
-	PayloadSize int             `json:"payloadSize,omitempty" doc:"bytes of the payload, if payloadBase64 has only its beginning, or the answer has none of it"`
+	PayloadSize int             `json:"payloadSize,omitempty" doc:"bytes of the payload, if payloadBase64 has only its beginning, or the response has none of it"`
 	Excerpt     string          `json:"excerpt,omitempty" doc:"only from POST /v1/find: a part of the payload, or of the other place where the text was found"`
 	Priority    int             `json:"priority"`
 	Offset      *domain.Offset  `json:"offset,omitempty" doc:"offset of the message in a stream"`

@@ -32,15 +32,15 @@ type Problem struct { //nolint:errname // the name is that of RFC 9457
 	Type      string          `json:"type" doc:"urn:leat:problem: followed by the code"`
 	Title     string          `json:"title" doc:"the same for every problem with this code"`
 	Status    int             `json:"status"`
-	Detail    string          `json:"detail" doc:"one sentence for people"`
+	Detail    string          `json:"detail" doc:"human-readable explanation"`
 	Instance  string          `json:"instance,omitempty" doc:"path of the request"`
-	Code      domain.Code     `json:"code" doc:"for programs; codes are never renamed"`
+	Code      domain.Code     `json:"code" doc:"machine-readable; codes are never renamed"`
 	RequestID string          `json:"requestId,omitempty" doc:"finds the request in the broker's log"`
-	Uncertain bool            `json:"uncertain,omitempty" doc:"true: the broker may have carried the request out"`
+	Uncertain bool            `json:"uncertain,omitempty" doc:"true: the request may have taken effect"`
 	Resume    *StreamPosition `json:"resume,omitempty" doc:"streams: the place where the client can continue to read or commit"`
 	// FirstPosition is set for events_gone.
 	FirstPosition domain.Position `json:"firstPosition,omitempty" doc:"first position that is still in the log"`
-	Errors        []ProblemItem   `json:"errors,omitempty" nullable:"false" doc:"the wrong fields and items, if there are any"`
+	Errors        []ProblemItem   `json:"errors,omitempty" nullable:"false" doc:"the invalid fields and items, if any"`
 
 	// RetryAfter is the value of the header Retry-After, if the client has read one.
 	RetryAfter time.Duration `json:"-"`

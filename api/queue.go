@@ -8,8 +8,8 @@ import (
 
 // PollRequest asks for messages of a queue.
 type PollRequest struct {
-	Max         int      `json:"max,omitempty" minimum:"1" maximum:"1000" doc:"greatest number of messages; default 10; large payloads make it fewer"`
-	Wait        Duration `json:"wait,omitempty" doc:"how long to wait for the first message, at most 60s; default 0s"`
+	Max         int      `json:"max,omitempty" minimum:"1" maximum:"1000" doc:"maximum number of messages; default 10; large payloads make it fewer"`
+	Wait        Duration `json:"wait,omitempty" doc:"long polling: how long to wait for the first message, at most 60s; default 0s"`
 	Lease       Duration `json:"lease,omitempty" doc:"lease of the messages; default: the lease of the queue's policy"`
 	RoutingKeys []string `json:"routingKeys,omitempty" nullable:"false" doc:"only messages with these routing keys"`
 	Consumer    string   `json:"consumer,omitempty" maxLength:"255" doc:"name of the consumer in the log; default: the Leat-Client header, or else the remote host"`
@@ -45,8 +45,8 @@ type NackRequest struct {
 	Receipts   []string  `json:"receipts" nullable:"false" minItems:"1" maxItems:"10000"`
 	Action     string    `json:"action,omitempty" enum:"retry,deadLetter,discard" doc:"default retry"`
 	Delay      *Duration `json:"delay,omitempty" doc:"retry: delay, instead of the delay of the queue's retry policy"`
-	Reason     string    `json:"reason,omitempty" doc:"reason for people; the log keeps 1,024 bytes of it, and says if it was cut"`
-	ErrorClass string    `json:"errorClass,omitempty" doc:"reason for programs; a class in the queue's nonRetryable list makes the messages dead letters at once"`
+	Reason     string    `json:"reason,omitempty" doc:"human-readable reason; the log keeps 1,024 bytes of it, and says if it was cut"`
+	ErrorClass string    `json:"errorClass,omitempty" doc:"machine-readable reason; a class in the queue's nonRetryable list dead-letters the messages at once"`
 }
 
 // ExtendRequest extends leases.

@@ -20,7 +20,7 @@ type RepublishRequest struct {
 	Key        *string         `json:"key,omitempty" maxLength:"255" doc:"pattern of routing keys: words with dots between them, where * is one word and # is any number of words"`
 	Rate       int             `json:"rate,omitempty" minimum:"0" maximum:"1000000" doc:"messages per second; default 0: no limit"`
 	DryRun     bool            `json:"dryRun,omitempty" doc:"whether to count the messages only, and publish nothing"`
-	Wait       Duration        `json:"wait,omitempty" doc:"how long to wait for open transactions that have published, at most 1h; default 5s. After that the answer is busy, and names the session"`
+	Wait       Duration        `json:"wait,omitempty" doc:"how long to wait for open transactions that have published, at most 1h; default 5s. After that the response is busy, and names the session"`
 }
 
 // Republish is a range of the past that is published again, with its progress.

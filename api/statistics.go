@@ -8,7 +8,7 @@ import (
 
 // StatisticsList has the statistics of channels.
 type StatisticsList struct {
-	From       time.Time       `json:"from" doc:"begin of the statistics, rounded down to a minute"`
+	From       time.Time       `json:"from" doc:"start of the statistics, rounded down to a minute"`
 	To         time.Time       `json:"to" doc:"end of the statistics, rounded up to a minute; not included"`
 	Step       Duration        `json:"step"`
 	Position   domain.Position `json:"position" doc:"the statistics include at least all events up to this position"`

@@ -47,7 +47,7 @@ type Restored struct {
 type Tail struct {
 	Mode        string    `json:"mode" enum:"wal,notify" doc:"wal: the broker reads the write-ahead log; notify: it uses LISTEN, and looks into the log every second"`
 	Since       time.Time `json:"since" doc:"when the broker changed to this mode"`
-	Decoder     string    `json:"decoder" enum:"pgoutput,wal2json" doc:"output plugin for the write-ahead log"`
+	Decoder     string    `json:"decoder" enum:"pgoutput,wal2json" doc:"logical decoding output plugin"`
 	Reason      string    `json:"reason,omitempty" doc:"why the broker does not read the write-ahead log now"`
 	Slot        string    `json:"slot,omitempty" doc:"name of the temporary replication slot, which ends with its connection"`
 	ReceivedLSN string    `json:"receivedLSN,omitempty" doc:"the broker has read the write-ahead log up to here; the server need not keep the part before for this broker"`
@@ -138,7 +138,7 @@ type Check struct {
 	Name   string `json:"name"`
 	OK     bool   `json:"ok"`
 	Detail string `json:"detail,omitempty"`
-	Mend   string `json:"mend,omitempty" doc:"SQL, or a command of leat, that mends what is wrong"`
+	Mend   string `json:"mend,omitempty" doc:"SQL, or a command of leat, that fixes the problem"`
 }
 
 // Examination says what is wrong with a database.

@@ -105,12 +105,12 @@ type PointPage struct {
 type PointSpec struct {
 	From       string          `json:"from,omitempty" doc:"where the point begins: earliest, latest (the default), an offset, or a time (RFC 3339)"`
 	Epoch      domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`
-	Partitions int             `json:"partitions,omitempty" doc:"2 to 64 partitions make a group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point"`
+	Partitions int             `json:"partitions,omitempty" doc:"2 to 64 partitions make a consumer group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point"`
 }
 
 // PointStart resets a point to a new place.
 type PointStart struct {
-	From  string          `json:"from" doc:"new place of the point: earliest, latest, an offset, or a time (RFC 3339)"`
+	From  string          `json:"from" doc:"new start offset: earliest, latest, an offset, or a time (RFC 3339)"`
 	Epoch domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`
 }
 

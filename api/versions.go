@@ -28,7 +28,7 @@ type KeyHeadPage struct {
 // PointFailure reports that the next message of a point could not be processed.
 type PointFailure struct {
 	Offset *domain.Offset `json:"offset" doc:"offset of the message; commit those before it first"`
-	Reason string         `json:"reason,omitempty" doc:"for people; the log keeps its first 1000 characters"`
+	Reason string         `json:"reason,omitempty" doc:"human-readable; the log keeps its first 1000 characters"`
 }
 
 // PointOutcome says what the failure policy of a point did.

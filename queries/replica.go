@@ -34,6 +34,6 @@ func (q *Queries) failed(ctx context.Context, err error) bool {
 	if !q.atStandby() || err == nil || ctx.Err() != nil || (ok && refusal.Cause == nil) {
 		return false
 	}
-	q.replica.Logger.Warn("the standby did not answer a question, so the primary does", "error", err)
+	q.replica.Logger.Warn("query failed on the read replica; falling back to the primary", "error", err)
 	return true
 }

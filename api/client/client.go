@@ -154,7 +154,7 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 		return answer, nil
 	}
 	if err := json.UnmarshalRead(response.Body, &answer, wire.Any); err != nil {
-		return answer, fmt.Errorf("read answer of %s: %w", r.name(), err)
+		return answer, fmt.Errorf("read response of %s: %w", r.name(), err)
 	}
 	return answer, nil
 }
@@ -256,7 +256,7 @@ const maxProblem = 1 << 20
 func problem(response *http.Response) error {
 	data, err := io.ReadAll(io.LimitReader(response.Body, maxProblem))
 	if err != nil {
-		return fmt.Errorf("read refusal: %w", err)
+		return fmt.Errorf("read error response: %w", err)
 	}
 	media, _, err := mime.ParseMediaType(response.Header.Get("Content-Type"))
 	if err == nil && media == api.ContentProblem {

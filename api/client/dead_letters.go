@@ -96,7 +96,7 @@ func inSteps[T any](ctx context.Context, c *Client, r request, progress func(T))
 			return result, nil
 		}
 		if err != nil {
-			return result, fmt.Errorf("read answer of %s: %w", r.name(), err)
+			return result, fmt.Errorf("read response of %s: %w", r.name(), err)
 		}
 		result = step
 		progress(step)

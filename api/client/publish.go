@@ -20,7 +20,7 @@ func (c *Client) Publish(ctx context.Context, channel string, message api.Messag
 		return api.Published{}, err
 	}
 	if len(result.Messages) != 1 {
-		return api.Published{}, fmt.Errorf("publish one message: %d answers", len(result.Messages))
+		return api.Published{}, fmt.Errorf("publish one message: %d results", len(result.Messages))
 	}
 	return result.Messages[0], nil
 }

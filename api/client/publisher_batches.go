@@ -101,7 +101,7 @@ func (p *Publisher) send(ctx context.Context, batch []*publication, partial bool
 	}
 	result, err := p.client.PublishBatch(ctx, p.channel, request)
 	if err == nil && len(result.Messages) != len(batch) {
-		err = fmt.Errorf("publish %d messages: %d answers", len(batch), len(result.Messages))
+		err = fmt.Errorf("publish %d messages: %d results", len(batch), len(result.Messages))
 	}
 	switch {
 	case err == nil:

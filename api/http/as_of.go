@@ -14,13 +14,13 @@ const headerAsOf = "Leat-As-Of"
 // asOfParameter is the parameter of all queries that can look into the past.
 func asOfParameter() parameter {
 	return query[string]("asOf", "a position of the log, or a time (RFC 3339): look at the state of that moment. The header "+headerAsOf+
-		" of the answer has the position. The answer takes longer, because the broker computes it from the log")
+		" of the response has the position. The response takes longer, because the broker computes it from the log")
 }
 
-const asOfAbout = "With asOf, you get what this query would have answered at that moment, for the channel that had the name then. " +
+const asOfAbout = "With asOf, you get what this query would have returned at that moment, for the channel that had the name then. " +
 	"A message that was due counts as ready. A lease that had ended is still there if the broker had not noticed its end yet. " +
 	"A moment in the future is refused as position_ahead. If an open transaction may still publish before the moment, " +
-	"the answer waits for it. After 5 seconds it is busy, and names the session."
+	"the response waits for it. After 5 seconds it is busy, and names the session."
 
 // asOf reads the parameter. It returns nil if the request has none, which means now.
 func (s *server) asOf(c *call) (*queries.Moment, error) {

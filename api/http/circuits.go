@@ -9,7 +9,7 @@ import (
 )
 
 var listCircuitsDoc = operation{
-	id: "listCircuits", shared: true, summary: "List circuits that are not closed, by queue and routing key",
+	id: "listCircuits", shared: true, summary: "List circuit breakers that are not closed, by queue and routing key",
 	about: asOfAbout + " A circuit that was closing at that moment is shown as open or half open.",
 	query: paging(
 		asOfParameter(),
@@ -69,7 +69,7 @@ func circuitOf(q queries.Circuit) api.KeyCircuit {
 }
 
 const (
-	openSummary  = "Open a circuit: all waiting and new messages of the routing key go to the dead letters"
+	openSummary  = "Open a circuit breaker: dead-letter all waiting and new messages of the routing key"
 	closeSummary = "Close a circuit, and recover the dead letters of the routing key if asked to"
 	turnAnswer   = "The circuit is in this state now."
 )

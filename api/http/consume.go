@@ -17,7 +17,7 @@ var consumeDoc = operation{
 		query[int]("prefetch", "how many deliveries may be outstanding, 1 to 65535; default 100"),
 		query[string]("lease", "lease of each delivery, such as 30s; default: the lease of the queue's policy"),
 		query[string]("consumer", "name of the consumer in the log; default: the Leat-Client header, or else the remote host"),
-		query[[]string]("routingKeys", "only messages with this routing key; repeat it for more keys"),
+		query[[]string]("routingKeys", "only messages with this routing key (repeatable)"),
 		query[bool]("exclusive", "whether the queue takes no other consumer, at any broker, while this one is connected"),
 		query[bool]("single", "whether the consumer gets messages only when all single consumers that came earlier, to any broker, have left"),
 		query[int]("priority", "a broker gives messages to its waiting consumers with the highest priority first; default 0"),

@@ -43,7 +43,7 @@ var groupDeadLettersDoc = operation{
 	query: selecting(
 		query[string]("channel", "only dead letters of this queue; default: of all queues whose dead letters the user may see"),
 		query[string]("by", "reason (the default), or routingKey: divides the groups by routing key, too"),
-		query[int]("limit", "greatest number of groups, 1 to 1000; default 100")),
+		query[int]("limit", "maximum number of groups, 1 to 1000; default 100")),
 	answers: ok[api.DeadLetterGroups]("The groups."),
 }
 
@@ -106,10 +106,10 @@ func (s *server) listDeadLetters(c *call) error {
 	return c.answer(http.StatusOK, api.DeadLetterPage{DeadLetters: storedMessages(messages, filter.Payload > 0), NextCursor: next})
 }
 
-const progressAnswer = "If Accept asks for NDJSON: a line with the results so far after each step. The last line is the answer."
+const progressAnswer = "If Accept asks for NDJSON: a line with the results so far after each step. The last line is the response."
 
 var recoverDoc = operation{
-	id: "recoverDeadLetters", summary: "Recover dead letters, in steps of about 100,000",
+	id: "recoverDeadLetters", summary: "Recover or redrive dead letters, in batches of about 100,000",
 	bodies: takes[api.RecoverRequest](),
 	answers: []answer{
 		gives[api.RecoverResult](http.StatusOK, "The result for all selected dead letters. If the request ends earlier, the steps before its end stay done."),
@@ -143,7 +143,7 @@ func (s *server) recoverDeadLetters(c *call) error {
 }
 
 var purgeDeadLettersDoc = operation{
-	id: "purgeDeadLetters", summary: "Remove dead letters for good, in steps of about 100,000; the log keeps them",
+	id: "purgeDeadLetters", summary: "Purge dead letters, in batches of about 100,000; the log keeps them",
 	bodies: takes[api.PurgeDeadLettersRequest](),
 	answers: []answer{
 		gives[api.PurgeDeadLettersResult](http.StatusOK, "The result for all selected dead letters."),

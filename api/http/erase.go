@@ -8,7 +8,7 @@ import (
 )
 
 var eraseDoc = operation{
-	id: "erase", summary: "Erase the payloads and headers of messages for good",
+	id: "erase", summary: "Permanently erase message payloads and headers",
 	about: "All copies of a message are erased with it, in all queues and streams. A message that waits in a queue is removed from it. " +
 		"The log keeps the events of the messages. A message.erased event names the user that erased them, and has the digests of what is gone, so that the " +
 		"chain of the log still holds. In place of their payloads, the messages have the header leat-erased. Its value is the position of that event.\n\n" +
@@ -16,7 +16,7 @@ var eraseDoc = operation{
 	bodies: takes[api.EraseRequest](),
 	answers: []answer{
 		gives[api.Erasure](http.StatusOK, "The messages are erased."),
-		{http.StatusOK, "If Accept asks for NDJSON: a line with the progress after each step. The last line is the answer.", nil, ndjsonType},
+		{http.StatusOK, "If Accept asks for NDJSON: a line with the progress after each step. The last line is the response.", nil, ndjsonType},
 	},
 }
 

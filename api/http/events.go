@@ -13,11 +13,11 @@ import (
 
 var listEventsDoc = operation{
 	id: "listEvents", summary: "Read the log in pages, or as a whole in NDJSON, which can also follow new events", reads: true,
-	about: "An open transaction that has published holds back the end of the log. The answer waits for it for 5 seconds. Then it has the events " +
-		"before the transaction, and after them the error busy, which names the session. With follow=true the answer waits without a limit. " +
+	about: "An open transaction that has published holds back the end of the log. The response waits for it for 5 seconds. Then it has the events " +
+		"before the transaction, and after them the error busy, which names the session. With follow=true the response waits without a limit. " +
 		"A position or a cursor that the log has not reached is refused as position_ahead.\n\n" +
-		"In NDJSON, an empty line shows that the broker still searches. If the answer ends early, its last line is {\"error\": Problem}: " +
-		"continue after the last position that came. In Server-Sent Events, the position is the id, and the answer always follows new events.",
+		"In NDJSON, an empty line shows that the broker still searches. If the response ends early, its last line is {\"error\": Problem}: " +
+		"continue after the last position that came. In Server-Sent Events, the position is the id, and the response always follows new events.",
 	query: paging(
 		query[int64]("from", "first position"),
 		query[int64]("to", "last position"),

@@ -38,37 +38,37 @@ type gauge[T any] struct {
 }
 
 var queueGauges = []gauge[queries.ChannelStatus]{
-	{"queue_messages_ready", "Messages that can be delivered.", func(c *queries.ChannelStatus) float64 { return float64(c.Ready) }},
-	{"queue_messages_delayed", "Messages that are not due yet.", func(c *queries.ChannelStatus) float64 { return float64(c.Delayed) }},
+	{"queue_messages_ready", "Messages ready for delivery.", func(c *queries.ChannelStatus) float64 { return float64(c.Ready) }},
+	{"queue_messages_delayed", "Delayed messages.", func(c *queries.ChannelStatus) float64 { return float64(c.Delayed) }},
 	{"queue_messages_unacked", "Messages in flight.", func(c *queries.ChannelStatus) float64 { return float64(c.InFlight) }},
 	{"queue_messages_dead_lettered", "Dead letters.", func(c *queries.ChannelStatus) float64 { return float64(c.Dead) }},
 	{"queue_oldest_ready_seconds", "Time since the oldest ready message was published.", func(c *queries.ChannelStatus) float64 { return c.OldestReadyAge.Seconds() }},
-	{"queue_oldest_unacked_seconds", "Time since the oldest delivery that is not settled.", func(c *queries.ChannelStatus) float64 { return c.OldestInFlightAge.Seconds() }},
+	{"queue_oldest_unacked_seconds", "Age of the oldest unsettled delivery.", func(c *queries.ChannelStatus) float64 { return c.OldestInFlightAge.Seconds() }},
 	{"queue_paused", "1: the queue is paused.", func(c *queries.ChannelStatus) float64 { return flag(c.Paused != "") }},
-	{"queue_open_circuits", "Routing keys whose circuit is not closed.", func(c *queries.ChannelStatus) float64 { return float64(c.OpenCircuits) }},
+	{"queue_open_circuits", "Routing keys whose circuit breaker is not closed.", func(c *queries.ChannelStatus) float64 { return float64(c.OpenCircuits) }},
 	{"queue_consumers", "Consumers that are connected to any broker. Polls do not count.", func(c *queries.ChannelStatus) float64 { return float64(*c.Consumers) }},
-	{"queue_limit_used_ratio", "Share of its limit that the queue uses. 1: it is full.", limitUsed},
+	{"queue_limit_used_ratio", "Queue utilization as a fraction of its limit. 1: full.", limitUsed},
 }
 
 var streamGauges = []gauge[queries.ChannelStatus]{
-	{"stream_messages", "Messages that the stream keeps.", func(c *queries.ChannelStatus) float64 { return float64(c.Stream.End - c.Stream.First) }},
-	{"stream_bytes", "Bytes of the payloads that the stream keeps.", func(c *queries.ChannelStatus) float64 { return float64(c.Stream.Bytes) }},
+	{"stream_messages", "Messages retained by the stream.", func(c *queries.ChannelStatus) float64 { return float64(c.Stream.End - c.Stream.First) }},
+	{"stream_bytes", "Payload bytes retained by the stream.", func(c *queries.ChannelStatus) float64 { return float64(c.Stream.Bytes) }},
 }
 
 var pointGauges = []gauge[eventstore.Point]{
-	{"stream_point_lag_messages", "Messages that are not committed.", func(p *eventstore.Point) float64 { return float64(p.Lag) }},
+	{"stream_point_lag_messages", "Consumer lag: uncommitted messages.", func(p *eventstore.Point) float64 { return float64(p.Lag) }},
 	{"stream_point_lost_messages", "Uncommitted messages that retention has removed.", func(p *eventstore.Point) float64 { return float64(p.Lost) }},
 	{"stream_point_paused", "1: the replication point is paused.", func(p *eventstore.Point) float64 { return flag(p.Paused != "") }},
-	{"stream_point_lag_seconds", "Age of the oldest message that is not committed.", func(p *eventstore.Point) float64 { return p.Age.Seconds() }},
+	{"stream_point_lag_seconds", "Age of the oldest uncommitted message.", func(p *eventstore.Point) float64 { return p.Age.Seconds() }},
 }
 
 var relayGauges = []gauge[queries.Relay]{
-	{"relay_lag_rows", "Rows that wait. 10000 also stands for all higher numbers.", func(r *queries.Relay) float64 { return float64(r.Lag) }},
+	{"relay_lag_rows", "Relay backlog in rows, capped at 10000.", func(r *queries.Relay) float64 { return float64(r.Lag) }},
 	{"relay_failed", "1: the relay has stopped at a row that its channel refuses.", func(r *queries.Relay) float64 { return flag(r.Failure != "") }},
 }
 
 var mirrorGauges = []gauge[queries.Mirror]{
-	{"mirror_lag_messages", "Messages, or positions of the log, that are not at the target yet.", func(m *queries.Mirror) float64 { return float64(m.Lag) }},
+	{"mirror_lag_messages", "Mirror lag, in messages or log positions.", func(m *queries.Mirror) float64 { return float64(m.Lag) }},
 	{"mirror_lost_messages", "Messages, or positions of the log, that retention removed before the target had them.", func(m *queries.Mirror) float64 { return float64(m.Lost) }},
 	{"mirror_failed", "1: the mirror cannot write to its target.", func(m *queries.Mirror) float64 { return flag(m.Failure != "") }},
 }
@@ -78,7 +78,7 @@ var scheduleGauges = []gauge[queries.Schedule]{
 }
 
 var projectionGauges = []gauge[queries.Projection]{
-	{"projection_lag_seconds", "Age of the first event that the projection does not include.", func(p *queries.Projection) float64 { return p.Lag.Seconds() }},
+	{"projection_lag_seconds", "Projection lag: age of the first unapplied event.", func(p *queries.Projection) float64 { return p.Lag.Seconds() }},
 	{"projection_failed", "1: the projection waits at an event that it cannot apply.", func(p *queries.Projection) float64 { return flag(p.FailedPosition != nil) }},
 	{"projection_stopped", "1: an operator has stopped the projection.", func(p *queries.Projection) float64 { return flag(p.Stopped) }},
 }
@@ -88,7 +88,7 @@ var taskGauges = []gauge[eventstore.Task]{
 }
 
 var configurationGauges = []gauge[api.Applied]{
-	{"config_drift", "Channels, links and other things that differ from the configuration file that was applied last.", func(a *api.Applied) float64 { return float64(a.Drift) }},
+	{"config_drift", "Configuration drift: objects that differ from the last applied file.", func(a *api.Applied) float64 { return float64(a.Drift) }},
 }
 
 // database is the state of the database, as this broker sees it.
@@ -99,18 +99,18 @@ type database struct {
 }
 
 var databaseGauges = []gauge[database]{
-	{"log_last_position", "Last position that the log has given out.", func(d *database) float64 { return float64(d.LastPosition) }},
-	{"log_settled_position", "Up to this position, every event is committed or rolled back for good.", func(d *database) float64 { return float64(d.SettledPosition) }},
+	{"log_last_position", "Last allocated log position.", func(d *database) float64 { return float64(d.LastPosition) }},
+	{"log_settled_position", "Watermark up to which every event has committed or rolled back.", func(d *database) float64 { return float64(d.SettledPosition) }},
 	{"log_settled_held_seconds", "How long an open transaction has held back the settled position.", func(d *database) float64 { return heldSeconds(d, d.SettledHolder) }},
 	{"log_bytes", "Size of the log on the disk, with its indexes.", func(d *database) float64 { return float64(d.disk.LogBytes) }},
-	{"log_growth_bytes_per_second", "How fast the log grows, measured over its last day or longer.", func(d *database) float64 { return float64(d.disk.LogBytesPerDay) / 86400 }},
+	{"log_growth_bytes_per_second", "Log growth rate, measured over its last day or longer.", func(d *database) float64 { return float64(d.disk.LogBytesPerDay) / 86400 }},
 	{"disk_bytes", "Size of the disk of a private PostgreSQL, or --disk-budget.", func(d *database) float64 { return ofDisk(d, float64(d.disk.TotalBytes)) }},
 	{"disk_free_bytes", "Free bytes of leat_disk_bytes.", func(d *database) float64 { return ofDisk(d, float64(d.disk.FreeBytes)) }},
-	{"disk_full_timestamp_seconds", "When the disk is full if the log goes on growing like this. +Inf: not within ten years, or not known yet.", diskFull},
+	{"disk_full_timestamp_seconds", "Forecast of when the disk fills at the log's current growth rate. +Inf: not within ten years, or not known yet.", diskFull},
 	{"disk_low", "1: the broker refuses publishes, because the disk is almost full.", func(d *database) float64 { return flag(d.disk.Low) }},
 	{"database_horizon_held_seconds", "How long a session has held back vacuum.", func(d *database) float64 { return heldSeconds(d, d.Horizon) }},
 	{"queue_views_complete", "0: the queue views are being rebuilt from the log.", func(d *database) float64 { return flag(d.ViewsAlive) }},
-	{"tail_lag_bytes", "Bytes of the write-ahead log that this broker has not read yet.", func(d *database) float64 { return float64(d.tailLag) }},
+	{"tail_lag_bytes", "Replication lag: WAL bytes that this broker has not read yet.", func(d *database) float64 { return float64(d.tailLag) }},
 	{"brokers", "Brokers of the database that are alive.", func(d *database) float64 { return float64(len(d.Brokers)) }},
 }
 

@@ -9,8 +9,8 @@ import (
 
 func healthDoc(id string) operation {
 	return operation{
-		id: id, summary: "Check that the process answers", hot: true,
-		answers: ok[api.Readiness]("The process answers."),
+		id: id, summary: "Check liveness", hot: true,
+		answers: ok[api.Readiness]("The process is alive."),
 	}
 }
 
@@ -19,7 +19,7 @@ func (s *server) live(c *call) error {
 }
 
 var readyDoc = operation{
-	id: "readyz", summary: "Check that the broker can serve; it cannot while the database is unavailable, its disk is full, or the queue views are rebuilt", hot: true,
+	id: "readyz", summary: "Check readiness; fails while the database is unavailable, its disk is full, or the queue views are rebuilt", hot: true,
 	query: []parameter{
 		query[bool]("verbose", "list all checks; default false"),
 		query[bool]("views", "require the queue views; with false, the broker stays ready during a rebuild, when it can still publish and stream; default true"),

@@ -53,12 +53,12 @@ func (s *server) getHistory(c *call) error {
 }
 
 var getLineageDoc = operation{
-	id: "getLineage", summary: "Get the family of a message: its origin and all copies, each with its history",
+	id: "getLineage", summary: "Get the lineage of a message: its origin and all copies, each with its history",
 	query: []parameter{
-		query[string]("cursor", "nextCopies of the message. Then the answer has the message, its next copies, and their copies"),
+		query[string]("cursor", "nextCopies of the message. Then the response has the message, its next copies, and their copies"),
 		query[int]("limit", "how many messages, 1 to 1000; default 100. Messages between the origin and this message do not count"),
 	},
-	answers: ok[api.Lineage]("The family. It is the same for each of its messages. For a large family, the answer has the messages that are closest to the path from the origin to the message."),
+	answers: ok[api.Lineage]("The family. It is the same for each of its messages. For a large family, the response has the messages that are closest to the path from the origin to the message."),
 }
 
 func (s *server) getLineage(c *call) error {

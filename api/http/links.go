@@ -12,7 +12,7 @@ import (
 )
 
 var declareLinkDoc = operation{
-	id: "declareLink", summary: "Declare a link; repeating this changes nothing",
+	id: "declareLink", summary: "Declare a link (idempotent)",
 	bodies: takes[api.LinkSpec](),
 	answers: []answer{
 		gives[api.Link](http.StatusCreated, "The link did not exist before."),

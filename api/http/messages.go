@@ -13,7 +13,7 @@ import (
 )
 
 var peekDoc = operation{
-	id: "peekMessages", summary: "List the messages of a queue by message id, without taking them", about: asOfAbout, reads: true,
+	id: "peekMessages", summary: "List the messages of a queue by message id, without consuming them", about: asOfAbout, reads: true,
 	query: paging(
 		asOfParameter(),
 		query[string]("state", "only messages in this state: ready, delayed, inFlight or dead; default: all"),
@@ -46,7 +46,7 @@ func (s *server) peek(c *call) error {
 }
 
 var alterMessageDoc = operation{
-	id: "alterMessage", summary: "Change when a ready or delayed message is delivered, or its priority",
+	id: "alterMessage", summary: "Reschedule a ready or delayed message, or change its priority",
 	about:  "A message of a FIFO queue keeps its place: until it is due, the rest of its routing key waits behind it.",
 	bodies: takes[api.MessagePatch](), answers: ok[api.WaitingMessage]("The message as it waits now."),
 }
@@ -180,7 +180,7 @@ func stateOf(s queries.State) string {
 }
 
 var (
-	payloadParameter      = query[bool]("payload", "whether the answer has payloads; default true")
+	payloadParameter      = query[bool]("payload", "whether the response has payloads; default true")
 	payloadLimitParameter = query[int]("payloadLimit", "bytes after which payloads are cut; default: they are whole")
 )
 

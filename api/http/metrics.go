@@ -15,7 +15,7 @@ import (
 )
 
 var metricsDoc = operation{
-	id: "getMetrics", summary: "Get the metrics, for Prometheus", hot: true,
+	id: "getMetrics", summary: "Get Prometheus metrics", hot: true,
 	answers: []answer{{http.StatusOK, "The metrics, in a text format of Prometheus.", nil, "text/plain"}},
 }
 
@@ -31,7 +31,7 @@ func (h *Handler) Metrics() http.Handler { return h.server.measured.handler }
 func (s *server) newMetrics() *metrics {
 	requests := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name: "leat_http_request_duration_seconds", Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 60},
-		Help: "Time until a request was answered, without WebSockets and subscriptions. A poll waits for messages meanwhile.",
+		Help: "Request latency, including long polling. Excludes WebSockets and subscriptions.",
 	}, []string{"method", "route", "status"})
 	s.Metrics.MustRegister(requests, &gauges{read: s.readGauges},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))

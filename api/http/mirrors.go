@@ -26,7 +26,7 @@ func (s *server) listMirrors(c *call) error {
 }
 
 var declareMirrorDoc = operation{
-	id: "declareMirror", summary: "Declare a mirror, or give it other settings",
+	id: "declareMirror", summary: "Create or update a mirror",
 	bodies: takes[api.MirrorSpec](),
 	answers: []answer{
 		gives[api.Mirror](http.StatusCreated, "The mirror did not exist before."),
@@ -71,7 +71,7 @@ func (s *server) answerMirror(c *call, status int) error {
 }
 
 var deleteMirrorDoc = operation{
-	id: "deleteMirror", summary: "Stop a mirror for good; what it has copied stays at the target",
+	id: "deleteMirror", summary: "Delete a mirror; copied messages stay at the target",
 	answers: []answer{{status: http.StatusNoContent, doc: "The mirror is deleted."}},
 }
 
@@ -84,7 +84,7 @@ func (s *server) deleteMirror(c *call) error {
 }
 
 var skipMirrorDoc = operation{
-	id: "skipMirror", summary: "Leave out the next message, if the target refuses it",
+	id: "skipMirror", summary: "Skip the next message if the target rejects it",
 	bodies:  takes[api.MirrorSkip](),
 	answers: ok[api.Mirror]("The mirror as it is now."),
 }

@@ -119,7 +119,7 @@ func (s *server) commitPoint(c *call) error {
 
 var resetPointDoc = operation{
 	id:      "resetPoint",
-	summary: "Move a replication point to any place; its readers are disconnected, and begin there when they connect again",
+	summary: "Reset a replication point to any offset; its consumers are disconnected and resume there",
 	bodies:  takes[api.PointStart](),
 	answers: ok[api.Point]("The point as it is now."),
 }

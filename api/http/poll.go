@@ -11,7 +11,7 @@ import (
 )
 
 var pollDoc = operation{
-	id: "poll", summary: "Take messages under a lease; wait for the first one if asked to", hot: true,
+	id: "poll", summary: "Poll a queue and lease its messages, with optional long polling", hot: true,
 	bodies:  mayTake[api.PollRequest](),
 	answers: ok[api.PollResult]("The messages. The list is empty if no message came in time."),
 }

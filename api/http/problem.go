@@ -12,12 +12,12 @@ import (
 )
 
 // errBroken marks errors after the first part of an answer was sent. The connection is closed then.
-var errBroken = errors.New("answer broke off")
+var errBroken = errors.New("response interrupted")
 
 // refuse answers with a problem. All errors of handlers come here.
 func (s *server) refuse(c *call, err error) {
 	if errors.Is(err, errBroken) {
-		s.Logger.WarnContext(c.ctx(), "answer broke off", "request", requestID(c.r), "error", err)
+		s.Logger.WarnContext(c.ctx(), "response interrupted", "request", requestID(c.r), "error", err)
 		panic(http.ErrAbortHandler)
 	}
 	p, retryAfter := s.problem(c, err)

@@ -43,7 +43,7 @@ func projectionOf(p *queries.Projection) api.Projection {
 }
 
 func turnDoc(id, summary string) operation {
-	return operation{id: id, summary: summary, bodies: mayTake[struct{}](), answers: ok[api.ProjectionResult]("The answer says whether anything changed.")}
+	return operation{id: id, summary: summary, bodies: mayTake[struct{}](), answers: ok[api.ProjectionResult]("The response says whether anything changed.")}
 }
 
 var (
@@ -60,7 +60,7 @@ var rebuildProjectionDoc = operation{
 	query: []parameter{
 		query[bool]("force", "rebuild the projection even if the log has lost its beginning, and lose what the old projection has of these events; default false"),
 	},
-	answers: ok[api.ProjectionResult]("The answer says whether anything changed."),
+	answers: ok[api.ProjectionResult]("The response says whether anything changed."),
 }
 
 func (s *server) rebuildProjection(c *call) error {

@@ -19,9 +19,9 @@ import (
 )
 
 var publishDoc = operation{
-	id: "publish", summary: "Publish messages: all or none; with partial=true, all good ones", hot: true,
+	id: "publish", summary: "Publish messages atomically; with partial=true, all valid ones", hot: true,
 	query: append([]parameter{
-		query[bool]("partial", "store the good messages even if others are refused, and answer for each message; default false"),
+		query[bool]("partial", "store the valid messages even if others are rejected, and return a result for each; default false"),
 	}, rawQuery...),
 	headers: rawHeaders,
 	bodies: []body{
@@ -30,7 +30,7 @@ var publishDoc = operation{
 		{"*/*", nil, false},
 	},
 	answers: []answer{gives[api.PublishResult](http.StatusCreated,
-		"The messages are stored. With partial=true, the answer says for each message whether it is stored, or why not. If none is, the answer is a problem.")},
+		"The messages are stored. With partial=true, the response says for each message whether it is stored, or why not. If none is, the response is a problem.")},
 }
 
 // maxFaults bounds how many bad items one answer lists.

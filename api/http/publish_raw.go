@@ -49,7 +49,7 @@ var rawFields = []struct {
 		m.ExpectedVersion = &version
 		return err
 	}},
-	{"dedupId", "Leat-Dedup-Id", "names the message, so that a repeated publish does not store it again", func(m *api.Message, text string) error {
+	{"dedupId", "Leat-Dedup-Id", "idempotency key: a repeated publish is deduplicated", func(m *api.Message, text string) error {
 		m.DedupID = text
 		return nil
 	}},

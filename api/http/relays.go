@@ -26,7 +26,7 @@ func (s *server) listRelays(c *call) error {
 }
 
 var declareRelayDoc = operation{
-	id: "declareRelay", summary: "Declare a relay; repeating this changes nothing",
+	id: "declareRelay", summary: "Declare a relay (idempotent)",
 	bodies: takes[api.RelaySpec](),
 	answers: []answer{
 		gives[api.Relay](http.StatusCreated, "The relay did not exist before."),
@@ -71,7 +71,7 @@ func (s *server) answerRelay(c *call, status int) error {
 }
 
 var deleteRelayDoc = operation{
-	id: "deleteRelay", summary: "Delete a relay and its place in the table; the table and the channel stay",
+	id: "deleteRelay", summary: "Delete a relay and its offset; the table and the channel stay",
 	answers: []answer{{status: http.StatusNoContent, doc: "The relay is deleted."}},
 }
 
@@ -84,7 +84,7 @@ func (s *server) deleteRelay(c *call) error {
 }
 
 var skipRelayDoc = operation{
-	id: "skipRelay", summary: "Skip the next row, if its channel refuses it; a relay that deletes rows also deletes this one",
+	id: "skipRelay", summary: "Skip the next row if its channel rejects it; a relay that deletes rows also deletes this one",
 	bodies:  takes[api.RelaySkip](),
 	answers: ok[api.Relay]("The relay as it is now."),
 }

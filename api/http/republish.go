@@ -11,14 +11,14 @@ import (
 )
 
 var republishDoc = operation{
-	id: "republish", summary: "Publish again the messages that a channel had in a range of the past",
+	id: "republish", summary: "Republish a range of a channel's past messages",
 	about: "The target gets new messages in the old order. They have the payloads, origins, headers, keys and priorities of the old ones, " +
 		"but not their times, and they follow the links of the target. The request ends when the whole range is published. If it ends " +
 		"earlier, the new messages stay, and you can resume the republish. Then no message is missed or repeated.",
 	bodies: takes[api.RepublishRequest](),
 	answers: []answer{
 		gives[api.Republish](http.StatusOK, "The finished republish."),
-		{http.StatusOK, "If Accept asks for NDJSON: a line with the republish at its start and after each step. The last line is the answer.", nil, ndjsonType},
+		{http.StatusOK, "If Accept asks for NDJSON: a line with the republish at its start and after each step. The last line is the response.", nil, ndjsonType},
 	},
 }
 

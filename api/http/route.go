@@ -93,5 +93,5 @@ const (
 func paging(more ...parameter) []parameter {
 	return append(more,
 		query[string]("cursor", "nextCursor of the page before"),
-		query[int]("limit", "greatest number of items in the page, 1 to 1000; default 100"))
+		query[int]("limit", "maximum number of items in the page, 1 to 1000; default 100"))
 }

@@ -13,7 +13,7 @@ import (
 )
 
 var listSchedulesDoc = operation{
-	id: "listSchedules", shared: true, summary: "List schedules by name, with the next times at which they are due",
+	id: "listSchedules", shared: true, summary: "List schedules by name, with their next run times",
 	answers: ok[api.ScheduleList]("The schedules of all channels that the user may publish to, or read."),
 }
 
@@ -32,7 +32,7 @@ func (s *server) listSchedules(c *call) error {
 }
 
 var declareScheduleDoc = operation{
-	id: "declareSchedule", summary: "Declare a schedule, which publishes a message whenever it is due; an existing one gets these settings",
+	id: "declareSchedule", summary: "Create or update a schedule, which publishes a recurring message",
 	about:  "Who may publish to the channel may declare schedules for it.",
 	bodies: takes[api.ScheduleSpec](),
 	answers: []answer{
@@ -73,7 +73,7 @@ func (s *server) declareSchedule(c *call) error {
 }
 
 var getScheduleDoc = operation{
-	id: "getSchedule", summary: "Get a schedule, with the next times at which it is due",
+	id: "getSchedule", summary: "Get a schedule, with its next run times",
 	answers: ok[api.Schedule]("The schedule."),
 }
 

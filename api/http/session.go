@@ -10,7 +10,7 @@ import (
 )
 
 var getSessionDoc = operation{
-	id: "getSession", summary: "Get the user that makes the request",
+	id: "getSession", summary: "Get the authenticated user",
 	answers: ok[api.Session]("The user."),
 }
 
@@ -25,7 +25,7 @@ func (s *server) sessionOf(c *call) api.Session {
 }
 
 var beginSessionDoc = operation{
-	id: "beginSession", summary: "Log in as a person: the answer has a cookie for later requests",
+	id: "beginSession", summary: "Log in: the response sets a session cookie",
 	about:   "Send the name and the password, or a token, in the header Authorization. The session ends after 12 hours, or after an hour without a request. A user can have 100 sessions: then the oldest one ends.",
 	bodies:  mayTake[struct{}](),
 	answers: []answer{gives[api.Session](http.StatusCreated, "The session has begun. If the broker has no users, there is no cookie.")},

@@ -12,7 +12,7 @@ import (
 const settleAnswer = "The result for all receipts. Receipts in failed changed nothing."
 
 var ackDoc = operation{
-	id: "ack", summary: "Say that messages are processed", hot: true,
+	id: "ack", summary: "Acknowledge messages as processed", hot: true,
 	bodies: takes[api.SettleRequest](), answers: ok[api.SettleResult](settleAnswer),
 }
 
@@ -29,7 +29,7 @@ func (s *server) ack(c *call) error {
 }
 
 var nackDoc = operation{
-	id: "nack", summary: "Say that messages were not processed: retry, dead-letter or discard them", hot: true,
+	id: "nack", summary: "Negatively acknowledge messages: retry, dead-letter or discard them", hot: true,
 	bodies: takes[api.NackRequest](), answers: ok[api.SettleResult](settleAnswer),
 }
 
@@ -78,7 +78,7 @@ func (s *server) extend(c *call) error {
 }
 
 var releaseDoc = operation{
-	id: "release", summary: "Give messages back without counting the attempt", hot: true,
+	id: "release", summary: "Release messages without counting the attempt", hot: true,
 	bodies: takes[api.SettleRequest](), answers: ok[api.SettleResult](settleAnswer),
 }
 

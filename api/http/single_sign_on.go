@@ -16,7 +16,7 @@ const singleSignOnPath = "/v1/session/oidc"
 
 var singleSignOnDoc = operation{
 	id: "singleSignOn", summary: "Log in with the OIDC issuer: a link for browsers",
-	about: "Without state, the answer leads to the issuer. The issuer sends the browser back here, and the answer has the cookie of " +
+	about: "Without state, the response leads to the issuer. The issuer sends the browser back here, and the response has the cookie of " +
 		"a session. The session ends after an hour, so that the issuer decides again.",
 	query: []parameter{
 		query[string]("next", "path of the page that the browser opens after the log-in; default /"),

@@ -17,8 +17,8 @@ const (
 // arriving adds the parameters that all queries of projections have.
 func arriving(more ...parameter) []parameter {
 	return append(more,
-		query[eventstore.Position]("minPosition", "wait until the answer includes all events up to this position, which the answer of a command has"),
-		query[api.Duration]("wait", "how long to wait for minPosition, at most 1m; default 5s. After that the answer is busy"))
+		query[eventstore.Position]("minPosition", "wait until the response includes all events up to this position, which the response of a command has"),
+		query[api.Duration]("wait", "how long to wait for minPosition, at most 1m; default 5s. After that the response is busy"))
 }
 
 // arrive waits for minPosition, and returns the position of the projection.
@@ -45,7 +45,7 @@ var getStatisticsDoc = operation{
 	about: "The statistics follow the log, usually within a second. position says how far they are.",
 	query: arriving(
 		query[string]("channel", "only this channel"),
-		query[time.Time]("from", "begin of the statistics, at most 31 days before to; default: an hour before to"),
+		query[time.Time]("from", "start of the statistics, at most 31 days before to; default: an hour before to"),
 		query[time.Time]("to", "end of the statistics; default: now"),
 		query[api.Duration]("step", "length of each interval, in whole minutes; default: one interval for the whole time"),
 		query[bool]("total", "whether each interval has one row, for all selected channels together; such rows have no latencies; default false")),
@@ -90,7 +90,7 @@ var listConsumersDoc = operation{
 	id: "listConsumers", shared: true, summary: "List consumers: the connected ones, and then all that took or settled messages; the most recent first",
 	query: arriving(
 		query[string]("channel", "only this channel"),
-		query[int]("limit", "greatest number of items, 1 to 1000; default 100")),
+		query[int]("limit", "maximum number of items, 1 to 1000; default 100")),
 	answers: ok[api.ConsumerList]("The consumers."),
 }
 
@@ -119,7 +119,7 @@ var listFailuresDoc = operation{
 	id: "listFailures", shared: true, summary: "List the routing keys whose messages failed, with the reasons; most failures first",
 	query: arriving(
 		query[string]("channel", "only this channel"),
-		query[int]("limit", "greatest number of items, 1 to 1000; default 100")),
+		query[int]("limit", "maximum number of items, 1 to 1000; default 100")),
 	answers: ok[api.FailureList]("The failures."),
 }
 

@@ -71,7 +71,7 @@ func (s *server) getStatus(c *call) error {
 }
 
 var getDoctorDoc = operation{
-	id: "getDoctor", shared: true, summary: "Examine the database, and tell how to mend what is wrong",
+	id: "getDoctor", shared: true, summary: "Diagnose database problems and suggest fixes",
 	answers: ok[api.Examination]("The examination. Its status is 200 even if something is wrong."),
 }
 
@@ -102,7 +102,7 @@ var verifyDoc = operation{
 	bodies: mayTake[struct{}](),
 	query: []parameter{
 		query[bool]("fromCheckpoint", "compare only the events since the last checkpoint; default false"),
-		query[int]("limit", "greatest number of differences, 1 to 1000; default 100"),
+		query[int]("limit", "maximum number of differences, 1 to 1000; default 100"),
 	},
 	answers: ok[api.VerifyResult]("The differences."),
 }
@@ -141,7 +141,7 @@ var rebuildDoc = operation{
 	about:  "The rebuild begins when no open transaction uses the views. Until then, other requests continue.",
 	bodies: mayTake[struct{}](),
 	query: []parameter{
-		query[api.Duration]("wait", "how long to wait for open transactions that use the views; default 5s. After that the answer is busy, and names the session"),
+		query[api.Duration]("wait", "how long to wait for open transactions that use the views; default 5s. After that the response is busy, and names the session"),
 	},
 	answers: ok[api.RebuildResult]("The queue views are complete again."),
 }

@@ -15,7 +15,7 @@ var readStreamDoc = operation{
 		query[string]("from", "earliest (the default), latest, an offset, or a time (RFC 3339)"),
 		query[int64]("epoch", "epoch of the offset; the request is refused if the stream has another epoch now"),
 		query[string]("key", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words"),
-		query[int]("limit", "greatest number of messages, 1 to 1000; default 100"),
+		query[int]("limit", "maximum number of messages, 1 to 1000; default 100"),
 	},
 	answers: ok[api.StreamPage]("A page of messages. With a key, a page searches a bounded part of the stream, so it may be empty. There may be more messages as long as next is below end."),
 }

@@ -20,9 +20,9 @@ var subscribeDoc = operation{
 	about: subscribeAbout,
 	query: []parameter{
 		query[string]("from", "where to begin: earliest, latest (the default: messages that are published from now on), an offset, or a time (RFC 3339): the first message that was published then or later. A time in the future means latest"),
-		query[int64]("epoch", "epoch of the offset; if the stream has another epoch now, the answer is epoch_changed"),
+		query[int64]("epoch", "epoch of the offset; if the stream has another epoch now, the response is epoch_changed"),
 		query[string]("point", "replication point to resume from. If it exists, from does not count. Otherwise it is created at from"),
-		query[int]("partitions", "2 to 64 partitions make a group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point"),
+		query[int]("partitions", "2 to 64 partitions make a consumer group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point"),
 		query[string]("member", "name of the subscriber that reads with the point; a new subscriber with the same name takes over; default: a random name"),
 		query[string]("key", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words; default: all messages"),
 		query[int]("window", "WebSocket only: how many messages may be sent and not acknowledged, 1 to 1000000; default: no limit"),
@@ -31,7 +31,7 @@ var subscribeDoc = operation{
 	headers: []parameter{header[string]("Last-Event-ID", "not for WebSockets: id of the event after which to continue, instead of from and epoch; browsers send it")},
 	answers: []answer{
 		{http.StatusSwitchingProtocols, "A WebSocket that carries frames.", nil, ""},
-		{http.StatusOK, "An answer without an end, in the format that Accept asks for. The default is NDJSON.", nil, ndjsonType},
+		{http.StatusOK, "A streaming response, in the format that Accept asks for. The default is NDJSON.", nil, ndjsonType},
 		{http.StatusOK, "", nil, sseType},
 	},
 	frames: []reflect.Type{
@@ -42,16 +42,16 @@ var subscribeDoc = operation{
 }
 
 // subscribeAbout describes what the parameters and schemas do not say.
-var subscribeAbout = "With Upgrade: websocket, the answer is a WebSocket. Every frame is a JSON object in a text message. " +
+var subscribeAbout = "With Upgrade: websocket, the response is a WebSocket. Every frame is a JSON object in a text message. " +
 	"The broker first sends a SubscribedFrame, and then MessagesFrames. It sends a HeartbeatFrame after 15 s without messages, and 1 s after " +
 	"messages that do not match key. A CommittedFrame answers commits, an AssignedFrame tells a member of a group its new partitions, and an " +
 	"ErrorFrame reports a problem. The client sends AckFrame and CommitFrame, and may send HeartbeatFrame. " +
 	"Its frames have at most 1 MiB. If the broker refuses the request, it sends an ErrorFrame and closes the connection. " +
 	"Only a page of a forbidden origin gets the status 403 instead.\n\n" + closeCodes() + "\n\n" +
-	"With Accept: text/event-stream, the answer has Server-Sent Events. Each message is an event of the type message, with the id epoch:offset. " +
-	"A browser resumes after this id. If the stream has another epoch by then, the answer is epoch_changed. The first event has the type " +
+	"With Accept: text/event-stream, the response has Server-Sent Events. Each message is an event of the type message, with the id epoch:offset. " +
+	"A browser resumes after this id. If the stream has another epoch by then, the response is epoch_changed. The first event has the type " +
 	"subscribed, with a SubscribedFrame. Members of a group get events of the type assigned. The last event has the type error, with a Problem.\n\n" +
-	"Otherwise the answer is NDJSON, with one message in each line. An empty line comes after 15 s without messages, and the last line is " +
+	"Otherwise the response is NDJSON, with one message in each line. An empty line comes after 15 s without messages, and the last line is " +
 	"{\"error\": Problem}.\n\n" +
 	"In both forms, the headers " + headerEpoch + " and " + headerNext + " say where the subscription begins. " +
 	"It holds its replication point as a WebSocket does. POST .../points/{point}/commit moves the point, in a group with the lease of the message."
@@ -64,7 +64,7 @@ func closeCodes() string {
 	for _, c := range api.CloseCodes() {
 		if !c.Code.Reconnect() && !told {
 			told = true
-			b.WriteString(" After these codes, do not connect again, because the answer would be the same:")
+			b.WriteString(" After these codes, do not connect again, because the response would be the same:")
 		}
 		fmt.Fprintf(&b, " %d %s.", c.Code, c.Meaning)
 	}

@@ -138,7 +138,7 @@ func (s *server) done(c *call) error {
 }
 
 var createTokenDoc = operation{
-	id: "createToken", summary: "Create a token for a user; only the answer shows it",
+	id: "createToken", summary: "Create a token for a user; only the response shows it",
 	bodies:  mayTake[api.TokenSpec](),
 	answers: []answer{gives[api.Token](http.StatusCreated, "The token. Keep it safe: the broker has only its digest.")},
 }

@@ -36,7 +36,7 @@ var readKeyDoc = operation{
 	query: []parameter{
 		query[int64]("from", "version of the page's first message; default: the oldest, or the newest with backwards"),
 		query[bool]("backwards", "newest first; default false"),
-		query[int]("limit", "greatest number of messages, 1 to 1000; default 100"),
+		query[int]("limit", "maximum number of messages, 1 to 1000; default 100"),
 		query[string]("routingKey", "replaces the key of the path, which cannot be empty, . or .."),
 	},
 	answers: ok[api.KeyPage]("A page from one snapshot. A key without messages has version 0."),

@@ -13,7 +13,7 @@ import (
 const leastWait = 50 * time.Millisecond
 
 // errNothingFetched stands for an error that the subscriber reports as "no messages".
-var errNothingFetched = errors.New("the log could not be read: no answer and no error")
+var errNothingFetched = errors.New("the log could not be read: no result and no error")
 
 // backoff decides when the subscriber begins its next transaction. It blocks until then, so
 // that a wake-up can end the wait. Watermill would only let it answer a time to sleep.

@@ -117,7 +117,7 @@ func (s *Service) Rebuild(ctx context.Context, name, actor string, force bool) (
 	}
 	if begins != nil && !force {
 		e := eventstore.NewError(eventstore.EventsGone, "The log is whole from position %d on only: "+
-			"what %s has of before would be gone when it is built anew. Force it to let that go.", *begins, name)
+			"what %s has of before would be gone when it is rebuilt. Force it to let that go.", *begins, name)
 		e.First = *begins
 		return false, e
 	}

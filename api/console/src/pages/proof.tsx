@@ -81,7 +81,7 @@ function LastSeal({ of: seal }: { of?: Schemas['Seal'] }) {
         <>
           <Facts of={{ Made: <Ago at={seal.at} />, 'Covers the log up to': count(seal.to) }} />
           <p>
-            Write this digest down in another system. Later it proves that nobody has made the chain anew:
+            Write this digest down in another system. Later it proves that nobody has rewritten the chain:
             <br />
             <code>{seal.digest}</code> <Copy text={seal.digest} />
           </p>
@@ -177,7 +177,7 @@ function Result({ of: check, expect }: { of: Check; expect: string }) {
     )
   }
   if (expect && !check.met) {
-    return <Note kind="bad">No seal has this digest. Either it is of another database, or somebody has made the chain anew.</Note>
+    return <Note kind="bad">No seal has this digest. Either it is of another database, or somebody has rewritten the chain.</Note>
   }
   if (check.seals === 0) {
     return <Note kind="warn">The log has no seal, so there is nothing to compare with.</Note>

@@ -281,7 +281,7 @@ function Taken({
     }
     if (result.leaseUntil) {
       setUntil(result.leaseUntil)
-      return 'The lease begins anew.'
+      return 'The lease is extended.'
     }
     done(
       <Note kind="good">
