@@ -3,6 +3,7 @@ package commands_test
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -63,6 +64,30 @@ func TestKeyConcurrencyCountsMixedRuns(t *testing.T) {
 	b.publishMixed("q", 40)
 	b.receive("q", 7)
 	exec(t, b.pool, `select leat_core.alter_channel('q', '{"key_concurrency": 1}', 'test')`)
+	require.Empty(t, texts(t, b.pool, `select r::text from leat.queue_runs r where state = 0 and keys is not null`), "no later message may overtake these")
 	require.ElementsMatch(t, []string{"k7", "k8", "k9"}, payloads(b.poll(commands.PollRequest{Queue: "q"})))
 	b.verify()
+}
+
+func TestPurgeMeetsASplitOfMixedRuns(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.publishMixed("q", 10)
+	tx, err := b.pool.Begin(ctx)
+	require.NoError(t, err)
+	defer func() { _ = tx.Rollback(ctx) }()
+	_, err = tx.Exec(ctx, `select leat.poll('q', routing_keys => '{k3}')`)
+	require.NoError(t, err)
+	purged := make(chan error, 1)
+	go func() {
+		_, err := b.Purge(ctx, "test", "q")
+		purged <- err
+	}()
+	require.Eventually(t, func() bool {
+		return len(texts(t, b.pool, `select query from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'`)) > 0
+	}, patience, 5*time.Millisecond)
+	require.NoError(t, tx.Commit(ctx))
+	require.NoError(t, <-purged)
+	require.Equal(t, "in_flight:1", b.states("q"))
 }

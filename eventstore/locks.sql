@@ -12,6 +12,7 @@
 --   channel      id of the channel    shared: adds messages, or changes dead letters or circuits;
 --                                     exclusive: deletes the channel or a link
 --   key          append_lock, below   adds messages to a FIFO key or a stream, or changes a circuit
+--   filter       id of the queue      claims by routing key from a standard queue, for a broker
 --   fence        last position,       appends events; the lock is always shared, so no transaction
 --                modulo 2^31          waits for it (leat_core.fence)
 --
@@ -50,6 +51,7 @@ language sql immutable as $$
         when 'place' then 11
         when 'sizes' then 12
         when 'turn' then 13
+        when 'filter' then 14
         else ('no class of locks is named ' || name)::integer
     end
 $$;

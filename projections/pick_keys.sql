@@ -6,6 +6,9 @@ language plpgsql as $$ -- runs under its callers' settings
 declare
     any_key boolean;
 begin
+    if others and routing_keys is not null then -- otherwise a claim could skip its key's first message, in a run that another one splits
+        perform pg_advisory_xact_lock(leat_core.lock_class('filter'), queue);
+    end if;
     foreach any_key in array array[false, true] loop
         continue when case when any_key then not others else routing_keys is null end;
         perform leat_core.unmix_runs(array(
