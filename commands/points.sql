@@ -22,7 +22,7 @@ language sql stable set search_path = '' as $$
 $$;
 
 -- Commits the offsets from first to last if the point is at first. Returns false if all of them were
--- committed before. The cursor of a lease may be below first, because it skips other partitions.
+-- committed before. With a lease, this concerns the cursor of its partition.
 create function leat_core.advance_point(
     stream text, point text, first bigint, last bigint, actor text, epoch bigint default null, part integer default 0, held bigint default null
 ) returns boolean
@@ -45,7 +45,7 @@ begin
         return false;
     elsif not found or now_.lease <> held then
         raise exception 'Point % of stream % no longer has this lease.', point, stream using errcode = 'LE035';
-    elsif now_.next_offset > first or (now_.next_offset < first and held is null) then
+    elsif now_.next_offset <> first then
         raise exception 'Point % of stream % is at offset %, not %.', point, stream, now_.next_offset, first
             using errcode = 'LE037', detail = place.epoch || ':' || now_.next_offset;
     end if;
@@ -168,18 +168,15 @@ declare
 begin
     if (max between 1 and 10000) is not true then
         raise exception 'max must be from 1 to 10000' using errcode = 'LE003', column = 'max';
-    elsif p.paused <> '' then
-        return;
     end if;
     return query
     select m.stream_offset, m.routing_key,
         (select k.version from leat.stream_keys k where k.channel_id = p.channel_id and k.stream_offset = m.stream_offset),
         m.message_id, c.payload, c.content_type, c.headers || coalesce(m.headers, '{}'), m.at
     from leat_core.stream_messages(p.channel_id, start.next_offset, max) m, leat_core.key_content(m.message_id, m.origin_id, null) c
+    where p.paused = ''
     order by m.stream_offset;
-    if found and (leat_core.live_channel(stream)).audited then
-        perform leat_core.note_read(p.channel_id, 'readPoint');
-    end if;
+    perform leat_core.note_read(leat_core.live_channel(stream), case when found then 'readPoint' end);
 end
 $$;
 comment on function leat.read_point is 'Returns the next messages of a replication point, without moving it; none while it is paused.';

@@ -49,11 +49,16 @@ end
 $$;
 comment on function leat.append_message is 'leat.append_messages for one payload.';
 
--- Logs that an SQL caller reads an audited channel.
-create function leat_core.note_read(channel integer, request text) returns void
+-- Records a read by an SQL caller: as a use, and in the log if the channel is audited and request is not null.
+create function leat_core.note_read(channel leat.channels, request text) returns void
 language plpgsql set search_path = '' as $$
 begin
-    perform leat_core.append('access.read', channel, leat_core.sql_actor(null), null, jsonb_build_object('request', request));
+    if channel.delete_after > '0' and current_setting('transaction_read_only') = 'off' then
+        perform leat_core.touch(channel.id, '0');
+    end if;
+    if channel.audited and request is not null then
+        perform leat_core.append('access.read', channel.id, leat_core.sql_actor(null), null, jsonb_build_object('request', request));
+    end if;
 end
 $$;
 
@@ -75,8 +80,8 @@ declare
 begin
     if max < 1 then
         raise exception 'max must be at least 1' using errcode = 'LE003', column = 'max';
-    elsif channel.audited then
-        perform leat_core.note_read(channel.id, 'readKey');
+    elsif channel.audited or channel.delete_after > '0' then
+        perform leat_core.note_read(channel, 'readKey');
     end if;
     if backwards then
         return query

@@ -34,3 +34,20 @@ func TestVersionsOutliveRetention(t *testing.T) {
 		leat.key_version('s', 'a'), leat.key_version('s', 'b'), (select version from leat.read_key('kept', 'a'))]`).Scan(&got))
 	require.Equal(t, []int{1, 2, 3, 1}, got)
 }
+
+func TestReadsBySQLAreRecorded(t *testing.T) {
+	t.Parallel()
+	c := newChain(t)
+	c.exec(`select leat_core.declare_channel('s', 'stream', 'stream', '{"versioned": true, "audited": true, "delete_after": "1h"}', 'test');
+		select leat.publish('s', '1');
+		insert into leat.points (channel_id, name, partitions, created_at, generation) select id, 'p', 1, now(), 1 from leat.channels;
+		insert into leat.point_cursors select id, 'p', 0, 0, now() from leat.channels`)
+	for i, read := range []string{`select leat.read_key('s', '')`, `select leat.read_point('s', 'p')`} {
+		c.exec(`delete from leat.queue_uses`)
+		c.exec(read)
+		var got []int
+		require.NoError(t, c.pool.QueryRow(t.Context(), `select array[
+			(select count(*) from leat.queue_uses), (select count(*) from leat.events where kind = 'access.read')]`).Scan(&got))
+		require.Equal(t, []int{1, i + 1}, got, read)
+	}
+}

@@ -20,6 +20,7 @@ declare
     slots  integer[];    -- of each message: the first one with its key
     heads  bigint[];     -- by slot
     low    integer := 1; -- the first message of the request
+    wanted bigint[];     -- by slot: what the request expects next, so that a duplicate passes its expectation on
     failed integer;
     other  record;
     undone bigint[];     -- the new messages of refused requests
@@ -38,9 +39,11 @@ begin
     for high in 1 .. size loop
         continue when high < size and requests[high + 1] is not distinct from requests[high];
         failed := null;
+        wanted := null;
         for n in low .. high loop
+            wanted[slots[n]] := coalesce(expected[n], wanted[slots[n]]) + 1;
             continue when statuses[n] <> 0;
-            if expected[n] <> heads[slots[n]] and failed is null then
+            if wanted[slots[n]] <> heads[slots[n]] + 1 and failed is null then
                 failed := n;
             end if;
             heads[slots[n]] := heads[slots[n]] + 1;

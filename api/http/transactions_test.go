@@ -52,3 +52,19 @@ func TestTransactionTakesEffectOnce(t *testing.T) {
 	problem = s.must(400, "POST", "/v1/transactions", `{"publish":[{"channel":"s","messages":[{"payload":1,"key":""}]}]}`).problem()
 	require.Equal(t, "publish[0].key", problem.Errors[0].Field)
 }
+
+// A member of a group cannot commit past an earlier transaction, and only stored messages count against the rate.
+func TestTransactionsOfALeaseKeepTheirOrder(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", versionedStream)
+	s.declare("out", `{"policy":{"publishRate":0.001}}`)
+	s.publish("s", `{"payload":1},{"payload":2}`)
+	s.must(201, "PUT", "/v1/streams/s/points/p", `{"from":"earliest","partitions":2}`)
+	_, err := s.pool.Exec(t.Context(), "update leat.point_cursors set lease = 7")
+	require.NoError(t, err)
+	for _, step := range []struct{ offset, status int }{{1, 409}, {0, 200}, {1, 429}} {
+		s.must(step.status, "POST", "/v1/transactions", fmt.Sprintf(`{"publish":[{"channel":"out","messages":[{"payload":1},{"payload":2}]}],
+			"commit":[{"stream":"s","point":"p","offset":%d,"lease":"1:7"}]}`, step.offset))
+	}
+}

@@ -110,6 +110,10 @@ func TestVersionsAreChecked(t *testing.T) {
 	require.Equal(t, "5", s.sql(`select leat.key_version('s', 'a')`))
 	require.Equal(t, "{2,3,4,5}", s.sql(`select array_agg(convert_from(payload, 'UTF8')) from leat.read_key('s', 'a', 2)`))
 	require.Equal(t, "{5,4}", s.sql(`select array_agg(version) from leat.read_key('s', 'a', max => 2, backwards => true)`))
+
+	const partlyNamed = `select leat.append_messages('s', 'k', array['a', 'b'], 0, dedup_ids => array['command', null])`
+	require.Equal(t, "2", s.sql(partlyNamed))
+	s.raises("LE039", partlyNamed)
 }
 
 // In one group commit, a request sees the requests before it, but not those that were refused.

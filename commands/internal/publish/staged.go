@@ -14,6 +14,7 @@ type Staged struct {
 	p      *submission
 	job    *publishJob // of the last Write
 	end    func(error)
+	refund func(error)
 }
 
 // Stage validates a request. The caller must call Finish.
@@ -23,7 +24,7 @@ func Stage(ctx context.Context, b *Broker, req PublishRequest) (*Staged, error) 
 		return nil, stmt.NotExecuted(err)
 	}
 	_, end := p.trace(ctx, b.env.Traces)
-	return &Staged{broker: b, p: p, end: end}, nil
+	return &Staged{broker: b, p: p, end: end, refund: b.refund(p, req.Actor)}, nil
 }
 
 // Write stores the messages in tx. It may be called again after a rollback.
@@ -46,7 +47,9 @@ func (s *Staged) Write(ctx context.Context, tx pgx.Tx) (PublishResult, error) {
 // Finish ends the publish. If its last Write was committed, consumers are woken.
 func (s *Staged) Finish(committed bool, err error) {
 	s.end(err)
+	defer s.refund(err)
 	if committed {
+		s.p.stored = s.job.stored
 		s.broker.env.Metrics.Received.Add(float64(s.job.stored))
 		s.broker.published(s.p, s.job.answers)
 	}
