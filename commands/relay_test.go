@@ -339,5 +339,5 @@ func TestRelayBadRow(t *testing.T) {
 	require.NoError(t, b.DeleteRelay(ctx, "test", "r"))
 	require.Equal(t, []string{"relay.declared test r", "relay.skipped test r 3", "relay.deleted test r"}, texts(t, b.pool,
 		`select concat_ws(' ', e.kind, e.actor, e.data ->> 'relay', e.data ->> 'offset') from leat.events e
-		 join leat.channels c on c.id = e.channel_id and c.name = 'q' where e.kind::text like 'relay.%' and kind <> 'relay.advanced' order by e.position`))
+		 join leat.channels c on c.id = e.channel_id and c.name = 'q' where e.kind::text like 'relay.%' and e.kind <> 'relay.advanced' order by e.position`))
 }

@@ -239,8 +239,7 @@ func TestLargePrefetch(t *testing.T) {
 	require.Equal(t, "ready:3000", b.states("q"))
 }
 
-// Nobody waits for the disk when a temporary queue is declared, linked or deleted. But a transaction with other
-// changes always waits.
+// Declarations of temporary queues are durable too, because a connection may outlive a crash of the database.
 func TestTemporaryQueues(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -253,15 +252,14 @@ func TestTemporaryQueues(t *testing.T) {
 	_, _, err := b.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "source"})
 	require.NoError(t, err)
 	require.Equal(t, []string{"channels INSERT on"}, commits())
-	for amqp, how := range map[string]string{
-		`{"durable": true, "exclusive": false, "autoDelete": false}`: "on", `{"durable": false}`: "off",
-		`{"durable": true, "exclusive": true}`: "off", `{"durable": true, "autoDelete": true}`: "off",
+	for _, amqp := range []string{
+		`{"durable": true, "exclusive": false, "autoDelete": false}`, `{"durable": false}`,
+		`{"durable": true, "exclusive": true}`, `{"durable": true, "autoDelete": true}`,
 	} {
 		for _, together := range []bool{false, true} {
 			change := func(f func(commands.Declarations) error) {
 				t.Helper()
 				if together {
-					how = "on"
 					require.NoError(t, b.Together(ctx, func(_ pgx.Tx, d commands.Declarations) error { return f(d) }))
 				} else {
 					require.NoError(t, f(b.Declarations))
@@ -272,16 +270,16 @@ func TestTemporaryQueues(t *testing.T) {
 				_, _, err := d.DeclareChannel(ctx, "", commands.ChannelSpec{Name: "q", AMQP: []byte(amqp)})
 				return err
 			})
-			require.Equal(t, []string{"channels INSERT " + how}, commits(), amqp)
+			require.Equal(t, []string{"channels INSERT on"}, commits(), amqp)
 			change(func(d commands.Declarations) (err error) {
 				link, _, err = d.DeclareLink(ctx, "", commands.LinkSpec{Source: "source", Target: "q"})
 				return err
 			})
-			require.Equal(t, []string{"links INSERT " + how, "channels UPDATE " + how}, commits(), amqp)
+			require.Equal(t, []string{"links INSERT on", "channels UPDATE on"}, commits(), amqp)
 			change(func(d commands.Declarations) error { return d.DeleteLink(ctx, "", link.ID) })
-			require.Equal(t, []string{"links DELETE " + how, "channels UPDATE " + how}, commits(), amqp)
+			require.Equal(t, []string{"links DELETE on", "channels UPDATE on"}, commits(), amqp)
 			change(func(d commands.Declarations) error { return d.DeleteChannel(ctx, "", "q", true) })
-			require.Equal(t, []string{"channels UPDATE " + how}, commits(), amqp)
+			require.Equal(t, []string{"channels UPDATE on"}, commits(), amqp)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -16,6 +17,8 @@ import (
 // startNotices are the pauses between log lines about a step of the start that has not ended.
 var startNotices = supervise.Backoff{Min: 3 * time.Second, Max: time.Minute}
 
+const noObstacle = "the server responds, and no session blocks the step"
+
 // startStep runs a step of the start. While it takes long, the log names it and the session that blocks it.
 func startStep(ctx context.Context, config Config, name string, run func() error) error {
 	var watcher sync.WaitGroup
@@ -26,7 +29,11 @@ func startStep(ctx context.Context, config Config, name string, run func() error
 		began := time.Now()
 		for pause := startNotices.Min; supervise.Sleep(ctx, pause); pause = startNotices.Next(pause) {
 			if cause := startObstacle(ctx, config.DirectURL); ctx.Err() == nil {
-				config.Logger.Warn("the start waits for the database", "step", name, "cause", cause, "after", time.Since(began).Round(time.Second))
+				level := slog.LevelWarn
+				if cause == noObstacle {
+					level = slog.LevelInfo
+				}
+				config.Logger.Log(ctx, level, "the start waits for the database", "step", name, "cause", cause, "after", time.Since(began).Round(time.Second))
 			}
 		}
 	})
@@ -71,7 +78,7 @@ func startObstacle(ctx context.Context, url string) string {
 		Scan(&pid, &h.User, &h.Application, &h.State, &h.Since)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
-		return "the server responds, and no session blocks the step"
+		return noObstacle
 	case err != nil:
 		return err.Error()
 	case pid == nil:

@@ -229,7 +229,7 @@ func (p *process) tasks(t *testing.T, pool *pgxpool.Pool) {
 		require.NoError(t, err)
 		require.Eventually(t, func() bool { return failed.MatchString(p.leat("status")) == c.fails }, patience, 50*time.Millisecond)
 	}
-	require.Equal(t, "streams", p.line("a maintenance task works again")["task"])
+	require.Regexp(t, `"a maintenance task works again".*"task":"streams"`, p.text())
 }
 
 // numbers follow the log after its commits.
