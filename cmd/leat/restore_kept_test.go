@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/archive"
 	"leat/migrations/dbtest"
 )
 
@@ -45,4 +46,9 @@ func TestRestoreKeptEvents(t *testing.T) {
 		require.Equal(t, broker.sql(heldSQL), inDatabase(t, restored, heldSQL))
 		verifyRestored(t, restored)
 	}
+
+	early, err := archive.NewRestore(t.Context(), archive.RestoreConfig{Dir: after, Until: dropped + 2})
+	require.NoError(t, err)
+	_, err = early.Run(t.Context(), dbtest.New(t), nil)
+	require.ErrorContains(t, err, "the earliest --until")
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/jackc/pgx/v5"
 
@@ -117,7 +118,8 @@ from leat.events e
 where e.channel_id is null and e.message_ids is not null and e.kind = 'log.dropped' and (e.data ->> 'to')::bigint = $1::bigint - 1
   and case when $2 then e.position = $3 else not e.data ? 'kept' end
 order by e.position
-limit 1`
+limit 1
+returning event`
 
 // Earlier releases dropped declarations without a snapshot. This writes one with the channels that
 // later events mention, and infers their kinds from these events.
@@ -161,8 +163,14 @@ func (r *Restore) anchor(ctx context.Context, tx pgx.Tx) error {
 		return nil
 	}
 	first := r.manifest.Files[0]
-	if tag, err := tx.Exec(ctx, anchorSQL, from, first.kept(), first.Seal); err != nil || tag.RowsAffected() == 0 {
-		return cmp.Or(err, errors.New("the archive lacks its first files, or the log.dropped event that describes the state before them"))
+	var dropped eventstore.Position
+	switch err := tx.QueryRow(ctx, anchorSQL, from, first.kept(), first.Seal).Scan(&dropped); {
+	case errors.Is(err, pgx.ErrNoRows):
+		return errors.New("the archive lacks its first files, or the log.dropped event that describes the state before them")
+	case err != nil:
+		return err
+	case r.result.To < dropped && (r.config.Until > 0 || !r.config.UntilTime.IsZero()):
+		return fmt.Errorf("the archive was started after retention, and may lack messages of that time: the earliest --until is %d", dropped)
 	}
 	r.notef("The archive begins at position %d. Retention had dropped the earlier history.", from)
 	var known bool
