@@ -199,11 +199,19 @@ begin
         perform leat_core.index_stream(channel.id, actor);
     end if;
     patch := (select coalesce(jsonb_object_agg(s.name, patch -> s.name), '{}') from leat_core.channel_settings() s where patch ? s.name);
+    if channel.max_priority > greatest(9, (patch ->> 'max_priority')::integer) and patch ? 'max_priority' then
+        -- Claims would no longer look for the messages with a higher priority.
+        raise exception 'cannot be lowered once it is above 9' using errcode = 'LE003', column = 'max_priority';
+    end if;
     channel := jsonb_populate_record(channel, leat_core.check_policy(channel.kind, channel.mode, patch));
     perform leat_core.record_catalog('channel.altered', channel.id, actor, leat_core.channel_data(channel));
     if channel.kind = 'queue' and exists (select from leat.views_alive) then
         perform leat_core.mend_sizes(channel.id);
         perform leat_core.drop_oldest(channel.id, clock_timestamp());
+        if channel.key_concurrency > 0 then
+            perform leat_core.unmix_runs(array(
+                select r.ctid from leat.queue_runs r where r.channel_id = channel.id and r.routing_key is null and r.state <= 1 for update));
+        end if;
     end if;
     perform leat_core.record_use(array[channel.id], '0');
     perform pg_notify('leat', '0'); -- the brokers read the settings of channels again

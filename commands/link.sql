@@ -37,7 +37,7 @@ $$;
 -- Refuses a link from source to target if messages without an order could then reach a FIFO queue
 -- or a stream. Messages lose their order in a standard queue, and when they become dead letters. If
 -- source is null, the check is for a queue whose dead letters go to target. field is the field of
--- the request, for the error.
+-- the request, for the error. A stream of AMQP clients takes messages in any order, as in RabbitMQ.
 create function leat_core.check_order(source integer, target integer, field text) returns void
 language plpgsql stable set search_path = '' set enable_hashjoin = off set enable_mergejoin = off
 set plan_cache_mode = force_generic_plan as $$
@@ -47,7 +47,7 @@ declare
 begin
     select w.path into goal
     from leat_core.walk_links(target) w
-    join leat.channels c on c.id = w.channel_id and c.mode in ('fifo', 'stream')
+    join leat.channels c on c.id = w.channel_id and (c.mode = 'fifo' or c.mode = 'stream' and c.amqp is null)
     order by w.hops, w.path
     limit 1;
     if not found then

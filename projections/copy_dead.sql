@@ -29,6 +29,9 @@ begin
     if reason is null and entry.id = channel.id then
         raise exception 'to must be another channel than the queue: leave it out to recover into the queue' using errcode = 'LE003', column = 'to';
     end if;
+    if leat_core.amqp_argument(channel.amqp, 'x-dead-letter-routing-key') = '' then
+        channel.dead_letter_key := coalesce(channel.dead_letter_key, '');
+    end if;
     dead := array(
         select row(m.n, m.n, entry.id, entry.mode, null, null, channel.id, m.id, coalesce(m.origin, m.id), null, expires_at, m.priority,
             m.routing_key, null, null, actor, m.headers)::leat.arrival

@@ -52,7 +52,7 @@ $$;
 
 -- Makes dead letters of the messages in locked runs, for a reason of their own. Circuits count
 -- these messages. If the queue has a channel for dead letters, that channel gets copies. They never
--- reach a FIFO queue or a stream, because declarations refuse such a way.
+-- reach a FIFO queue, and only streams of AMQP clients, because declarations refuse other ways.
 --
 -- Dead letters may go in a circle for ever, for example between a queue and another one where they wait
 -- for the next attempt. But if no consumer has rejected or failed a message since it was here, it goes round
@@ -63,7 +63,17 @@ declare
     entry leat.channels;
     last  leat.channels := channel;
     stuck tid[];
+    keyed record;
 begin
+    if leat_core.dead_letters_by_key(channel) then
+        runs := leat_core.unmix_runs(runs);
+        last.amqp := channel.amqp - 'arguments'; -- ends the recursion
+        for keyed in select r.routing_key, array_agg(r.ctid) as runs from leat.queue_runs r where r.ctid = any (runs) group by 1 order by 1 loop
+            last.dead_letter_to := leat_core.hold_amqp_queue(channel.amqp ->> 'vhost', keyed.routing_key);
+            perform leat_core.dead_letter_runs(last, now_, actor, reason, data, keyed.runs);
+        end loop;
+        return;
+    end if;
     data := coalesce(data, '{}') || jsonb_build_object('reason', reason);
     select c.* into entry from leat.channels c where c.id = channel.dead_letter_to;
     if entry.id is not null and reason in ('expired', 'queue_full') then

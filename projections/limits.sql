@@ -7,15 +7,22 @@
 -- Decides which requests fit into the targets that have a limit. Sets the status of a message to 6 if a
 -- queue where it arrives is full, and to 7 if its request is larger than the limit itself. refusers names
 -- that queue. The caller has taken the locks of the queues in an earlier statement.
+--
+-- With separately, a queue refuses only its own arrival, and the message is stored if it has another one.
+-- The results ns, channels and keys lack such arrivals. Those in bounced stay, to be dead-lettered: it has
+-- lists of messages by the id of their queue.
 create function leat_core.check_limits(
-    targets leat.channels[], alive boolean, wait boolean, ns integer[], channels integer[], requests integer[], payloads bytea[],
-    inout statuses smallint[], out refusers text[]
+    targets leat.channels[], alive boolean, wait boolean, oversized boolean, separately boolean, home integer,
+    inout ns integer[], inout channels integer[], inout keys text[], requests integer[], payloads bytea[],
+    inout statuses smallint[], out refusers text[], out bounced jsonb
 )
 language plpgsql as $$ -- runs under its callers' settings
 declare
     queue   leat.channels;
     size    record;
     merged  boolean;
+    room    bigint := 0;
+    refused integer[]; -- messages that this queue refuses separately
     request record;
     status  smallint;
     n       integer;
@@ -36,14 +43,23 @@ begin
         loop
             if alive and not merged then
                 size := leat_core.merge_size(queue.id);
+                room := 0;
+                if queue.amqp is not null and queue.overflow = 'reject' then -- one snapshot, because a claim changes both
+                    select sum(s.messages), sum(s.bytes), leat_core.consumer_room(queue) into size.messages, size.bytes, room
+                    from leat.queue_sizes s
+                    where s.channel_id = queue.id and s.position >= (
+                        select m.since from leat.queue_sizes m where m.channel_id = queue.id and m.since is not null order by m.position desc limit 1);
+                end if;
                 merged := true;
             end if;
             if not alive then -- the sizes are lost with the views
                 status := 3;
-            elsif request.messages > nullif(queue.limit_messages, 0) or request.bytes > nullif(queue.limit_bytes, 0) then
+            elsif not oversized and (request.messages > nullif(queue.limit_messages, 0) or request.bytes > nullif(queue.limit_bytes, 0)) then
                 status := 7;
-            elsif queue.overflow = 'reject' and (size.messages + request.messages > nullif(queue.limit_messages, 0)
-                or size.bytes + request.bytes > nullif(queue.limit_bytes, 0))
+            elsif queue.overflow = 'reject' and 0 < greatest(
+                leat_core.excess(size.messages + request.messages - room, queue.limit_messages, queue.amqp, 'x-max-length'),
+                leat_core.excess(leat_core.bytes_beyond(room, size.messages + request.messages, size.bytes + request.bytes),
+                    queue.limit_bytes, queue.amqp, 'x-max-length-bytes'))
             then
                 status := 6;
             else
@@ -56,18 +72,40 @@ begin
                 statuses := coalesce(statuses, array_fill(0::smallint, array[cardinality(payloads)]));
             end if;
             foreach n in array request.ns loop
-                statuses[n] := status;
                 refusers[n] := queue.name;
+                if separately and status = 6 then
+                    refused := refused || n;
+                else
+                    statuses[n] := status;
+                end if;
             end loop;
         end loop;
+        continue when refused is null;
+        if leat_core.amqp_argument(queue.amqp, 'x-overflow') = 'reject-publish-dlx' and queue.mode = 'standard'
+            and (queue.dead_letter_to is not null or leat_core.dead_letters_by_key(queue))
+            and leat_core.queues_losing_target(array[queue.id]) = '{}'
+        then
+            bounced := coalesce(bounced, '{}') || jsonb_build_object(queue.id, refused);
+        else
+            select array_agg(a.n), array_agg(a.channel), array_agg(a.key) into ns, channels, keys
+            from unnest(ns, channels, keys) a (n, channel, key)
+            where a.channel <> queue.id or a.n <> all (refused);
+            foreach n in array refused loop
+                if queue.id = home or (n = any (ns)) is not true then
+                    statuses[n] := 6;
+                end if;
+            end loop;
+        end if;
+        refused := null;
     end loop;
 end
 $$;
 
--- Adds the arrivals that are not dead to the sizes of the targets that have a limit. With first, the id of
--- the first arrival, older messages make room if the overflow policy says so.
+-- Adds the arrivals that are not dead to the sizes of the targets that have a limit. Older messages make room
+-- for publishes if the overflow policy says so, and in queues of AMQP clients also for dead letters.
 create function leat_core.grow_queues(
-    now_ timestamptz, targets leat.channels[], ns integer[], channels integer[], dead boolean[], origins bigint[], first bigint
+    now_ timestamptz, targets leat.channels[], ns integer[], channels integer[], dead boolean[], origins bigint[],
+    ids bigint[], cause text, bounced jsonb
 ) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -77,8 +115,20 @@ begin
         continue when queue.limit_messages + queue.limit_bytes = 0 or queue.id <> all (channels);
         perform leat_core.add_size(queue.id, 1, array(
             select origins[ns[i]] from unnest(array_positions(channels, queue.id)) i where dead[i] is not true));
-        if first is not null and queue.overflow <> 'reject' then
-            perform leat_core.drop_oldest(queue.id, now_, first);
+        if queue.overflow = 'reject' then
+            continue when (bounced ? queue.id::text) is not true;
+            perform leat_core.bounce(queue, now_, (select min(i) from unnest(ids) i), (
+                select coalesce(range_agg(int8range(ids[i], ids[i], '[]')), '{}')
+                from unnest(array_positions(channels, queue.id)) i
+                where bounced -> queue.id::text @> to_jsonb(ns[i])));
+        elsif cause is null then
+            perform leat_core.drop_oldest(queue.id, now_, ids[1]);
+        elsif cause = 'dead_letter' and queue.amqp is not null then
+            -- The caller holds runs, so it must not wait for the queue.
+            if pg_try_advisory_xact_lock(leat_core.lock_class('key'), leat_core.append_lock(queue.id, '')) then
+                perform leat_core.merge_size(queue.id);
+            end if;
+            perform leat_core.drop_oldest(queue.id, now_, ids[1]);
         end if;
     end loop;
 end
@@ -125,7 +175,7 @@ $$;
 
 -- Removes the oldest messages of a queue until the others keep the limit, or makes dead letters of them, if
 -- the queue has such a policy. Ready messages with an id below before go first, then delayed ones, and then all
--- others. Skips messages that a consumer gets at this moment, because they leave anyway.
+-- others. Skips messages that a consumer gets at this moment, or has room for, because they leave anyway.
 create function leat_core.drop_oldest(queue integer, now_ timestamptz, before bigint default 9223372036854775807) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -140,16 +190,25 @@ begin
         return;
     end if;
     loop
-        select sum(s.messages) - nullif(channel.limit_messages, 0) as messages, sum(s.bytes) - nullif(channel.limit_bytes, 0) as bytes
+        select s.room, s.messages as waiting, leat_core.excess(s.messages - s.room, channel.limit_messages, channel.amqp, 'x-max-length') as messages,
+            leat_core.excess(leat_core.bytes_beyond(s.room, s.messages, s.bytes), channel.limit_bytes, channel.amqp, 'x-max-length-bytes') as bytes
         into over
-        from leat.queue_sizes s
-        where s.channel_id = queue and s.position >= coalesce((
-            select m.since from leat.queue_sizes m where m.channel_id = queue and m.since is not null order by m.position desc limit 1), 0);
+        from (
+            select sum(s.messages) as messages, sum(s.bytes) as bytes,
+                case when sum(s.messages) >= nullif(channel.limit_messages, 0) or sum(s.bytes) >= nullif(channel.limit_bytes, 0)
+                    then leat_core.consumer_room(channel) else 0 end as room
+            from leat.queue_sizes s
+            where s.channel_id = queue and s.position >= coalesce((
+                select m.since from leat.queue_sizes m where m.channel_id = queue and m.since is not null order by m.position desc limit 1), 0)
+        ) s;
         exit when greatest(over.messages, over.bytes) <= 0;
-        most := greatest(2 * most, over.messages);
+        most := greatest(2 * most, greatest(over.messages, 1) + over.room);
+        if over.room > 0 then
+            before := 9223372036854775807;
+        end if;
         runs := array(
             select h.tid
-            from generate_series(0, 9) k (rank)
+            from generate_series(least(0, 9 - channel.max_priority), 9) k (rank)
             cross join lateral (
                 select r.ctid as tid, r.first_id
                 from leat.queue_runs r
@@ -173,21 +232,30 @@ begin
             before := 9223372036854775807;
             continue;
         end if;
+        if over.room > 0 and cardinality(runs) < most then -- what a claim holds is using up room
+            over.room := greatest(0, over.room - greatest(0, over.waiting - (
+                select sum(cardinality(r.ids)) from leat.queue_runs r where r.ctid = any (runs))));
+        end if;
         select range_agg(int8range(m.id, m.id, '[]')) into oldest
         from (
             select i.id, row_number() over w - 1 as messages, sum(p.bytes) over w - p.bytes as bytes
-            from leat.queue_runs r
-            cross join lateral unnest(r.ids, r.origins) i (id, origin)
+            from (
+                select i.*
+                from leat.queue_runs r
+                cross join lateral unnest(r.ids, r.origins) i (id, origin)
+                where r.ctid = any (runs)
+                order by i.id
+                offset over.room
+            ) i
             cross join lateral (
                 select coalesce((select octet_length(e.payload) from leat.events e where e.position = coalesce(i.origin, i.id)), 0) as bytes
             ) p
-            where r.ctid = any (runs)
             window w as (order by i.id)
         ) m
         where m.messages < over.messages or m.bytes < over.bytes;
         exit when oldest is null;
         runs := leat_core.split_runs(runs, oldest);
-        if channel.overflow = 'dropOldest' and channel.dead_letter_to is null then
+        if channel.overflow = 'dropOldest' and channel.dead_letter_to is null and not leat_core.dead_letters_by_key(channel) then
             perform leat_core.move_runs(now_, 'message.purged', queue, 'leat', runs, data => '{"reason": "queue_full"}');
         else
             perform leat_core.dead_letter_runs(channel, now_, 'leat', 'queue_full', null, runs);

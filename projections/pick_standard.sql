@@ -12,10 +12,10 @@ language plpgsql
 set enable_sort = off as $$ -- leat_core.claim sets the rest
 declare
     -- This cursor reads one rank after the other, and only as far as the loop fetches. So it
-    -- costs at most ten short index descents, and reads no more rows than the claim delivers.
+    -- costs one short index descent for each, and reads no more rows than the claim delivers.
     heads cursor for
         select h.tid, h.size
-        from generate_series(0, 9) k (rank)
+        from generate_series(least(0, 9 - channel.max_priority), 9) k (rank)
         cross join lateral (
             select r.ctid as tid, cardinality(r.ids) as size
             from leat.queue_runs r
@@ -29,7 +29,7 @@ declare
         select h.tid, h.size
         from (
             select k.rank
-            from generate_series(0, 9) k (rank)
+            from generate_series(least(0, 9 - channel.max_priority), 9) k (rank)
             cross join lateral (
                 select r.first_id
                 from leat.queue_runs r
@@ -54,7 +54,7 @@ declare
         ) h;
     keyed cursor for
         select h.tid, h.size
-        from generate_series(0, 9) k (rank)
+        from generate_series(least(0, 9 - channel.max_priority), 9) k (rank)
         cross join lateral (
             select r.ctid as tid, cardinality(r.ids) as size
             from (select distinct u.key from unnest(routing_keys) u (key)) f
@@ -74,7 +74,7 @@ begin
     if wants = '{1}' and routing_keys is null and channel.priority_ageing = interval '0' then
         -- This is the query of the cursor heads. A cursor would cost more than the one message.
         select h.tid, h.size into head
-        from generate_series(0, 9) k (rank)
+        from generate_series(least(0, 9 - channel.max_priority), 9) k (rank)
         cross join lateral (
             select r.ctid as tid, cardinality(r.ids) as size
             from leat.queue_runs r

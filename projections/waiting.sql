@@ -22,7 +22,7 @@ begin
     loop
         if key is not null then
             select r.* into run
-            from generate_series(0, 9) k (rank)
+            from generate_series(least(0, 9 - channel.max_priority), 9) k (rank)
             cross join lateral (
                 select r.ctid as tid, r.routing_key
                 from leat.queue_runs r

@@ -45,7 +45,9 @@ create function leat_core.write_messages(
     parents       bigint[] default null,      -- their ids there,
     origins       bigint[] default null,      -- and the messages that hold the payloads
     expected      bigint[] default null,      -- the version that the message's key must have
-    unchanged     jsonb[] default null        -- of the first message of a request: versions by key
+    unchanged     jsonb[] default null,       -- of the first message of a request: versions by key
+    oversized     boolean default false,      -- a request may be larger than a queue's limit
+    separately    boolean default false       -- a full queue refuses only its own copy, and is named in the notes
 ) returns leat.written
 language plpgsql
 set search_path = ''
@@ -74,6 +76,7 @@ declare
     data     jsonb[];
     arrived  bigint[];        -- the id of each arrival
     parcels  leat.parcel[];
+    bounced  jsonb;           -- see leat_core.check_limits
     now_     timestamptz;
     done     text;
 begin
@@ -168,10 +171,16 @@ begin
                 perform leat_core.need_views();
                 lost := false;
             end if;
-            step := leat_core.check_limits(targets, lost is not true, wait, ns, channels, requests, payloads,
+            step := leat_core.check_limits(targets, lost is not true, wait, oversized, separately, channel, ns, channels, keys, requests, payloads,
                 leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses));
             statuses := step.statuses;
-            w.notes := step.refusers;
+            if step.refusers is not null then
+                w.notes := step.refusers;
+                ns := step.ns;
+                channels := step.channels;
+                keys := step.keys;
+                bounced := step.bounced;
+            end if;
         end if;
         if entry.versioned or expected is not null or unchanged is not null then -- last: a later refusal would leave a gap
             step := leat_core.take_versions(entry, routing_keys, ids, requests, expected, unchanged,
@@ -218,12 +227,20 @@ begin
             parcels := step.parcels;
             arrived := step.ids;
         end if;
-        if entry.message_ttl > '0' or entry.max_priority < any (priorities) then -- the event has what counts in the channel
+        -- The event has what counts in the channel.
+        if entry.message_ttl > '0' or entry.max_priority < any (priorities) or expires_ats is not null then
             for n in 1 .. size loop
                 expires_ats[n] := leat_core.expiry(now_, due_ats[n], expires_ats[n], entry.message_ttl);
                 data[n] := case when priorities[n] > entry.max_priority then
                     jsonb_strip_nulls(jsonb_build_object('priority', entry.max_priority, 'dedupId', dedup_ids[n])) end;
             end loop;
+            if entry.amqp is not null and entry.kind = 'queue' and leat_core.too_soon(now_) > any (expires_ats) then
+                expires_ats := array(
+                    select h.expires_at
+                    from unnest(ids) with ordinality m (id, n)
+                    left join (select unnest(p.ids) as id, p.expires_at from unnest(parcels) p) h on h.id = m.id
+                    order by m.n);
+            end if;
         end if;
     end if;
 
@@ -254,7 +271,7 @@ begin
         end if;
         if limited is not null then
             done := leat_core.grow_queues(now_, targets, ns, channels, w.dead, coalesce(origins, ids),
-                case when cause is null then coalesce(arrived[1], ids[1]) end);
+                coalesce(arrived, ids), cause, bounced);
         end if;
     end if;
     if (wait or cause is not null) and (targets is null or ns is not null) then -- a broker announces its own publishes

@@ -47,6 +47,7 @@ declare
     p_keys    text[];
     p_origins bigint[];
     p_parents bigint[];
+    handed    record;
 begin
     foreach target in array targets loop
         low := high + 1;
@@ -95,6 +96,11 @@ begin
                 p.due_at := due_ats[n];
                 p.expires_at := leat_core.expiry(now_, due_ats[n], expires_ats[n], target.message_ttl);
                 p.priority := case when target.mode = 'standard' then nullif(least(coalesce(priorities[n], 0), target.max_priority), 0) end;
+                if target.amqp is not null and p.expires_at < leat_core.too_soon(now_) and p.due_at is null then
+                    handed := leat_core.hand_over(now_, target, parcels, p);
+                    parcels := handed.parcels;
+                    p := handed.rest;
+                end if;
             end if;
             parcels := parcels || p;
             exit when k = cardinality(ns);

@@ -99,7 +99,7 @@ with runs as (
     union all
     (
         select r.*
-        from generate_series(0, 9) k (rank)
+        from generate_series((select least(0, 9 - c.max_priority) from leat.channels c where c.id = $1), 9) k (rank)
         cross join lateral (
             select *
             from leat.queue_runs r
@@ -132,7 +132,7 @@ with runs as (
     union all
     (
         select r.*
-        from generate_series(0, 9) k (rank)
+        from generate_series((select least(0, 9 - c.max_priority) from leat.channels c where c.id = $1), 9) k (rank)
         cross join lateral (
             (select * from leat.queue_runs r
              where r.channel_id = $1 and r.routing_key = $10 and ` + waitingRunsSQL + ` and r.rank = k.rank and ` + aheadSQL + `)

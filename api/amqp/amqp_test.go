@@ -28,6 +28,7 @@ func TestDoor(t *testing.T) {
 	}
 	publish(t, ch, "orders", "order.made", rabbit.Publishing{
 		ContentType: "text/plain", Body: []byte{0, 1, 255}, Headers: headers, CorrelationId: "4711", ReplyTo: "answers", Priority: 4,
+		DeliveryMode: rabbit.Persistent,
 	})
 
 	polled, err := b.Poll(t.Context(), "orders", api.PollRequest{Max: 1})
@@ -417,6 +418,13 @@ func TestUsers(t *testing.T) {
 	require.ErrorContains(t, err, "ACCESS_REFUSED")
 	_, err = open(t, conn).QueueDeclare("orders.new", true, false, false, false, rabbit.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "others"})
 	require.ErrorContains(t, err, "ACCESS_REFUSED")
+	_, err = open(t, conn).QueueDeclare("orders.new", true, false, false, false, rabbit.Table{"x-dead-letter-exchange": ""})
+	require.ErrorContains(t, err, "ACCESS_REFUSED")
+	shop, err := client.New(strings.Replace(b.URL(), "//", "//shop:long%20enough%20to%20pass@", 1), client.Options{})
+	require.NoError(t, err)
+	t.Cleanup(shop.Close)
+	_, err = shop.DeclareChannel(t.Context(), "orders.new", api.ChannelSpec{AMQP: &api.AMQPSpec{Arguments: []byte(`{"x-dead-letter-exchange":""}`)}})
+	require.ErrorContains(t, err, "all channels")
 	err = open(t, conn).ExchangeDeclare("orders", "fanout", true, false, false, false, rabbit.Table{"alternate-exchange": "others"})
 	require.ErrorContains(t, err, "ACCESS_REFUSED")
 	publish(t, open(t, conn), "", "orders", texts("a")...)

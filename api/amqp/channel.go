@@ -97,6 +97,9 @@ func (ch *channel) do(m codec.Method) error { //nolint:cyclop // one case for ea
 	case *codec.ExchangeUnbind:
 		return ch.unbind(m.Source, m.Destination, true, m.RoutingKey, m.Arguments, m.NoWait, &codec.ExchangeUnbindOK{})
 	case *codec.QueueDeclare:
+		if err := ch.connection.allowDeadLetters(m); err != nil {
+			return err
+		}
 		return ch.declareQueue(m)
 	case *codec.QueueDelete:
 		return ch.deleteQueue(m)
@@ -179,7 +182,7 @@ func (ch *channel) fail(f *fault) {
 	ch.closing = true
 	ch.mu.Unlock()
 	if !closing {
-		ch.connection.reply(ch.id, &codec.ChannelClose{ReplyCode: f.code, ReplyText: f.Error()})
+		ch.connection.reply(ch.id, &codec.ChannelClose{ReplyCode: f.code, ReplyText: f.Error(), ClassID: f.method.Class, MethodID: f.method.Method})
 		ch.release()
 	}
 }

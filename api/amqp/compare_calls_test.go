@@ -71,6 +71,7 @@ func (ch *channel) check(exchange string) error {
 func (ch *channel) publish(c call) (string, error) {
 	confirmation, err := ch.PublishWithDeferredConfirm(c.Exchange, c.Key, c.is("mandatory"), false, rabbit.Publishing{
 		Body: []byte(c.Body), Headers: table(c.Headers), Priority: c.Priority, Expiration: c.Expires,
+		DeliveryMode: c.Mode, ContentType: c.Text, CorrelationId: c.Text,
 	})
 	if err != nil {
 		return "", err
@@ -116,6 +117,9 @@ func (ch *channel) got(m rabbit.Delivery, noAck bool) string {
 	again := ""
 	if m.Redelivered {
 		again = " again"
+	}
+	if m.DeliveryMode != 0 || m.ContentType+m.CorrelationId != "" {
+		again += fmt.Sprintf(" in mode %d as %q, %q", m.DeliveryMode, m.ContentType, m.CorrelationId)
 	}
 	if m.Expiration != "" {
 		again += " for " + m.Expiration + " ms"

@@ -15,7 +15,7 @@ import (
 
 // The names that calls use. connect removes what has them.
 var (
-	queues    = []string{"plain", "dead", "keyed", "urgent", "short", "full", "brief", "mine", "while", "single"}
+	queues    = []string{"plain", "dead", "keyed", "urgent", "short", "full", "brief", "mine", "while", "single", "zero", "bounce", "blank"}
 	exchanges = []string{"direct", "fanout", "topic", "headers", "spare"}
 )
 

@@ -89,10 +89,15 @@ var declared = map[string]call{
 	"plain":  {With: "durable"},
 	"dead":   {With: "durable", Arguments: rabbit.Table{"x-dead-letter-exchange": "fanout"}},
 	"keyed":  {Arguments: rabbit.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "plain"}},
-	"urgent": {With: "durable", Arguments: rabbit.Table{"x-max-priority": 3}},
+	"urgent": {With: "durable", Arguments: rabbit.Table{"x-max-priority": 12}},
 	"short":  {Arguments: rabbit.Table{"x-max-length": 3, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}},
 	"full":   {With: "durable", Arguments: rabbit.Table{"x-max-length": 2, "x-overflow": "reject-publish"}},
 	"brief":  {Arguments: rabbit.Table{"x-message-ttl": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "plain"}},
+	"zero":   {With: "durable", Arguments: rabbit.Table{"x-max-length": 0}},
+	"bounce": {With: "durable", Arguments: rabbit.Table{
+		"x-max-length": 1, "x-overflow": "reject-publish-dlx", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "plain",
+	}},
+	"blank":  {With: "durable", Arguments: rabbit.Table{"x-dead-letter-exchange": "topic", "x-dead-letter-routing-key": ""}},
 	"mine":   {With: "exclusive"},
 	"while":  {With: "autoDelete"},
 	"single": {With: "durable", Arguments: rabbit.Table{"x-single-active-consumer": true}},
@@ -137,22 +142,27 @@ func (r *random) call(c *player, n int) call {
 	}
 	channel := r.IntN(len(c.channels))
 	made := r.on(c, c.channels[channel])
-	if made.Queue == "short" && (made.Do == "basic.get" || made.Do == "basic.consume") {
+	if (made.Queue == "short" || made.Queue == "zero") && (made.Do == "basic.get" || made.Do == "basic.consume") {
 		made.With = "noAck" // in Leat, what comes back may make a queue too long
 	}
 	if c.channels[transactional].open { // RabbitMQ routes a message when it comes, and Leat when the transaction ends
 		channel, made = transactional, r.publish(c)
 		made.Priority = 0
-		made.Exchange, made.Key, made.Expires = r.last.Exchange, r.last.Key, "" // only messages to the same exchange keep their order
+		made.Exchange, made.Key, made.Expires = r.last.Exchange, r.last.Key, "" // a target without a limit
 		if r.IntN(2) == 0 {
 			made = call{Do: r.of([]string{"tx.commit", "tx.commit", "tx.rollback"})}
+		}
+	}
+	for _, other := range c.channels {
+		if made.Do == "queue.delete" && len(other.unacked)+len(other.undo) > 0 {
+			made.With = "" // in Leat, unacked messages prevent a conditional deletion
 		}
 	}
 	if made.Do == "basic.qos" && channel == transactional {
 		made.With = "" // in transactions, RabbitMQ miscounts a shared limit
 	}
 	if made.Do == "basic.publish" {
-		if channel == transactional && (made.Key == "short" || made.Key == "full") {
+		if channel == transactional && declared[made.Key].Arguments["x-max-length"] != nil {
 			made.Key, made.Expires = "plain", "" // Leat counts together what a transaction publishes
 		}
 		r.last = made
@@ -235,7 +245,7 @@ func (r *random) bind(c *player) call {
 	if made.Exchange == "headers" {
 		made.Arguments = []rabbit.Table{{"x-match": "all", "a": 1, "b": "x"}, {"x-match": "any", "a": 1, "b": "x"}, {"a": 2}, {"x-match": "some"}, {}}[r.IntN(5)]
 	}
-	if made.Queue == "full" || made.Queue == "short" { // see docs/guides/rabbitmq.md, What is different
+	if declared[made.Queue].Arguments["x-max-length"] != nil { // transactions and dead letters could reach it: see docs/guides/rabbitmq.md
 		made.Queue = "plain"
 	}
 	if r.IntN(6) == 0 {
@@ -253,7 +263,8 @@ func (r *random) bind(c *player) call {
 }
 
 func (r *random) publish(c *player) call {
-	made := call{Do: "basic.publish", Key: r.queue(c), Body: fmt.Sprint(r.calls), With: r.flags("mandatory"), Priority: uint8(r.IntN(5))}
+	made := call{Do: "basic.publish", Key: r.queue(c), Body: fmt.Sprint(r.calls), With: r.flags("mandatory"), Priority: []uint8{0, 1, 9, 10, 12, 255}[r.IntN(6)]}
+	made.Mode, made.Text = uint8(r.IntN(3)), r.of([]string{"", "text/plain", "application/octet-stream", "a\x00b"})
 	if r.IntN(2) == 0 {
 		made.Exchange, made.Key = r.of(exchanges), r.of([]string{"", "a", "a.b", "a.b.c", "b"})
 		made.Headers = []rabbit.Table{nil, {"a": 1}, {"a": 1, "b": "x"}, {"a": 2, "b": "x"}, {"a": 2, "b": true}}[r.IntN(5)]

@@ -33,6 +33,8 @@ type call struct {
 	Headers   rabbit.Table `json:"headers,omitempty"`
 	Priority  uint8        `json:"priority,omitempty"`
 	Expires   string       `json:"expires,omitempty"` // milliseconds
+	Mode      uint8        `json:"mode,omitempty"`    // delivery mode
+	Text      string       `json:"text,omitempty"`    // content type and correlation id
 }
 
 // same compares answers. The reasons of errors may have other words.

@@ -211,7 +211,7 @@ func (c *connection) control(frame codec.Frame) error {
 func (c *connection) handle(frame codec.Frame) error {
 	ch := c.channels[frame.Channel]
 	if ch != nil && ch.content != nil && frame.Type != codec.FrameMethod {
-		return c.judge(ch, ch.receive(frame))
+		return c.judge(ch, (*codec.BasicPublish)(nil), ch.receive(frame))
 	}
 	m, err := c.method(frame)
 	if err != nil {
@@ -244,11 +244,11 @@ func (c *connection) handle(frame codec.Frame) error {
 	if ch.isClosing() {
 		return ch.ignore(m)
 	}
-	return c.judge(ch, ch.do(m))
+	return c.judge(ch, m, ch.do(m))
 }
 
 // judge ends the channel if the error is about no more than that.
-func (c *connection) judge(ch *channel, err error) error {
+func (c *connection) judge(ch *channel, cause codec.Method, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -256,7 +256,7 @@ func (c *connection) judge(ch *channel, err error) error {
 	if !known {
 		c.server.Logger.Error("an AMQP method failed", "client", c.name, "error", err)
 	}
-	if f.endsConnection() {
+	if f = f.causedBy(cause); f.endsConnection() {
 		return f
 	}
 	c.flush()
@@ -282,7 +282,7 @@ func (c *connection) close(f *fault) {
 	c.closing.Do(func() {
 		time.AfterFunc(closeWithin, c.cut) // also if the client does not read
 		time.AfterFunc(workWithin, c.endWork)
-		c.reply(0, &codec.ConnectionClose{ReplyCode: f.code, ReplyText: f.Error()})
+		c.reply(0, &codec.ConnectionClose{ReplyCode: f.code, ReplyText: f.Error(), ClassID: f.method.Class, MethodID: f.method.Method})
 	})
 }
 

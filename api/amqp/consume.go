@@ -24,6 +24,7 @@ type consumer struct {
 	channel   *channel
 	tag       string
 	noAck     bool
+	quorum    bool
 	window    int           // how many messages the client may have and not settle
 	settled   chan struct{} // holds a signal that the client has settled messages
 	queueID   eventstore.ChannelID
@@ -50,7 +51,7 @@ func (ch *channel) consume(m *codec.BasicConsume) error {
 	c := &consumer{
 		source: source{connection: ch.connection, queue: found.Name}, channel: ch, tag: m.ConsumerTag, noAck: m.NoAck,
 		queueID: found.ID, temporary: found.Kind == commands.Queue && attributesOf(found.AMQP).AutoDelete,
-		ended: make(chan struct{}), settled: make(chan struct{}, 1),
+		quorum: isQuorum(found), ended: make(chan struct{}), settled: make(chan struct{}, 1),
 	}
 	if c.tag == "" {
 		c.tag = "amq.ctag-" + rand.Text()
@@ -105,9 +106,13 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 	if single && m.Exclusive {
 		return nil, refuse(accessRefused, "queue '%s' in vhost '%s' has a single active consumer, so none can be exclusive", m.Queue, c.connection.vhost)
 	}
+	prefetch := c.window
+	if shared := c.channel.shared; shared > 0 && !m.NoAck {
+		prefetch = min(prefetch, shared)
+	}
 	request := commands.ConsumeRequest{
 		Queue: found.Name, Consumer: c.connection.actor, Client: c.connection.conn.RemoteAddr().String(),
-		Prefetch: c.window, Lease: lease, Exclusive: m.Exclusive, Priority: int(priority), Single: single,
+		Prefetch: prefetch, Lease: lease, Exclusive: m.Exclusive, Priority: int(priority), Single: single,
 	}
 	var opened *commands.Consumer
 	err = c.connection.patiently(func(ctx context.Context) error {
@@ -193,6 +198,7 @@ func (c *consumer) outgoing(deliveries []commands.Delivery) []outgoing {
 		list[i] = outgoing{
 			delivered: delivered{from: &c.source, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers,
 			priority: d.Priority, again: d.Redelivered, publishedTo: d.PublishedTo, key: d.RoutingKey, payload: d.Payload,
+			more: deliveryCount(c.quorum, d),
 		}
 	}
 	return list
@@ -474,7 +480,7 @@ func (ch *channel) get(m *codec.BasicGet) error {
 	}
 	message := outgoing{
 		delivered: delivered{from: from, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers, priority: d.Priority,
-		publishedTo: d.PublishedTo,
+		publishedTo: d.PublishedTo, more: deliveryCount(isQuorum(found), d),
 	}
 	properties := c.propertiesOf(&message)
 	c.out.send(maxOfReplies, func(b []byte) []byte {

@@ -1,10 +1,13 @@
 package amqp
 
 import (
-	"slices"
+	"cmp"
 	"time"
 
+	"leat/api/access"
 	"leat/api/amqp/internal/codec"
+	"leat/commands"
+	"leat/commands/rabbitmq"
 )
 
 // deathsHeader has the history of a dead letter, newest first.
@@ -38,14 +41,14 @@ func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outg
 	to, _ := last.Get("to").(string)
 	m.exchange = c.exchangeOf(to, m.from.queue)
 	newest, _ := list[0].(codec.Table)
-	p.Headers = append(p.Headers, codec.Field{Name: "x-death", Value: list})
+	p.Headers.Set("x-death", list) // as in RabbitMQ 4, a history that the publisher sent does not count
 	for _, name := range []string{"exchange", "queue", "reason"} {
-		p.Headers = append(p.Headers,
-			codec.Field{Name: "x-first-death-" + name, Value: first.Get(name)}, codec.Field{Name: "x-last-death-" + name, Value: newest.Get(name)})
+		p.Headers.Set("x-first-death-"+name, first.Get(name))
+		p.Headers.Set("x-last-death-"+name, newest.Get(name))
 	}
 	p.Expiration = ""             // it has had its effect
 	if headers.Get("CC") == nil { // the keys have ended with the first x-dead-letter-routing-key
-		p.Headers = slices.DeleteFunc(p.Headers, func(f codec.Field) bool { return f.Name == "CC" })
+		p.Headers.Delete("CC")
 	}
 }
 
@@ -68,4 +71,25 @@ func (c *connection) deathOf(death codec.Table, queue, exchange string) codec.Ta
 		{Name: "exchange", Value: exchange},
 		{Name: "routing-keys", Value: death.Get("keys")},
 	}
+}
+
+func isQuorum(queue commands.Declared) bool {
+	return attributesOf(queue.AMQP).Arguments["x-queue-type"] == "quorum"
+}
+
+// deliveryCount returns the header by which a quorum queue tells how often a message has come back.
+func deliveryCount(quorum bool, d *commands.Delivery) []codec.Field {
+	if !quorum || d.Attempt <= 1 {
+		return nil
+	}
+	return []codec.Field{{Name: "x-delivery-count", Value: int64(d.Attempt - 1)}}
+}
+
+// allowDeadLetters checks the rights to declare a queue whose dead letters can reach any other.
+func (c *connection) allowDeadLetters(m *codec.QueueDeclare) error {
+	if m.Passive || !rabbitmq.DeadLettersByKey(argumentsOf(m.Arguments)) {
+		return nil
+	}
+	return cmp.Or(c.permit(access.Configure, "", rabbitmq.Read, c.queueAt(cmp.Or(m.Queue, "amq.gen-"))),
+		c.permit(access.Configure, "", rabbitmq.Write, c.exchangeAt("")))
 }

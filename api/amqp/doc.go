@@ -5,7 +5,7 @@
 //
 // # Guarantees
 //
-//   - A publish is confirmed after its commit. Messages that a channel publishes to an exchange keep their order.
+//   - A publish is confirmed after its commit. A queue gets the messages of a channel in order, whatever their exchanges.
 //   - A delivery belongs to its client as long as the connection lives, because the broker extends its lease. Then it goes
 //     back to its place in the queue, and the attempt counts.
 //   - While the database is away, publishes wait. Clients learn that they are blocked.
@@ -19,6 +19,6 @@
 // messages. For quick clients it takes some ahead (consume.go, push). Frames for the client are gathered, too (output.go). An
 // idle connection has one goroutine and small buffers.
 //
-// Reading order: server.go, handshake.go, connection.go, channel.go, publish.go, message.go, consume.go, settle.go, queues.go,
+// Reading order: server.go, handshake.go, connection.go, channel.go, publish.go, order.go, message.go, consume.go, settle.go, queues.go,
 // arguments.go, exchanges.go, stream.go, deaths.go, faults.go.
 package amqp

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"leat/api"
+	"leat/api/amqp/internal/codec"
 	"leat/eventstore"
 )
 
@@ -39,12 +40,15 @@ var codeNames = map[uint16]string{
 
 // fault is an error that a client gets. It ends the channel, or the connection.
 type fault struct {
-	code uint16
-	text string
+	code   uint16
+	text   string
+	method codec.ID // that caused it; zero for none
 }
 
+func (f *fault) causedBy(m codec.Method) *fault { return &fault{f.code, f.text, codec.IDOf(m)} }
+
 func refuse(code uint16, format string, args ...any) *fault {
-	return &fault{code, fmt.Sprintf(format, args...)}
+	return &fault{code: code, text: fmt.Sprintf(format, args...)}
 }
 
 // Error returns the text in the form of RabbitMQ, because programs look for the name of the code.
@@ -89,7 +93,7 @@ func faultOf(err error) (f *fault, known bool) {
 	}
 	if e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err)); ok && codeOf[e.Code] != 0 {
 		problem, _ := api.ProblemOf(e)
-		return &fault{codeOf[e.Code], problem.Detail}, true
+		return &fault{code: codeOf[e.Code], text: problem.Detail}, true
 	}
 	return refuse(internalError, "the broker failed; its log tells why"), false
 }

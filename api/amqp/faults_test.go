@@ -146,3 +146,29 @@ func TestBlocked(t *testing.T) {
 	require.False(t, (<-blockings).Active)
 	require.Equal(t, "x", string(next(t, consume(t, ch, "q")).Body))
 }
+
+func TestCloseNamesItsCause(t *testing.T) {
+	t.Parallel()
+	b := start(t)
+	for cause, want := range map[codec.Method]codec.ID{
+		&codec.QueueDeclare{Queue: "missing", Passive: true}: {Class: 50, Method: 10},
+		&codec.BasicPublish{Exchange: "missing"}:             {Class: 60, Method: 40},
+	} {
+		data, err := codec.AppendMethod(session(t, 0), 1, cause)
+		require.NoError(t, err)
+		if _, content := cause.(*codec.BasicPublish); content {
+			data = codec.AppendContent(data, 1, []byte{0, 0}, nil, 8192)
+		}
+		conn := raw(t, b, data)
+		require.NoError(t, conn.SetReadDeadline(time.Now().Add(patience)))
+		var closed *codec.ChannelClose
+		reader := codec.Reader{Source: conn, FrameMax: 8192}
+		for closed == nil {
+			frame, err := reader.Next()
+			require.NoError(t, err)
+			m, _ := codec.Read(frame.Payload, nil)
+			closed, _ = m.(*codec.ChannelClose)
+		}
+		require.Equal(t, want, codec.ID{Class: closed.ClassID, Method: closed.MethodID})
+	}
+}

@@ -2,14 +2,15 @@ package amqp
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/base64"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
-	"unicode/utf8"
 
-	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
 	"leat/api/amqp/internal/codec"
@@ -18,74 +19,128 @@ import (
 
 // Headers of Leat for properties of AMQP.
 const (
-	rawHeader       = "amqp-properties" // the whole list in base64, if JSON would lose a type
+	rawHeader       = "amqp-properties" // the whole list in base64, if JSON would lose something
 	keysHeader      = "amqp-keys"       // more routing keys: those of CC and BCC
 	timestampHeader = "amqp-timestamp"
-	priorityHeader  = "amqp-priority" // a queue may deliver the message with a lower one
+	priorityHeader  = "amqp-priority"      // a queue may deliver the message with a lower one
+	modeHeader      = "amqp-delivery-mode" // unless it is persistent
+	flagsHeader     = "amqp-flags"         // which properties are present, if one is empty, or one with a default is absent
 )
 
-// textHeaders are the headers of the properties that are texts.
-func textHeaders(p *codec.Properties) map[string]*string {
-	return map[string]*string{
-		"amqp-content-encoding": &p.ContentEncoding, "amqp-correlation-id": &p.CorrelationID, "amqp-reply-to": &p.ReplyTo,
-		"amqp-expiration": &p.Expiration, "amqp-message-id": &p.MessageID, "amqp-type": &p.Type, "amqp-user-id": &p.UserID,
-		"amqp-app-id": &p.AppID, "amqp-cluster-id": &p.ClusterID,
-	}
+// textHeaders are the headers of the properties that textProperties returns.
+var textHeaders = [...]string{
+	"amqp-content-encoding", "amqp-correlation-id", "amqp-reply-to", "amqp-expiration", "amqp-message-id", "amqp-type",
+	"amqp-user-id", "amqp-app-id", "amqp-cluster-id",
 }
 
-const maxPriority = 9
+func textProperties(p *codec.Properties) [len(textHeaders)]*string {
+	return [...]*string{&p.ContentEncoding, &p.CorrelationID, &p.ReplyTo, &p.Expiration, &p.MessageID, &p.Type, &p.UserID, &p.AppID, &p.ClusterID}
+}
 
-// persistent is the delivery mode of all messages.
+// reserved reports whether the broker gives a header its own meaning.
+func reserved(name string) bool {
+	switch name {
+	case rawHeader, keysHeader, timestampHeader, priorityHeader, modeHeader, flagsHeader, deathsHeader:
+		return true
+	}
+	return slices.Contains(textHeaders[:], name)
+}
+
+// persistent is the delivery mode of messages that were not published over AMQP.
 const persistent = 2
 
-// noContentType is the content type of a message that came without one.
+// noContentType is what other protocols show for a message without a content type.
 const noContentType = "application/octet-stream"
 
 // messageOf makes a message of its properties. keys has its other routing keys.
 func messageOf(p *codec.Properties, keys []string) (m commands.Message, err error) {
-	m.ContentType = p.ContentType
-	if m.ContentType == "" {
-		m.ContentType = noContentType
-	}
-	m.Priority = min(int(p.Priority), maxPriority)
+	m.ContentType, m.Priority = cmp.Or(p.ContentType, noContentType), int(p.Priority)
 	if p.Expiration != "" {
-		ms, err := strconv.ParseUint(p.Expiration, 10, 32)
+		ms, err := strconv.ParseUint(p.Expiration, 10, 40)
 		if err != nil {
 			return m, refuse(preconditionFailed, "invalid expiration '%s': it must be a number of milliseconds", p.Expiration)
 		}
 		m.TTL = max(time.Duration(ms)*time.Millisecond, time.Millisecond)
 	}
-	headers, exact := map[string]any{}, true
-	for _, f := range p.Headers {
-		value, same := toJSON(f.Value)
-		headers[storable(f.Name)] = value
-		exact = exact && same && storable(f.Name) == f.Name
+	var o object
+	if storable(m.ContentType) != m.ContentType {
+		m.ContentType, o.lossy = noContentType, true
 	}
-	if !exact {
+	o.addHeaders(p.Headers, keys)
+	o.addProperties(p)
+	if o.lossy {
 		raw, err := p.Append(nil)
 		if err != nil {
 			return m, err
 		}
-		headers[rawHeader] = base64.StdEncoding.EncodeToString(raw)
+		o.add(rawHeader, base64.StdEncoding.EncodeToString(raw))
 	}
-	for name, text := range textHeaders(p) {
+	m.Headers, err = o.end()
+	return m, err
+}
+
+// addHeaders leaves out repeated and reserved names, which only rawHeader can hold.
+func (o *object) addHeaders(headers codec.Table, keys []string) {
+	sorted := append(make(codec.Table, 0, 16), headers...)
+	slices.SortStableFunc(sorted, func(a, b codec.Field) int { return strings.Compare(a.Name, b.Name) })
+	for i, f := range sorted {
+		repeated := i > 0 && sorted[i-1].Name == f.Name
+		unfit := repeated || reserved(f.Name) || storable(f.Name) != f.Name
+		o.lossy = o.lossy || unfit
+		if !unfit || !repeated && f.Name == keysHeader && keys == nil {
+			o.add(f.Name, f.Value)
+		}
+	}
+	if keys != nil {
+		list := make([]any, len(keys))
+		for i, key := range keys {
+			list[i] = key
+		}
+		o.add(keysHeader, list)
+	}
+}
+
+func (o *object) addProperties(p *codec.Properties) {
+	for i, text := range textProperties(p) {
 		if *text != "" {
-			headers[name] = storable(*text)
+			o.name(textHeaders[i])
+			o.quote(*text)
 		}
 	}
 	if p.Timestamp != 0 {
-		headers[timestampHeader] = p.Timestamp
+		o.number(timestampHeader, p.Timestamp)
 	}
-	if p.Priority > 0 {
-		headers[priorityHeader] = p.Priority
+	if p.Priority != 0 {
+		o.number(priorityHeader, uint64(p.Priority))
 	}
-	if keys != nil {
-		headers[keysHeader] = keys
+	flags := p.Flags()
+	if flags&codec.HasDeliveryMode != 0 && p.DeliveryMode != persistent {
+		o.number(modeHeader, uint64(p.DeliveryMode))
 	}
-	if len(headers) > 0 {
-		m.Headers, err = json.Marshal(headers)
+	if p.Empty != 0 || p.ContentType == "" || p.DeliveryMode == 0 {
+		o.number(flagsHeader, uint64(flags))
 	}
-	return m, err
+	o.lossy = o.lossy || p.Empty&codec.HasContentType != 0
+}
+
+// delayOf reads the header x-delay. As in RabbitMQ's plugin, an invalid value is no delay.
+func delayOf(headers codec.Table) time.Duration {
+	var ms int64
+	switch v := headers.Get("x-delay").(type) {
+	case nil:
+	case string:
+		ms, _ = strconv.ParseInt(v, 10, 64)
+	case float32:
+		ms = int64(v)
+	case float64:
+		ms = int64(v)
+	default:
+		ms, _ = integerOf(v)
+	}
+	if ms < 0 || ms > math.MaxUint32 {
+		return 0
+	}
+	return time.Duration(ms) * time.Millisecond
 }
 
 // carbonCopies returns the other routing keys, which are in the headers CC and BCC. It removes BCC, which consumers must not see.
@@ -98,142 +153,32 @@ func carbonCopies(p *codec.Properties) (keys []string) {
 			}
 		}
 	}
-	if p.Headers.Get("BCC") != nil {
-		kept := codec.Table{}
-		for _, f := range p.Headers {
-			if f.Name != "BCC" {
-				kept = append(kept, f)
-			}
-		}
-		p.Headers = kept
-	}
+	p.Headers.Delete("BCC")
 	return keys
 }
 
-// storable replaces what PostgreSQL cannot store as text.
-func storable(s string) string {
-	if utf8.ValidString(s) && strings.IndexByte(s, 0) < 0 {
-		return s
-	}
-	return strings.ReplaceAll(strings.ToValidUTF8(s, "\uFFFD"), "\x00", "\uFFFD")
-}
+var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
 
-// toJSON returns a value for JSON. same says that fromJSON gives the value back with its type.
-func toJSON(value any) (as any, same bool) {
-	switch v := value.(type) {
-	case nil, bool, int32:
-		return v, true
-	case int64:
-		return v, v != int64(int32(v))
-	case string:
-		return storable(v), storable(v) == v
-	case float64:
-		if size := math.Abs(v); size != 0 && !(size > 1e-15 && size < 1e15) { // also infinite, or not a number
-			return strconv.FormatFloat(v, 'g', -1, 64), false
-		}
-		text := strconv.FormatFloat(v, 'f', -1, 64)
-		if !strings.Contains(text, ".") {
-			text += ".0"
-		}
-		return jsontext.Value(text), v != 0 || !math.Signbit(v)
-	case float32:
-		return strconv.FormatFloat(float64(v), 'g', -1, 32), false
-	case codec.Decimal:
-		return strconv.FormatFloat(float64(v.Value)/math.Pow10(int(v.Scale)), 'g', -1, 64), false
-	case codec.Timestamp:
-		return uint64(v), false
-	case []any:
-		list := make([]any, len(v))
-		same = true
-		for i, one := range v {
-			var also bool
-			list[i], also = toJSON(one)
-			same = same && also
-		}
-		return list, same
-	case codec.Table:
-		fields := make(map[string]any, len(v))
-		same = true
-		for _, f := range v {
-			one, also := toJSON(f.Value)
-			fields[storable(f.Name)] = one
-			same = same && also && storable(f.Name) == f.Name
-		}
-		return fields, same && len(fields) == len(v)
-	default: // smaller and unsigned integers, and bytes, which become base64
-		return v, false
-	}
-}
-
-// fromJSON reads a value for a table.
-func fromJSON(d *jsontext.Decoder) (any, error) {
-	token, err := d.ReadToken()
-	if err != nil {
-		return nil, err
-	}
-	switch token.Kind() {
-	case jsontext.KindBeginObject:
-		t := codec.Table{}
-		for d.PeekKind() != jsontext.KindEndObject {
-			name, err := d.ReadToken()
-			if err != nil {
-				return nil, err
-			}
-			f := codec.Field{Name: name.String()}
-			if f.Value, err = fromJSON(d); err != nil {
-				return nil, err
-			}
-			t = append(t, f)
-		}
-		_, err = d.ReadToken()
-		return t, err
-	case jsontext.KindBeginArray:
-		list := []any{}
-		for d.PeekKind() != jsontext.KindEndArray {
-			value, err := fromJSON(d)
-			if err != nil {
-				return nil, err
-			}
-			list = append(list, value)
-		}
-		_, err = d.ReadToken()
-		return list, err
-	case jsontext.KindNumber:
-		return numberOf(token.String()), nil
-	case jsontext.KindString:
-		return token.String(), nil
-	case jsontext.KindNull:
+// storedHeaders reads the headers of a message.
+func storedHeaders(text []byte) (codec.Table, error) {
+	if len(text) <= len("{}") {
 		return nil, nil
-	default:
-		return token.Kind() == jsontext.KindTrue, nil
 	}
-}
-
-func numberOf(text string) any {
-	n, err := strconv.ParseInt(text, 10, 64)
-	switch {
-	case err != nil:
-		float, _ := strconv.ParseFloat(text, 64) // out of range, it is infinite
-		return float
-	case n == int64(int32(n)):
-		return int32(n)
-	default:
-		return n
-	}
+	d, _ := decoders.Get().(*jsontext.Decoder)
+	defer decoders.Put(d)
+	d.Reset(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true)) // jsonb has none, and the check is costly
+	value, err := fromJSON(d)
+	table, _ := value.(codec.Table)
+	return table, err
 }
 
 // encodeProperties returns the properties of a message that a consumer gets.
 func (c *connection) encodeProperties(m *outgoing) ([]byte, error) {
 	p := codec.Properties{ContentType: m.contentType, DeliveryMode: persistent, Priority: uint8(m.priority)}
-	if len(m.headers) <= len("{}") {
-		p.Headers = m.more
-		return p.Append(nil)
-	}
-	value, err := fromJSON(jsontext.NewDecoder(bytes.NewReader(m.headers)))
+	table, err := storedHeaders(m.headers)
 	if err != nil {
 		return nil, err
 	}
-	table, _ := value.(codec.Table)
 	if raw, ok := table.Get(rawHeader).(string); ok {
 		list, err := base64.StdEncoding.DecodeString(raw)
 		if err != nil {
@@ -242,34 +187,45 @@ func (c *connection) encodeProperties(m *outgoing) ([]byte, error) {
 		if p, err = codec.ReadProperties(list); err != nil {
 			return nil, err
 		}
-		p.DeliveryMode = persistent
 	} else {
 		takeHeaders(&p, table)
 	}
 	c.addDeaths(&p, table, m)
-	p.Headers = append(p.Headers, m.more...)
-	return p.Append(nil)
+	for _, f := range m.more {
+		p.Headers.Set(f.Name, f.Value)
+	}
+	return p.Append(make([]byte, 0, len(m.headers)+len(m.contentType)+16))
 }
 
 // takeHeaders puts JSON headers into the properties to which they belong.
 func takeHeaders(p *codec.Properties, table codec.Table) {
-	texts := textHeaders(p)
+	var present uint16
 	for _, f := range table {
 		text, isText := f.Value.(string)
-		switch {
-		case texts[f.Name] != nil && isText && len(text) <= math.MaxUint8:
-			*texts[f.Name] = text
+		n, isNumber := f.Value.(int32)
+		switch i := slices.Index(textHeaders[:], f.Name); {
+		case i >= 0 && isText && len(text) <= math.MaxUint8:
+			*textProperties(p)[i] = text
 		case f.Name == timestampHeader:
 			p.Timestamp = secondsOf(f.Value)
-		case f.Name == priorityHeader:
-			if n, ok := f.Value.(int32); ok {
-				p.Priority = uint8(n)
+		case f.Name == priorityHeader && isNumber:
+			p.Priority = uint8(n)
+		case f.Name == modeHeader && isNumber:
+			p.DeliveryMode = uint8(n)
+		case f.Name == flagsHeader && isNumber:
+			present = uint16(n)
+			if present&codec.HasContentType == 0 && p.ContentType == noContentType {
+				p.ContentType = ""
+			}
+			if present&codec.HasDeliveryMode == 0 {
+				p.DeliveryMode = 0
 			}
 		case f.Name == keysHeader || f.Name == deathsHeader || len(f.Name) > math.MaxUint8:
 		default:
 			p.Headers = append(p.Headers, f)
 		}
 	}
+	p.Empty = present &^ p.Flags()
 }
 
 func secondsOf(value any) uint64 {

@@ -2,11 +2,10 @@ package amqp
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"slices"
-	"sync"
+	"time"
 
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
@@ -27,10 +26,11 @@ type publishing struct {
 	exchange, key string
 	mandatory     bool
 	message       commands.Message
-	properties    []byte   // as they came
-	copies        []string // more routing keys: those of CC and BCC
-	size          int      // of the body
-	begun         bool     // the header has come
+	properties    []byte        // as they came
+	copies        []string      // more routing keys: those of CC and BCC
+	delay         time.Duration // x-delay, which only a delayed exchange heeds
+	size          int           // of the body
+	begun         bool          // the header has come
 
 	done     bool // stored, or refused
 	unrouted bool
@@ -46,6 +46,7 @@ type lastContent struct {
 	properties []byte
 	message    commands.Message
 	copies     []string
+	delay      time.Duration
 }
 
 func (ch *channel) publish(m *codec.BasicPublish) error {
@@ -138,10 +139,10 @@ func (ch *channel) describe(p *publishing, list []byte) error {
 		if err != nil {
 			return err
 		}
-		ch.last = lastContent{bytes.Clone(list), message, copies}
+		ch.last = lastContent{bytes.Clone(list), message, copies, delayOf(properties.Headers)}
 	}
 	p.message, p.properties, p.copies = ch.last.message, ch.last.properties, ch.last.copies
-	p.message.RoutingKey = p.key
+	p.message.RoutingKey, p.delay = p.key, ch.last.delay
 	if len(list)+len(p.message.Headers) > mostCached {
 		ch.last = lastContent{}
 	}
@@ -150,49 +151,6 @@ func (ch *channel) describe(p *publishing, list []byte) error {
 
 // target is where messages go: an exchange, or a queue if they go to the default exchange.
 type target struct{ exchange, queue string }
-
-// copied is a message that goes to another queue, because of CC or BCC.
-type copied struct {
-	*publishing
-	of *publishing
-}
-
-// publish stores messages. Those for the same exchange keep their order.
-func (c *connection) publish(batch []*publishing) {
-	groups := map[target][]*publishing{}
-	var copies []copied
-	for _, p := range batch {
-		t := target{exchange: p.exchange}
-		if p.exchange == "" {
-			t.queue = p.key
-			for i, queue := range p.copies {
-				if queue != p.key && !slices.Contains(p.copies[:i], queue) {
-					more := *p
-					copies = append(copies, copied{&more, p})
-					groups[target{queue: queue}] = append(groups[target{queue: queue}], &more)
-				}
-			}
-		}
-		groups[t] = append(groups[t], p)
-	}
-	if len(groups) == 1 {
-		for t, group := range groups {
-			c.store(t, group)
-		}
-	} else {
-		var all sync.WaitGroup
-		for t, group := range groups {
-			all.Go(func() { c.store(t, group) })
-		}
-		all.Wait()
-	}
-	for _, c := range copies {
-		c.of.unrouted = c.of.unrouted && c.unrouted
-		c.of.refused = c.of.refused || c.refused
-		c.of.fault = cmp.Or(c.of.fault, c.fault)
-	}
-	c.answer(batch)
-}
 
 // store stores messages of one target. It marks each of them with the outcome.
 func (c *connection) store(t target, group []*publishing) {
@@ -213,27 +171,39 @@ func (c *connection) store(t target, group []*publishing) {
 	}
 }
 
-// storeOnce tries to store the messages that have no outcome. If some of them have to wait, it returns a temporary error.
-func (c *connection) storeOnce(ctx context.Context, t target, group []*publishing) error {
+// requestOf returns the request that publishes messages to a target, if the client may do so.
+func (c *connection) requestOf(ctx context.Context, t target, group []*publishing) (commands.PublishRequest, error) {
 	channel, err := c.channelOf(ctx, t)
 	if err == nil {
 		err = c.allowPublish(t, channel)
 	}
+	delayed := false
+	if err == nil && t.exchange != "" && slices.ContainsFunc(group, func(p *publishing) bool { return p.delay > 0 }) {
+		var found commands.Declared
+		found, err = c.exchange(ctx, t.exchange)
+		delayed = attributesOf(found.AMQP).Arguments["x-delayed-type"] != nil
+	}
+	messages := make([]commands.Message, len(group))
+	for i, p := range group {
+		m := &messages[i]
+		if *m = p.message; delayed {
+			if m.Delay = p.delay; m.TTL > 0 {
+				m.TTL += p.delay
+			}
+		}
+	}
+	return commands.PublishRequest{Channel: channel, Actor: c.actor, Messages: messages, MaxPayload: mostBody, AMQP: true}, err
+}
+
+// storeOnce tries to store the messages that have no outcome. If some of them have to wait, it returns a temporary error.
+func (c *connection) storeOnce(ctx context.Context, t target, group []*publishing) error {
+	left := slices.DeleteFunc(slices.Clone(group), func(p *publishing) bool { return p.done })
+	request, err := c.requestOf(ctx, t, left)
 	if err != nil {
 		return err
 	}
-	var (
-		left     = make([]*publishing, 0, len(group))
-		messages = make([]commands.Message, 0, len(group))
-	)
-	for _, p := range group {
-		if !p.done {
-			left, messages = append(left, p), append(messages, p.message)
-		}
-	}
-	result, err := c.server.Commands.Publish(ctx, commands.PublishRequest{
-		Channel: channel, Actor: c.actor, Messages: messages, Partial: true, MaxPayload: mostBody,
-	})
+	request.Partial = true
+	result, err := c.server.Commands.Publish(ctx, request)
 	if isCode(err, eventstore.ChannelNotFound) {
 		return c.missing(ctx, t, left)
 	}
@@ -338,7 +308,7 @@ func (c *connection) failPublish(p *publishing) {
 	if !known && !errors.Is(p.fault, context.Canceled) {
 		c.server.Logger.Error("an AMQP publish failed", "client", c.name, "error", p.fault)
 	}
-	if f.endsConnection() {
+	if f = f.causedBy(&codec.BasicPublish{}); f.endsConnection() {
 		c.close(f)
 	} else {
 		p.channel.fail(f)

@@ -1,6 +1,7 @@
 package amqp
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -24,7 +25,7 @@ func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() erro
 	s := &streamHandle{connection: c.connection, request: eventstore.SubscribeRequest{
 		Stream: c.queue, Start: start, Window: window, Actor: c.connection.actor,
 	}}
-	if err := s.subscribe(); err != nil {
+	if err := s.begin(); err != nil {
 		return nil, err
 	}
 	c.handle = s
@@ -37,12 +38,17 @@ func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() erro
 			if err != nil {
 				return err
 			}
+			sources, err := c.sourcesOf(batch.Messages)
+			if err != nil {
+				return err
+			}
 			list := make([]outgoing, len(batch.Messages))
 			for i, message := range batch.Messages {
 				list[i] = outgoing{
 					delivered: delivered{from: &c.source, offset: message.Offset}, contentType: message.ContentType,
 					headers: message.Headers, key: message.RoutingKey, payload: message.Payload,
-					more: []codec.Field{{Name: "x-stream-offset", Value: int64(message.Offset)}},
+					publishedTo: cmp.Or(sources[message.OriginMessageID], c.queue),
+					more:        []codec.Field{{Name: "x-stream-offset", Value: int64(message.Offset)}},
 				}
 			}
 			for len(list) > 0 && c.life.Err() == nil {
@@ -51,6 +57,26 @@ func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() erro
 		}
 	}, nil
 }
+
+// sourcesOf returns the channels to which the origins of copies were published.
+func (c *consumer) sourcesOf(messages []*eventstore.StreamMessage) (sources map[eventstore.MessageID]string, err error) {
+	var origins []eventstore.MessageID
+	for _, m := range messages {
+		if m.OriginMessageID != m.MessageID {
+			origins = append(origins, m.OriginMessageID)
+		}
+	}
+	if len(origins) > 0 {
+		err = c.connection.patiently(func(context.Context) error {
+			sources, err = c.connection.server.Commands.PublishedTo(c.life, origins)
+			return err
+		})
+	}
+	return sources, err
+}
+
+// lastOffset stands for the offset of the newest message.
+const lastOffset = -1
 
 // startOf reads x-stream-offset.
 func startOf(value any) (eventstore.Start, error) {
@@ -66,7 +92,9 @@ func startOf(value any) (eventstore.Start, error) {
 		switch v {
 		case "first":
 			return eventstore.Start{Kind: eventstore.StartEarliest}, nil
-		case "last", "next": // Leat has no chunks, so the last one is the one that comes
+		case "last": // a chunk is one message here
+			return eventstore.Start{Kind: eventstore.StartOffset, Offset: lastOffset}, nil
+		case "next":
 			return eventstore.Start{}, nil
 		}
 		if age, ok := rabbitmq.ParseAge(v); ok {
@@ -84,6 +112,27 @@ type streamHandle struct {
 	mu      sync.Mutex
 	current api.Subscription
 	closed  bool
+}
+
+// begin subscribes for the first time. As in RabbitMQ, an offset outside the stream means its nearer end.
+func (h *streamHandle) begin() error {
+	wanted := h.request.Start
+	if wanted.Kind != eventstore.StartOffset {
+		return h.subscribe()
+	}
+	h.request.Start = eventstore.Start{}
+	if err := h.subscribe(); err != nil {
+		return err
+	}
+	bounds := h.current.Subscribed()
+	h.current.Close()
+	if wanted.Offset == lastOffset {
+		wanted.Offset = bounds.End - 1
+	}
+	if h.request.Start.Offset = min(wanted.Offset, bounds.End); wanted.Offset <= bounds.First {
+		h.request.Start = eventstore.Start{Kind: eventstore.StartEarliest}
+	}
+	return h.subscribe()
 }
 
 func (h *streamHandle) subscribe() error {

@@ -1,9 +1,11 @@
 package amqp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"leat/api/amqp/internal/codec"
@@ -18,7 +20,7 @@ func (ch *channel) commit() error {
 	}
 	done, c := *ch.tx, ch.connection
 	defer ch.discharge()
-	u := unit{parts: partsOf(done.published), acks: c.acksOf(done.settled)}
+	u := unit{parts: c.partsOf(done.published), acks: c.acksOf(done.settled)}
 	switch err := c.patiently(func(ctx context.Context) error { return c.transact(ctx, &u) }); {
 	case isCode(err, eventstore.QueueFull):
 		return refuse(preconditionFailed, "transaction rolled back: a full queue has refused a message")
@@ -53,22 +55,21 @@ type txPart struct {
 	bytes int
 }
 
-func partsOf(published []*publishing) (parts []*txPart) {
-	open := map[target]*txPart{}
-	for _, p := range published {
-		p.unrouted = true // until a part arrives somewhere
-		queues := []string{""}
-		if p.exchange == "" {
-			queues = slices.Compact(slices.Sorted(slices.Values(append([]string{p.key}, p.copies...))))
+func (c *connection) partsOf(published []*publishing) (parts []*txPart) {
+	for _, w := range c.plan(published) {
+		byName := func(a, b target) int {
+			return cmp.Or(cmp.Compare(a.exchange, b.exchange), cmp.Compare(a.queue, b.queue))
 		}
-		for _, queue := range queues {
-			t := target{p.exchange, queue}
-			part := open[t]
-			if part == nil || len(part.of) == mostMessages || part.bytes+p.bytes() > mostBatch {
-				part = &txPart{target: t}
-				open[t], parts = part, append(parts, part)
+		for _, t := range slices.SortedFunc(maps.Keys(w), byName) { // transactions lock in the same order where they can
+			var part *txPart
+			for _, p := range w[t] {
+				p.unrouted = true // until a part arrives somewhere
+				if part == nil || len(part.of) == mostMessages || part.bytes+p.bytes() > mostBatch {
+					part = &txPart{target: t}
+					parts = append(parts, part)
+				}
+				part.of, part.bytes = append(part.of, p), part.bytes+p.bytes()
 			}
-			part.of, part.bytes = append(part.of, p), part.bytes+p.bytes()
 		}
 	}
 	return parts
@@ -130,16 +131,9 @@ func (u *unit) markRouted(result commands.TransactionResult) {
 func (c *connection) requestsOf(ctx context.Context, parts []*txPart) ([]commands.PublishRequest, error) {
 	requests := make([]commands.PublishRequest, len(parts))
 	for i, part := range parts {
-		channel, err := c.channelOf(ctx, part.target)
-		if err == nil {
-			err = c.allowPublish(part.target, channel)
-		}
-		if err != nil {
+		var err error
+		if requests[i], err = c.requestOf(ctx, part.target, part.of); err != nil {
 			return nil, err
-		}
-		requests[i] = commands.PublishRequest{Channel: channel, Actor: c.actor, MaxPayload: mostBody}
-		for _, p := range part.of {
-			requests[i].Messages = append(requests[i].Messages, p.message)
 		}
 	}
 	return requests, nil

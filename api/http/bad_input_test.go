@@ -137,7 +137,7 @@ func TestBadInput(t *testing.T) {
 		"lease of 0s":          {"PUT", "/v1/channels/s", `{"policy":{"lease":"0s"}}`, nil, "invalid_field", "policy.lease", none},
 		"lease of a number":    {"PUT", "/v1/channels/s", `{"policy":{"lease":30}}`, nil, "invalid_field", "policy.lease", none},
 		"maxDeliveries -1":     {"PUT", "/v1/channels/s", `{"policy":{"maxDeliveries":-1}}`, nil, "invalid_field", "policy.maxDeliveries", none},
-		"maxPriority 10":       {"PUT", "/v1/channels/s", `{"policy":{"maxPriority":10}}`, nil, "invalid_field", "policy.maxPriority", none},
+		"maxPriority 256":      {"PUT", "/v1/channels/s", `{"policy":{"maxPriority":256}}`, nil, "invalid_field", "policy.maxPriority", none},
 		"messageTtl -1s":       {"PUT", "/v1/channels/s", `{"policy":{"messageTtl":"-1s"}}`, nil, "invalid_field", "policy.messageTtl", none},
 		"deadLetterKey of 256": {"PUT", "/v1/channels/s", `{"policy":{"deadLetterKey":"` + strings.Repeat("k", 256) + `"}}`, nil, "key_too_long", "policy.deadLetterKey", none},
 		"jitter 2":             {"PUT", "/v1/channels/s", `{"policy":{"retry":{"jitter":2}}}`, nil, "invalid_field", "policy.retry.jitter", none},

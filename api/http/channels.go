@@ -6,6 +6,7 @@ import (
 	"leat/api"
 	"leat/api/access"
 	"leat/commands"
+	"leat/commands/rabbitmq"
 	"leat/queries"
 )
 
@@ -84,6 +85,11 @@ func (s *server) declareChannel(c *call) error {
 	}
 	if spec.AMQP != nil && spec.AMQP.Fallback != "" {
 		if err := s.allow(c, access.Configure, spec.AMQP.Fallback); err != nil {
+			return err
+		}
+	}
+	if spec.AMQP != nil && rabbitmq.DeadLettersByKey(rabbitmq.ParseArguments(spec.AMQP.Arguments)) {
+		if err := s.Access.Check(c.identity, access.Configure, ""); err != nil {
 			return err
 		}
 	}

@@ -80,7 +80,7 @@ func ParseAge(text string) (time.Duration, bool) {
 const (
 	// deadLetterRetention is how long a queue keeps the dead letters that RabbitMQ would discard.
 	deadLetterRetention = spec.Duration(7 * 24 * time.Hour)
-	maxDeliveryLimit    = 999
+	maxDeliveryLimit    = 999_999
 )
 
 // settings consumes the arguments of a queue. An invalid argument is recorded and counts as absent.
@@ -123,6 +123,15 @@ func (s *settings) milliseconds(name string, least int64) *spec.Duration {
 	return new(spec.Duration(time.Duration(max(*n, 1)) * time.Millisecond)) // in Leat, 0 is no limit
 }
 
+// length reads a limit. In Leat 0 is no limit, so it becomes 1, and leat_core.excess reads the argument.
+func (s *settings) length(name string) *int64 {
+	n := s.number(name, 0, math.MaxInt64)
+	if n == nil {
+		return nil
+	}
+	return new(min(max(*n, 1), 1<<53))
+}
+
 func (s *settings) queue(vhost string) (c spec.ChannelSpec, fallback string) {
 	kind := *cmp.Or(s.text("x-queue-type"), new("classic"))
 	switch kind {
@@ -142,28 +151,28 @@ func (s *settings) queue(vhost string) (c spec.ChannelSpec, fallback string) {
 func (s *settings) policy(p *spec.PolicyPatch, kind string) {
 	take[bool](s, "x-single-active-consumer", "must be true or false") // consumers read it from the stored arguments
 	p.MaxDeliveries = new(0)
-	if limit := s.number("x-delivery-limit", -1, maxDeliveryLimit); limit != nil && *limit >= 0 {
-		p.MaxDeliveries = new(int(*limit) + 1) // RabbitMQ counts what comes back
+	if limit := s.number("x-delivery-limit", math.MinInt64, math.MaxInt64); limit != nil && *limit >= 0 {
+		p.MaxDeliveries = new(int(min(*limit, maxDeliveryLimit)) + 1) // RabbitMQ counts what comes back
 	} else if limit == nil && kind == "quorum" {
 		p.MaxDeliveries = new(21)
 	}
 	p.MaxPriority = new(0)
-	if most := s.number("x-max-priority", 0, 255); most != nil {
-		p.MaxPriority = new(min(int(*most), check.MaxPriority))
+	if most := s.number("x-max-priority", 0, check.AMQPPriority); most != nil {
+		p.MaxPriority = new(int(*most))
 	}
 	p.MessageTTL = s.milliseconds("x-message-ttl", 0)
 	p.DeleteAfter = s.milliseconds("x-expires", 1)
 	p.DeadLetterRetention = new(deadLetterRetention)
-	p.Limit.Messages, p.Limit.Bytes = s.number("x-max-length", 0, 1<<53), s.number("x-max-length-bytes", 0, 1<<53)
+	p.Limit.Messages, p.Limit.Bytes = s.length("x-max-length"), s.length("x-max-length-bytes")
 	if p.Limit.Messages != nil || p.Limit.Bytes != nil {
 		p.Limit.Overflow = new("dropOldest")
 	}
 	switch overflow := s.text("x-overflow"); {
 	case overflow == nil || *overflow == "drop-head":
-	case *overflow == "reject-publish":
+	case *overflow == "reject-publish" || *overflow == "reject-publish-dlx":
 		p.Limit.Overflow = new("reject")
 	default:
-		s.fail("x-overflow", "must be drop-head or reject-publish")
+		s.fail("x-overflow", "must be drop-head, reject-publish or reject-publish-dlx")
 	}
 }
 
@@ -187,8 +196,9 @@ func (s *settings) deadLetters(p *spec.PolicyPatch, prefix string) (fallback str
 	case to == nil && key != nil:
 		s.fail("x-dead-letter-routing-key", "goes with x-dead-letter-exchange only")
 	case to == nil:
-	case *to == "" && key == nil:
-		s.fail("x-dead-letter-exchange", "the default exchange needs x-dead-letter-routing-key, the name of a queue")
+	case *to == "" && key == nil: // see DeadLettersByKey
+		p.DeadLetterExpired, p.DeadLetterKeep = new(true), new(false)
+	case *to == "" && *key == "": // no queue has this name
 	case *to == "":
 		fallback = prefix + *key
 	default:
@@ -198,4 +208,10 @@ func (s *settings) deadLetters(p *spec.PolicyPatch, prefix string) (fallback str
 		p.DeadLetterExpired, p.DeadLetterKeep, p.DeadLetterKey = new(true), new(false), key
 	}
 	return fallback
+}
+
+// DeadLettersByKey reports whether a queue with these stored arguments sends each dead letter to the queue that its routing
+// key names. That may be any queue of the virtual host. leat_core.dead_letters_by_key applies the rule.
+func DeadLettersByKey(arguments map[string]any) bool {
+	return arguments["x-dead-letter-exchange"] == "" && arguments["x-dead-letter-routing-key"] == nil
 }

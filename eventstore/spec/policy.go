@@ -7,13 +7,13 @@ package spec
 // go test ./eventstore/spec -update.
 type PolicyPatch struct {
 	Lease             *Duration  `json:"lease,omitempty" topic:"Delivery" range:"100ms,24h" doc:"lease of a delivery, unless the poll names another one; default 30s"`
-	MaxDeliveries     *int       `json:"maxDeliveries,omitempty" topic:"Failures" minimum:"0" maximum:"1000" doc:"number of failed attempts after which a message becomes a dead letter; default 5; 0: never"`
+	MaxDeliveries     *int       `json:"maxDeliveries,omitempty" topic:"Failures" minimum:"0" maximum:"1000000" doc:"number of failed attempts after which a message becomes a dead letter; default 5; 0: never"`
 	Retry             RetryPatch `json:"retry,omitzero" topic:"Failures"`
 	NonRetryable      *[]string  `json:"nonRetryable,omitempty" topic:"Failures" rule:"classes" nullable:"false" doc:"error classes that make a message a dead letter at once"`
 	DeadLetterExpired *bool      `json:"deadLetterExpired,omitempty" topic:"Dead letters" doc:"whether expired messages become dead letters; default false"`
 	DedupWindow       *Duration  `json:"dedupWindow,omitempty" topic:"Publishing" for:"queue,stream,exchange" doc:"how long the channel remembers a dedupId; default 10m"`
 	PriorityAgeing    *Duration  `json:"priorityAgeing,omitempty" topic:"Delivery" doc:"a message gains one level of priority each time that it has waited so long; default 0s: never"`
-	MaxPriority       *int       `json:"maxPriority,omitempty" topic:"Delivery" minimum:"0" maximum:"9" doc:"highest priority in a standard queue: a message with a higher one counts as one with this; default 9"`
+	MaxPriority       *int       `json:"maxPriority,omitempty" topic:"Delivery" minimum:"0" maximum:"255" doc:"highest priority in a standard queue: a message with a higher one counts as one with this; default 9"`
 	MessageTTL        *Duration  `json:"messageTtl,omitempty" topic:"Delivery" doc:"messages expire so long after they came to the queue, unless they expire earlier; default 0s: never"`
 	DeleteAfter       *Duration  `json:"deleteAfter,omitempty" topic:"Retention" for:"queue,stream" doc:"the queue or stream is deleted after this time without use; default 0s: never"`
 

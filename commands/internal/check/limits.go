@@ -24,9 +24,12 @@ const (
 	MaxLabel    = 255  // bytes of an actor, consumer, dedup id, error class, content type
 	MaxReason   = 1024 // bytes; also of what a consumer says of a dead letter
 	MaxPriority = 9
-	MaxPayload  = 64 << 20
-	MaxAhead    = 10 * 365 * 24 * time.Hour // how far ahead a message may be due
-	MaxBehind   = 24 * time.Hour            // how old a deliverAt may be
-	MaxFaults   = 100                       // bad items that one error lists
-	MaxRate     = 1_000_000                 // messages per second, of a republish or a policy
+
+	AMQPPriority = 255     // highest priority of a message that comes over AMQP
+	AMQPHeaders  = 1 << 20 // bytes of its headers: a full frame as JSON and in base64
+	MaxPayload   = 64 << 20
+	MaxAhead     = 10 * 365 * 24 * time.Hour // how far ahead a message may be due
+	MaxBehind    = 24 * time.Hour            // how old a deliverAt may be
+	MaxFaults    = 100                       // bad items that one error lists
+	MaxRate      = 1_000_000                 // messages per second, of a republish or a policy
 )

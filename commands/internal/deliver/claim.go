@@ -307,7 +307,7 @@ func (b *bounds) follow(waiters []*waiter, fifo bool, settled eventstore.Positio
 			if fifo {
 				rank = 0
 			}
-			if seen[rank] == 0 || id < seen[rank] {
+			if rank >= 0 && (seen[rank] == 0 || id < seen[rank]) { // priorities above 9 have no bounds
 				seen[rank] = id
 			}
 		}

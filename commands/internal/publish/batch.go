@@ -18,7 +18,7 @@ import (
 const publishSQL = `-- commands.publish
 select w.ids, w.statuses, w.offsets, w.notes, w.ns, w.channels, w.dead, w.target_ids, w.names, w.stale is true, w.versions
 from leat_core.write_messages($1, $2, $3, $4, $5, $6::text[]::jsonb[], $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19,
-    expected => $20, unchanged => $21::text[]::jsonb[]) w`
+    expected => $20, unchanged => $21::text[]::jsonb[], oversized => $22, separately => $23) w`
 
 // publishJob is a submission in a batch, with the answers to its pending messages.
 type publishJob struct {
@@ -48,7 +48,8 @@ func (b *Broker) newPublisher(parallel, maxItems int, patience time.Duration) *b
 			var statements []stmt.Statement
 			for len(jobs) > 0 {
 				n := 1
-				for n < len(jobs) && jobs[n].channel.ID == jobs[0].channel.ID && jobs[n].table == jobs[0].table {
+				for n < len(jobs) && jobs[n].channel.ID == jobs[0].channel.ID && jobs[n].table == jobs[0].table &&
+					jobs[n].amqp == jobs[0].amqp && jobs[n].separately() == jobs[0].separately() {
 					n++
 				}
 				statements, jobs = append(statements, publishAll(jobs[:n], publishWay{patience: patience})), jobs[n:]

@@ -16,6 +16,7 @@ import (
 type publishColumns struct {
 	routes
 	channel          eventstore.ChannelID
+	amqp, separately bool
 	requests         []int32
 	keys             []string
 	payloads         [][]byte
@@ -35,11 +36,13 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 		n += len(p.pending)
 	}
 	c := &publishColumns{
-		requests: make([]int32, 0, n),
-		routes:   routes{table: jobs[0].table},
-		channel:  jobs[0].channel.ID,
-		keys:     make([]string, 0, n),
-		payloads: make([][]byte, 0, n),
+		requests:   make([]int32, 0, n),
+		routes:     routes{table: jobs[0].table},
+		channel:    jobs[0].channel.ID,
+		amqp:       jobs[0].amqp,
+		separately: jobs[0].separately(),
+		keys:       make([]string, 0, n),
+		payloads:   make([][]byte, 0, n),
 	}
 	request := int32(0)
 	for _, p := range jobs {
@@ -138,6 +141,6 @@ func (c *publishColumns) args(way publishWay) []any {
 	}
 	return []any{
 		int32(c.channel), way.wait, c.keys, c.payloads, c.actors, c.headers, c.contentTypes, c.priorities, c.dues, c.expires, c.dedupIDs,
-		c.delays, c.ttls, c.requests, way.patience.Milliseconds(), version, ns, targets, keys, c.expected, c.unchanged,
+		c.delays, c.ttls, c.requests, way.patience.Milliseconds(), version, ns, targets, keys, c.expected, c.unchanged, c.amqp, c.separately,
 	}
 }

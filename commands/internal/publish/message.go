@@ -1,7 +1,9 @@
 package publish
 
 import (
+	"cmp"
 	"encoding/json"
+	"slices"
 	"time"
 
 	"leat/commands/internal/check"
@@ -34,19 +36,48 @@ func (m *Message) weight() int { return len(m.Payload) + len(m.Headers) + len(m.
 
 // CheckMessage notes the errors of message i.
 func CheckMessage(m *Message, f *check.Faults, i int, ch core.Channel, now time.Time, maxPayload int) {
-	if len(m.Payload) > maxPayload {
-		f.Add(eventstore.PayloadTooLarge, i, "payload", "is %d bytes, more than %d", len(m.Payload), maxPayload)
+	m.check(f, i, ch, now, PublishRequest{MaxPayload: maxPayload}.limits())
+}
+
+// limits are the greatest values that a message may have.
+type limits struct{ payload, headers, priority int }
+
+func (r PublishRequest) limits() limits {
+	payload := cmp.Or(r.MaxPayload, check.APIPayload)
+	if r.AMQP {
+		return limits{payload, check.AMQPHeaders, check.AMQPPriority}
+	}
+	return limits{payload, check.MaxHeaders, check.MaxPriority}
+}
+
+// fitted returns messages without the priorities and TTLs that the channel would refuse.
+func fitted(messages []Message, ch core.Channel) []Message {
+	if !ch.Stream && !ch.FIFO {
+		return messages
+	}
+	messages = slices.Clone(messages)
+	for i := range messages {
+		if messages[i].Priority = 0; ch.Stream {
+			messages[i].TTL = 0
+		}
+	}
+	return messages
+}
+
+func (m *Message) check(f *check.Faults, i int, ch core.Channel, now time.Time, most limits) {
+	if len(m.Payload) > most.payload {
+		f.Add(eventstore.PayloadTooLarge, i, "payload", "is %d bytes, more than %d", len(m.Payload), most.payload)
 	}
 	f.Key(i, "routingKey", m.RoutingKey)
 	f.Text(i, "contentType", m.ContentType, check.MaxLabel)
 	f.Text(i, "dedupId", m.DedupID, check.MaxLabel)
-	if len(m.Headers) > check.MaxHeaders {
-		f.Add(eventstore.HeadersTooLarge, i, "headers", "are %d bytes, more than %d", len(m.Headers), check.MaxHeaders)
+	if len(m.Headers) > most.headers {
+		f.Add(eventstore.HeadersTooLarge, i, "headers", "are %d bytes, more than %d", len(m.Headers), most.headers)
 	} else if err := check.Headers(m.Headers); err != nil {
 		f.Invalid(i, "headers", "%v", err)
 	}
-	if m.Priority < 0 || m.Priority > check.MaxPriority {
-		f.Invalid(i, "priority", "must be from 0 to %d", check.MaxPriority)
+	if m.Priority < 0 || m.Priority > most.priority {
+		f.Invalid(i, "priority", "must be from 0 to %d", most.priority)
 	}
 	if m.ExpectedVersion != nil && *m.ExpectedVersion < 0 {
 		f.Invalid(i, "expectedVersion", "must not be negative")

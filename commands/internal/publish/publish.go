@@ -1,7 +1,6 @@
 package publish
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -29,6 +28,9 @@ type PublishRequest struct {
 	MaxPayload int
 	// ExpectedVersions has versions that routing keys of a versioned stream must have before the request.
 	ExpectedVersions map[string]int64
+	// AMQP applies RabbitMQ's rules: priorities go up to 255, headers may fill a frame, and a channel ignores a priority or
+	// TTL that it cannot have. With Partial, a full queue refuses only its own copy: the outcome has both Err and RoutedTo.
+	AMQP bool
 }
 
 // Published is the outcome of one message.
@@ -110,6 +112,9 @@ func (b *Broker) preparePublish(ctx context.Context, db stmt.Querier, req Publis
 	if err != nil {
 		return nil, err
 	}
+	if req.AMQP {
+		req.Messages = fitted(req.Messages, ch)
+	}
 	now, err := ClockFor(ctx, db, req.Messages)
 	if err != nil {
 		return nil, err
@@ -120,7 +125,7 @@ func (b *Broker) preparePublish(ctx context.Context, db stmt.Querier, req Publis
 	)
 	for i := range req.Messages {
 		before := len(f.List)
-		CheckMessage(&req.Messages[i], &f, i, ch, now, cmp.Or(req.MaxPayload, check.APIPayload))
+		req.Messages[i].check(&f, i, ch, now, req.limits())
 		if req.Partial {
 			if len(f.List) > before {
 				p.refuse(i, f.List[before])

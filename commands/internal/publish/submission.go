@@ -20,6 +20,7 @@ type submission struct {
 	actor       string
 	messages    []Message
 	partial     bool
+	amqp        bool
 	unchanged   string // ExpectedVersions as JSON
 	outcomes    []Published
 	pending     []int // indexes of messages that have no outcome yet
@@ -73,6 +74,7 @@ func newSubmission(ch core.Channel, req PublishRequest) *submission {
 		actor:    req.Actor,
 		messages: req.Messages,
 		partial:  req.Partial,
+		amqp:     req.AMQP,
 		outcomes: make([]Published, len(req.Messages)),
 	}
 }
@@ -142,6 +144,9 @@ func (p *submission) settleOne(i int, a publishAnswer) bool {
 		}
 		p.outcomes[i] = outcome
 		p.position = max(p.position, eventstore.Position(a.id))
+		if a.refuser != "" && p.separately() {
+			return p.refuseRequest(i, fullQueue(a.refuser))
+		}
 		return true
 	case dedupConflict:
 		p.refuse(i, eventstore.Error{
@@ -157,9 +162,7 @@ func (p *submission) settleOne(i int, a publishAnswer) bool {
 		p.refuse(i, eventstore.Error{Code: eventstore.InvalidField, Index: i, Field: "expectedVersion", Message: needsVersioned})
 		return true
 	case queueFull:
-		e := eventstore.NewError(eventstore.QueueFull, "The queue %s is full.", a.refuser)
-		e.RetryAfter = eventstore.RetryFull
-		return p.refuseRequest(i, e)
+		return p.refuseRequest(i, fullQueue(a.refuser))
 	case overLimit:
 		return p.refuseRequest(i, eventstore.NewError(eventstore.BatchTooLarge,
 			"The request is larger than the limit of the queue %s. Send several requests.", a.refuser))
@@ -171,6 +174,15 @@ func (p *submission) settleOne(i int, a publishAnswer) bool {
 	case busy, refusedWithOthers:
 	}
 	return false
+}
+
+// separately reports whether a full queue refuses only its own copy of a message.
+func (p *submission) separately() bool { return p.amqp && p.partial }
+
+func fullQueue(name string) *eventstore.Error {
+	e := eventstore.NewError(eventstore.QueueFull, "The queue %s is full.", name)
+	e.RetryAfter = eventstore.RetryFull
+	return e
 }
 
 // refuseRequest notes an error that concerns the whole request, or a single message if the request is
@@ -189,6 +201,9 @@ func (p *submission) refuseRequest(i int, e *eventstore.Error) (settled bool) {
 // old channel allowed.
 func (p *submission) moveTo(ch core.Channel) {
 	p.channel, p.gone = ch, false
+	if p.amqp {
+		p.messages = fitted(p.messages, ch)
+	}
 	still := p.pending[:0:0]
 	for _, i := range p.pending {
 		var f check.Faults

@@ -174,6 +174,9 @@ func lockOrder(requests []publish.PublishRequest) []int {
 	for i := range order {
 		order[i] = i
 	}
+	if len(requests) > 0 && requests[0].AMQP { // a channel keeps its order across exchanges
+		return order
+	}
 	slices.SortStableFunc(order, func(i, j int) int { return cmp.Compare(requests[i].Channel, requests[j].Channel) })
 	return order
 }

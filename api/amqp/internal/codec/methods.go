@@ -15,6 +15,9 @@ type Long string
 // ID tells the methods apart.
 type ID struct{ Class, Method uint16 }
 
+// IDOf returns the ID of a method.
+func IDOf(m Method) ID { return idOf[reflect.TypeOf(m).Elem()] }
+
 // These are the methods of the specification, with their fields in its order. Fields without a name have no meaning any
 // more.
 type (

@@ -1,6 +1,7 @@
 package codec
 
-// Properties are the properties of a message. A zero value means that the message does not have the property.
+// Properties are the properties of a message. A zero value means that the message does not have the property,
+// unless Empty has its flag.
 type Properties struct {
 	ContentType, ContentEncoding string
 	Headers                      Table
@@ -10,7 +11,15 @@ type Properties struct {
 	Timestamp                    uint64
 	Type, UserID, AppID          string
 	ClusterID                    string
+	Empty                        uint16 // flags of the properties that are present even with a zero value
 }
+
+// Flags of properties.
+const (
+	HasContentType  uint16 = 1 << 15
+	HasDeliveryMode uint16 = 1 << 12
+	allFlags        uint16 = 0xfffc
+)
 
 // fields reads or writes the properties. has tells for each of them, in order, whether the message has it; it may depend on
 // the value when writing.
@@ -50,6 +59,7 @@ func ReadProperties(list []byte) (p Properties, err error) {
 	c := coder{data: list}
 	var flags uint16
 	c.short(&flags)
+	present := flags
 	p.fields(&c, func(bool) bool {
 		has := flags&(1<<15) != 0
 		flags <<= 1
@@ -58,12 +68,13 @@ func ReadProperties(list []byte) (p Properties, err error) {
 	if c.err == nil && (flags != 0 || len(c.data) > 0) {
 		c.err = errRest
 	}
+	p.Empty = present &^ p.Flags()
 	return p, c.err
 }
 
-// Append appends what ReadProperties reads.
-func (p *Properties) Append(b []byte) ([]byte, error) {
-	flags, bit := uint16(0), uint16(1<<15)
+// Flags returns a bit for each property that is present.
+func (p *Properties) Flags() uint16 {
+	flags, bit := p.Empty&allFlags, HasContentType
 	p.fields(nil, func(set bool) bool {
 		if set {
 			flags |= bit
@@ -71,8 +82,18 @@ func (p *Properties) Append(b []byte) ([]byte, error) {
 		bit >>= 1
 		return false
 	})
+	return flags
+}
+
+// Append appends what ReadProperties reads.
+func (p *Properties) Append(b []byte) ([]byte, error) {
+	flags := p.Flags()
 	c := coder{data: b, writing: true}
 	c.short(&flags)
-	p.fields(&c, func(set bool) bool { return set })
+	p.fields(&c, func(bool) bool {
+		has := flags&(1<<15) != 0
+		flags <<= 1
+		return has
+	})
 	return c.data, c.err
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 )
 
 // Table has named values, in the order in which they came. The types of the values are bool, int8, uint8, int16, uint16,
@@ -34,6 +35,17 @@ func (t Table) Get(name string) any {
 		}
 	}
 	return nil
+}
+
+// Delete removes the fields with a name.
+func (t *Table) Delete(name string) {
+	*t = slices.DeleteFunc(*t, func(f Field) bool { return f.Name == name })
+}
+
+// Set replaces the fields with a name by one.
+func (t *Table) Set(name string, value any) {
+	t.Delete(name)
+	*t = append(*t, Field{name, value})
 }
 
 const (

@@ -1,0 +1,58 @@
+package amqp
+
+import (
+	"math"
+	"testing"
+
+	"github.com/go-json-experiment/json/jsontext"
+	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+
+	"leat/api/amqp/internal/codec"
+)
+
+func TestPropertiesRoundTrip(t *testing.T) {
+	t.Parallel()
+	text := rapid.SampledFrom([]string{"", "", "a", "é\"\n", noContentType, "\x00\xfe"})
+	value := rapid.SampledFrom([]any{nil, true, "a", "\xff", int32(7), int64(7), 1.5, []byte{1}, []any{"a"}})
+	rapid.Check(t, func(t *rapid.T) {
+		p := codec.Properties{
+			ContentType: text.Draw(t, "type"), CorrelationID: text.Draw(t, "id"), Empty: rapid.Uint16().Draw(t, "empty"),
+			DeliveryMode: rapid.Uint8Max(3).Draw(t, "mode"), Priority: rapid.Uint8().Draw(t, "priority"),
+			Timestamp: rapid.SampledFrom([]uint64{0, 1, 1 << 40, math.MaxUint64}).Draw(t, "timestamp"),
+		}
+		for _, name := range []string{"a", "a", "amqp-correlation-id", flagsHeader, keysHeader, rawHeader, "b", deathsHeader, "\xff"} {
+			if rapid.IntRange(0, 9).Draw(t, "has") == 9 {
+				p.Headers = append(p.Headers, codec.Field{Name: name, Value: value.Draw(t, "value")})
+			}
+		}
+		sent, err := p.Append(nil)
+		require.NoError(t, err)
+		p, err = codec.ReadProperties(sent)
+		require.NoError(t, err)
+		m, err := messageOf(&p, nil)
+		require.NoError(t, err)
+		require.True(t, m.Headers == nil || jsontext.Value(m.Headers).IsValid(), "%s", m.Headers)
+		got, err := new(connection).encodeProperties(&outgoing{contentType: m.ContentType, headers: m.Headers})
+		require.NoError(t, err)
+		require.Equal(t, sent, got)
+	})
+}
+
+func BenchmarkProperties(b *testing.B) {
+	p := codec.Properties{
+		ContentType: "application/json", DeliveryMode: persistent, MessageID: "0b0e5a6c-5f0f-4c3e-9d55-0d5c3f1b7a11", Timestamp: 1.7e9,
+		Headers: codec.Table{{Name: "tenant", Value: "shop"}, {Name: "retries", Value: int32(0)}},
+	}
+	var c connection
+	b.ReportAllocs()
+	for b.Loop() {
+		m, err := messageOf(&p, nil)
+		if err == nil {
+			_, err = c.encodeProperties(&outgoing{contentType: m.ContentType, headers: m.Headers})
+		}
+		if err != nil {
+			b.Fatal(err)
+		}
+	}
+}

@@ -1,0 +1,50 @@
+package usage
+
+import (
+	"context"
+
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+const convergingSQL = `-- commands.converging
+with recursive reach (source, id) as (
+    select c.name, c.id from leat.channels c where c.name = any ($1) and c.deleted_at is null
+    union
+    select r.source, l.target_id from reach r join leat.links l on l.source_id = r.id
+)
+select array_agg(distinct r.source)
+from (select source, count(*) over (partition by id) as sources from reach) r
+where r.sources > 1`
+
+// Converging returns those of the channels whose messages can meet the messages of another one of them, through links.
+func (b *Broker) Converging(ctx context.Context, channels []string) (converging []string, err error) {
+	err = stmt.QueryRow(ctx, b.env.Pool, convergingSQL, []any{channels}, &converging)
+	return converging, err
+}
+
+const publishedToSQL = `-- commands.publishedTo
+select array_agg(e.position), array_agg(c.name)
+from leat.events e
+join leat.channels c on c.id = e.channel_id
+where e.position = any ($1) and e.kind = 'message.published'`
+
+// PublishedTo returns the channel to which each message was published. It leaves out copies and unknown ids.
+func (b *Broker) PublishedTo(ctx context.Context, messages []eventstore.MessageID) (map[eventstore.MessageID]string, error) {
+	var (
+		wanted = make([]int64, len(messages))
+		ids    []int64
+		names  []string
+	)
+	for i, id := range messages {
+		wanted[i] = int64(id)
+	}
+	if err := stmt.QueryRow(ctx, b.env.Pool, publishedToSQL, []any{wanted}, &ids, &names); err != nil {
+		return nil, err
+	}
+	channels := make(map[eventstore.MessageID]string, len(ids))
+	for i, id := range ids {
+		channels[eventstore.MessageID(id)] = names[i]
+	}
+	return channels, nil
+}

@@ -1,0 +1,128 @@
+-- RabbitMQ's rules for queues that were declared over AMQP. These functions run under their callers' settings.
+--
+-- RabbitMQ hands a message to a waiting consumer before it applies a TTL or a length limit. Here every
+-- message is stored first, so those for which a consumer has room are exempt instead.
+
+-- Returns an argument of a declaration, for the values that no setting of a channel expresses.
+create function leat_core.amqp_argument(amqp jsonb, name text) returns text
+language sql immutable as $$
+    select amqp -> 'arguments' ->> name
+$$;
+
+-- Returns how many more messages the connected consumers of a queue can take.
+create function leat_core.consumer_room(queue leat.channels) returns bigint
+language plpgsql stable as $$
+declare
+    prefetch bigint;
+begin
+    if queue.amqp is null or queue.paused <> '' then
+        return 0;
+    end if;
+    select case when bool_or(u.single_since is not null) then (array_agg(c.prefetch order by u.single_since))[1] else sum(c.prefetch) end
+    into prefetch
+    from leat.queue_uses u
+    cross join lateral jsonb_to_recordset(u.connected) c (prefetch integer)
+    where u.channel_id = queue.id and u.consumers > 0;
+    if prefetch is null then
+        return 0;
+    end if;
+    return greatest(0, prefetch - (
+        select coalesce(sum(cardinality(r.ids)), 0) from leat.queue_runs r where r.channel_id = queue.id and r.state = 2));
+end
+$$;
+
+-- Returns by how much a size exceeds a limit, or null without a limit. The limit 1 also stands for an argument of 0.
+create function leat_core.excess(size numeric, bound bigint, amqp jsonb, argument text) returns numeric
+language sql immutable as $$
+    select size - case when bound = 1 and leat_core.amqp_argument(amqp, argument) = '0' then 0 else nullif(bound, 0) end
+$$;
+
+-- Returns the bytes of the messages for which no consumer has room, by their average size.
+create function leat_core.bytes_beyond(room bigint, messages numeric, bytes numeric) returns numeric
+language sql immutable as $$
+    select bytes - div(bytes * room, greatest(messages, 1))
+$$;
+
+-- Returns the time before which a new message could expire on its way to a waiting consumer.
+create function leat_core.too_soon(now_ timestamptz) returns timestamptz
+language sql stable as $$
+    select now_ + interval '100 ms'
+$$;
+
+-- Gives the messages of a parcel that expires too soon the time to reach the consumers that have room for
+-- them. If only the first ones fit, these are added to the earlier parcels, and the others stay in rest.
+create function leat_core.hand_over(now_ timestamptz, queue leat.channels, inout parcels leat.parcel[], inout rest leat.parcel)
+language plpgsql stable as $$
+declare
+    room   bigint := leat_core.consumer_room(queue);
+    handed leat.parcel := rest;
+begin
+    if room = 0 then
+        return;
+    end if;
+    room := room - (select coalesce(sum(cardinality(p.ids)), 0) from unnest(parcels) p where p.channel_id = queue.id) - (
+        select coalesce(sum(w.size), 0)
+        from (
+            select cardinality(r.ids) as size
+            from leat.queue_runs r
+            where r.channel_id = queue.id and r.state = 0 and not r.fifo and (r.expires_at is null or r.expires_at > now_)
+            limit room
+        ) w);
+    handed.expires_at := now_ + interval '5 s';
+    if room >= cardinality(rest.ids) then
+        rest := handed;
+    elsif room > 0 then
+        select rest.ids[:room], rest.keys[:room], rest.origins[:room], rest.parents[:room]
+        into handed.ids, handed.keys, handed.origins, handed.parents;
+        select rest.ids[room + 1:], rest.keys[room + 1:], rest.origins[room + 1:], rest.parents[room + 1:]
+        into rest.ids, rest.keys, rest.origins, rest.parents;
+        parcels := parcels || handed;
+    end if;
+end
+$$;
+
+-- Reports whether a queue dead-letters to the default exchange under each message's own routing key.
+create function leat_core.dead_letters_by_key(queue leat.channels) returns boolean
+language sql immutable as $$
+    select (queue.dead_letter_to is null and queue.dead_letter_key is null
+        and leat_core.amqp_argument(queue.amqp, 'x-dead-letter-exchange') = ''
+        and leat_core.amqp_argument(queue.amqp, 'x-dead-letter-routing-key') is null) is true
+$$;
+
+-- Returns the queue or stream with a name in a virtual host (see rabbitmq.Address), and keeps it from
+-- being deleted. Returns null if there is none, or if it is being deleted.
+create function leat_core.hold_amqp_queue(vhost text, queue text) returns integer
+language plpgsql as $$
+declare
+    plain_name text := case when vhost = '/' then '' else vhost || '.' end || queue;
+    target     integer;
+begin
+    select c.id into target
+    from (
+        select c.* from leat.channels c where c.name = any (array[plain_name, plain_name || '.@queue']) and c.deleted_at is null
+        union all
+        select c.* from leat.channels c
+        where vhost <> '/' and starts_with(c.name, plain_name || '.@queue:') and c.deleted_at is null
+    ) c
+    where c.mode in ('standard', 'stream') and c.amqp ->> 'vhost' = vhost
+    limit 1;
+    return case when pg_try_advisory_xact_lock_shared(leat_core.lock_class('channel'), target) then target end;
+end
+$$;
+
+-- Dead-letters new messages that a queue has refused under reject-publish-dlx. first is the lowest new id.
+create function leat_core.bounce(queue leat.channels, now_ timestamptz, first bigint, refused int8multirange) returns void
+language plpgsql as $$
+begin
+    perform leat_core.dead_letter_runs(queue, now_, 'leat', 'queue_full', null, leat_core.split_runs(array(
+        select r.tid
+        from (
+            select r.ctid as tid, r.ids
+            from generate_series(least(0, 9 - queue.max_priority), 9) k (rank)
+            join leat.queue_runs r on r.channel_id = queue.id and r.state = 0 and not r.fifo and r.rank = k.rank and r.first_id >= first
+            union all
+            select r.ctid, r.ids from leat.queue_runs r where r.channel_id = queue.id and r.state <= 1 and r.state = 1 and r.first_id >= first
+        ) r
+        where refused @> any (r.ids)), refused));
+end
+$$;
