@@ -116,7 +116,7 @@ type PointStart struct {
 
 // PointPatch changes a point.
 type PointPatch struct {
-	Paused *string `json:"paused,omitempty" maxLength:"255" doc:"why the readers get no messages from now on; \"\": they get them again"`
+	Paused *string `json:"paused,omitempty" nullable:"true" maxLength:"255" doc:"why the readers get no messages from now on; \"\": they get them again"`
 
 	MaxAttempts *int    `json:"maxAttempts,omitempty" minimum:"1" maximum:"1000" doc:"reported failures after which the point gives up on a message; 5 for a new point"`
 	ParkIn      *string `json:"parkIn,omitempty" doc:"queue that gets a copy of such a message, while the point moves on; \"\": the point stops instead"`

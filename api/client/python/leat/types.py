@@ -1066,7 +1066,7 @@ class PointPatch(TypedDict):
     """reported failures after which the point gives up on a message; 5 for a new point"""
     parkIn: NotRequired[str]
     """queue that gets a copy of such a message, while the point moves on; \"\": the point stops instead"""
-    paused: NotRequired[str]
+    paused: NotRequired[str | None]
     """why the readers get no messages from now on; \"\": they get them again"""
 
 PointSpec = TypedDict(
