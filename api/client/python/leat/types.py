@@ -14,6 +14,8 @@ class AMQPSpec(TypedDict):
     fallback: NotRequired[str]
     """channel of the dead-letter or alternate exchange; it is connected when an AMQP client declares it"""
     internal: NotRequired[bool]
+    vhost: NotRequired[str]
+    """the only virtual host in which AMQP clients find the channel; default: each one whose prefix its name has"""
 
 
 class AckFrame(TypedDict):
@@ -42,7 +44,7 @@ ArchivedRange = TypedDict(
     {
         # digest of the seal that ends there
         "digest": "str",
-        # the file was written anew without the messages that were erased up to this position; then the range may have left the log
+        # the file was rewritten without the messages that were erased up to this position; then the range may have left the log
         "erased": "NotRequired[int]",
         "events": "int",
         "file": "str",
@@ -126,7 +128,7 @@ class Change(TypedDict):
     """keep: the configuration does not list it any more; with prune, it would be deleted"""
     dropped: NotRequired[int]
     """how many messages the change removes; this needs force"""
-    kind: Literal["channel", "link", "relay", "mirror", "schedule", "user"]
+    kind: Literal["channel", "link", "relay", "mirror", "schedule", "user", "vhost"]
     name: str
     """of a link: its channels and its match"""
     refused: NotRequired[list[ProblemItem]]
@@ -137,7 +139,7 @@ class Change(TypedDict):
 
 class Channel(TypedDict):
     counts: NotRequired[Counts]
-    """messages of a queue by state; only in answers to GET"""
+    """messages of a queue by state; only in responses to GET"""
     declaredAt: str
     dropped: NotRequired[int]
     """how many messages the new limit or retention removes; only in responses to PATCH"""
@@ -150,7 +152,7 @@ class Channel(TypedDict):
     policy: NotRequired[Policy]
     """settings of the channel"""
     stream: NotRequired[StreamStatus]
-    """offsets and size of a stream; only in answers to GET"""
+    """offsets and size of a stream; only in responses to GET"""
     type: NotRequired[Literal["direct", "fanout", "topic", "headers"]]
     """type of an exchange"""
 
@@ -185,7 +187,7 @@ class ChannelSpec(TypedDict):
 class Check(TypedDict):
     detail: NotRequired[str]
     mend: NotRequired[str]
-    """SQL, or a command of leat, that mends what is wrong"""
+    """SQL, or a command of leat, that fixes the problem"""
     name: str
     ok: bool
 
@@ -259,6 +261,8 @@ class Configuration(TypedDict):
     """schedules by name"""
     users: NotRequired[dict[str, UserSettings]]
     """users by name; their passwords and tokens are never in a configuration"""
+    vhosts: NotRequired[dict[str, VHostSpec]]
+    """AMQP virtual hosts by name, with their permissions and policies"""
 
 
 class Connection(TypedDict):
@@ -446,7 +450,7 @@ EraseRequest = TypedDict(
         "channel": "NotRequired[str]",
         # whether to count the messages only, and change nothing
         "dryRun": "NotRequired[bool]",
-        # next of a request that broke off; default: the beginning of the log
+        # next of an interrupted request; default: the beginning of the log
         "from": "NotRequired[int]",
         # a JSON object: only messages that have these headers with these values
         "headers": "NotRequired[Any]",
@@ -533,7 +537,7 @@ class Examination(TypedDict):
 
 class ExtendFrame(TypedDict):
     id: NotRequired[int]
-    """any number; the answer repeats it"""
+    """any number; the response repeats it"""
     lease: NotRequired[str]
     """time from now until the leases end; default: the lease of the consumer"""
     receipts: list[str]
@@ -588,7 +592,7 @@ FindRequest = TypedDict(
         "from": "NotRequired[int]",
         # names of headers, or paths in them such as customer.id, with the texts of their values. The text of the number 1 is the same as that of the string "1"
         "headers": "NotRequired[dict[str, str]]",
-        # greatest number of messages; default 100
+        # maximum number of messages; default 100
         "limit": "NotRequired[int]",
         # paths in a JSON payload, with the texts of their values: {"order.id":"4711"} finds {"order":{"id":4711}}. An element of an array has the path of the array
         "payload": "NotRequired[dict[str, str]]",
@@ -803,7 +807,7 @@ class LinkSpec(TypedDict):
 
 class Log(TypedDict):
     begin: int
-    """first position that is still in the log"""
+    """the log is complete from this position on"""
     partitions: list[LogPartition]
     seal: NotRequired[Seal]
     """the last seal"""
@@ -825,7 +829,7 @@ LogPartition = TypedDict(
         "lastAt": "NotRequired[str]",
         # name of the table, in the schema leat
         "name": "str",
-        # what keeps this partition from being dropped; pins of earlier partitions keep it too
+        # what needs this or an earlier partition; messages, unplaced, stream and dedup keep only their own events
         "pins": "list[LogPin]",
         # true: the whole partition is sealed
         "sealed": "bool",
@@ -842,7 +846,7 @@ class LogPin(TypedDict):
     position: int
     """first position that is needed"""
     what: str
-    """what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), circuit, dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"""
+    """what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"""
 
 
 class LogTransactions(TypedDict):
@@ -856,7 +860,7 @@ class Match(TypedDict):
     mode: NotRequired[Literal["all", "any"]]
     """headers: whether a message needs all of the headers, the default, or any one"""
     pattern: NotRequired[str]
-    """exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words"""
+    """exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words; all: the key of an AMQP fanout binding, which routing ignores"""
     type: NotRequired[Literal["all", "exact", "topic", "headers", "unmatched"]]
     """unmatched: messages that match no other link of the source; default: the type that the exchange fixes; all for links of queues and streams"""
 
@@ -865,7 +869,7 @@ class Message(TypedDict):
     contentType: NotRequired[str]
     """default application/json for payload, and application/octet-stream for payloadBase64"""
     dedupId: NotRequired[str]
-    """names the message, so that a repeated publish does not store it again; the channel remembers the id for its dedupWindow"""
+    """idempotency key: a repeated publish is deduplicated; the channel remembers the id for its dedupWindow"""
     delay: NotRequired[str]
     """time from now before which the message is not delivered. A stream accepts neither delay, deliverAt, ttl nor expiresAt"""
     deliverAt: NotRequired[str]
@@ -959,11 +963,11 @@ class NackFrame(TypedDict):
     delay: NotRequired[str]
     """retry: delay, instead of the delay of the queue's retry policy"""
     errorClass: NotRequired[str]
-    """reason for programs; a class in the queue's nonRetryable list makes the messages dead letters at once"""
+    """machine-readable reason; a class in the queue's nonRetryable list dead-letters the messages at once"""
     id: NotRequired[int]
-    """any number; the answer repeats it"""
+    """any number; the response repeats it"""
     reason: NotRequired[str]
-    """reason for people; the log keeps 1,024 bytes of it, and says if it was cut"""
+    """human-readable reason; the log keeps 1,024 bytes of it, and says if it was cut"""
     receipts: list[str]
     type: Literal["nack"]
 
@@ -974,9 +978,9 @@ class NackRequest(TypedDict):
     delay: NotRequired[str]
     """retry: delay, instead of the delay of the queue's retry policy"""
     errorClass: NotRequired[str]
-    """reason for programs; a class in the queue's nonRetryable list makes the messages dead letters at once"""
+    """machine-readable reason; a class in the queue's nonRetryable list dead-letters the messages at once"""
     reason: NotRequired[str]
-    """reason for people; the log keeps 1,024 bytes of it, and says if it was cut"""
+    """human-readable reason; the log keeps 1,024 bytes of it, and says if it was cut"""
     receipts: list[str]
 
 
@@ -1035,7 +1039,7 @@ class PointFailure(TypedDict):
     offset: int | None
     """offset of the message; commit those before it first"""
     reason: NotRequired[str]
-    """for people; the log keeps its first 1000 characters"""
+    """human-readable; the log keeps its first 1000 characters"""
 
 
 class PointMember(TypedDict):
@@ -1076,7 +1080,7 @@ PointSpec = TypedDict(
         "epoch": "NotRequired[int]",
         # where the point begins: earliest, latest (the default), an offset, or a time (RFC 3339)
         "from": "NotRequired[str]",
-        # 2 to 64 partitions make a group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point
+        # 2 to 64 partitions make a consumer group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point
         "partitions": "NotRequired[int]",
     },
 )
@@ -1086,7 +1090,7 @@ PointStart = TypedDict(
     {
         # epoch of the offset; the request is refused if the stream has another epoch now
         "epoch": "NotRequired[int]",
-        # new place of the point: earliest, latest, an offset, or a time (RFC 3339)
+        # new start offset: earliest, latest, an offset, or a time (RFC 3339)
         "from": "str",
     },
 )
@@ -1198,11 +1202,11 @@ class PollRequest(TypedDict):
     lease: NotRequired[str]
     """lease of the messages; default: the lease of the queue's policy"""
     max: NotRequired[int]
-    """greatest number of messages; default 10; large payloads make it fewer"""
+    """maximum number of messages; default 10; large payloads make it fewer"""
     routingKeys: NotRequired[list[str]]
     """only messages with these routing keys"""
     wait: NotRequired[str]
-    """how long to wait for the first message, at most 60s; default 0s"""
+    """long polling: how long to wait for the first message, at most 60s; default 0s"""
 
 
 class PollResult(TypedDict):
@@ -1211,13 +1215,13 @@ class PollResult(TypedDict):
 
 class Problem(TypedDict):
     code: str
-    """for programs; codes are never renamed"""
+    """machine-readable; codes are never renamed"""
     current: NotRequired[KeyVersion]
     """version_conflict: the key and its current version"""
     detail: str
-    """one sentence for people"""
+    """human-readable explanation"""
     errors: NotRequired[list[ProblemItem]]
-    """the wrong fields and items, if there are any"""
+    """the invalid fields and items, if any"""
     firstPosition: NotRequired[int]
     """first position that is still in the log"""
     instance: NotRequired[str]
@@ -1232,7 +1236,7 @@ class Problem(TypedDict):
     type: str
     """urn:leat:problem: followed by the code"""
     uncertain: NotRequired[bool]
-    """true: the broker may have carried the request out"""
+    """true: the request may have taken effect"""
 
 
 class ProblemItem(TypedDict):
@@ -1401,7 +1405,7 @@ class Relay(TypedDict):
     """when the relay last moved a row"""
     relay: str
     restoredAt: NotRequired[str]
-    """when the relay found its table restored into another cluster, or created again, and had to find its place in the table anew"""
+    """when the relay found its table restored into another cluster, or created again, and had to recover its offset in the table"""
     table: str
     """name of the table with its schema, quoted if necessary"""
 
@@ -1508,7 +1512,7 @@ RepublishRequest = TypedDict(
         "toOffset": "NotRequired[int]",
         # messages that the channel got before this time
         "until": "NotRequired[str]",
-        # how long to wait for open transactions that have published, at most 1h; default 5s. After that the answer is busy, and names the session
+        # how long to wait for open transactions that have published, at most 1h; default 5s. After that the response is busy, and names the session
         "wait": "NotRequired[str]",
     },
 )
@@ -1565,7 +1569,7 @@ class Revision(TypedDict):
     """apply follows the changes that a configuration made"""
     actor: NotRequired[str]
     at: str
-    kind: Literal["channel", "link", "relay", "mirror", "schedule", "user", "token", "config"]
+    kind: Literal["channel", "link", "relay", "mirror", "schedule", "user", "vhost", "token", "config"]
     name: str
     """of a link: its channels and its match; of a configuration: the start of its digest"""
     position: int
@@ -1651,7 +1655,7 @@ class SealResult(TypedDict):
 
 class Session(TypedDict):
     expiresAt: NotRequired[str]
-    """end of the new session, whose cookie the answer has"""
+    """end of the new session, whose cookie the response has"""
     permissions: list[Permission]
     role: str
     """admin if the broker has no users"""
@@ -1678,7 +1682,7 @@ SettingChange = TypedDict(
 
 class SettleFrame(TypedDict):
     id: NotRequired[int]
-    """any number; the answer repeats it"""
+    """any number; the response repeats it"""
     receipts: list[str]
     type: Literal["ack", "release"]
 
@@ -1749,7 +1753,7 @@ Statistics = TypedDict(
 StatisticsList = TypedDict(
     "StatisticsList",
     {
-        # begin of the statistics, rounded down to a minute
+        # start of the statistics, rounded down to a minute
         "from": "str",
         # the statistics include at least all events up to this position
         "position": "int",
@@ -1847,7 +1851,7 @@ class StoredMessage(TypedDict):
     payloadBase64: NotRequired[str]
     """the published bytes, if payload is absent"""
     payloadSize: NotRequired[int]
-    """bytes of the payload, if payloadBase64 has only its beginning, or the answer has none of it"""
+    """bytes of the payload, if payloadBase64 has only its beginning, or the response has none of it"""
     priority: int
     publishedAt: str
     reason: NotRequired[str]
@@ -1932,7 +1936,7 @@ class SubscribedFrame(TypedDict):
 
 class Tail(TypedDict):
     decoder: Literal["pgoutput", "wal2json"]
-    """output plugin for the write-ahead log"""
+    """logical decoding output plugin"""
     lagBytes: int
     """bytes of the write-ahead log that the broker has not read yet; 0 without a slot"""
     mode: Literal["wal", "notify"]
@@ -1978,7 +1982,7 @@ class Token(TypedDict):
     """up to a minute late"""
     revokedAt: NotRequired[str]
     token: NotRequired[str]
-    """the whole token; only the answer that creates it has it"""
+    """the whole token; only the response that creates it has it"""
     user: str
 
 
@@ -1988,7 +1992,7 @@ class TokenList(TypedDict):
 
 class TokenSpec(TypedDict):
     label: NotRequired[str]
-    """tells people what the token is for"""
+    """description of the token's purpose"""
     ttl: NotRequired[str]
     """how long the token is valid; default: for ever"""
 
@@ -2085,7 +2089,36 @@ class UserSpec(TypedDict):
     role: NotRequired[Literal["admin", "operator", "auditor", "application"]]
     """default application: the user may do only what its permissions allow"""
     token: NotRequired[bool]
-    """whether to make a token, too; only this answer shows it"""
+    """whether to make a token, too; only this response shows it"""
+
+
+class VHostPermission(TypedDict):
+    configure: NotRequired[str]
+    """regular expression for what the user may declare and delete"""
+    read: NotRequired[str]
+    """regular expression for what the user may consume and purge, and for sources of bindings"""
+    write: NotRequired[str]
+    """regular expression for what the user may publish to, and for destinations of bindings"""
+
+
+class VHostPolicy(TypedDict):
+    applyTo: NotRequired[Literal["all", "queues", "classic_queues", "quorum_queues", "streams", "exchanges"]]
+    """default all"""
+    definition: Any
+    """a JSON object, such as {\"max-length\": 1000}"""
+    pattern: str
+    """regular expression for names"""
+    priority: NotRequired[int]
+    """only the matching policy with the highest priority applies"""
+
+
+class VHostSpec(TypedDict):
+    defaultQueueType: NotRequired[Literal["classic", "quorum", "stream"]]
+    """x-queue-type of durable queues that clients declare without one; default classic"""
+    permissions: NotRequired[dict[str, VHostPermission]]
+    """what users may do over AMQP, by user, besides their other rights"""
+    policies: NotRequired[dict[str, VHostPolicy]]
+    """RabbitMQ policies by name"""
 
 
 class VerifyResult(TypedDict):
