@@ -146,6 +146,10 @@ linters:
         linters:
           - forbidigo
         text: t.Skip # by make target, operating system or user
+      - path: commands/internal/
+        linters:
+          - revive
+        text: that stutters # package commands exports these names
       - path: codec/methods\.go$
         linters:
           - revive

@@ -87,6 +87,11 @@ func (ch *channel) do(m codec.Method) error { //nolint:cyclop // one case for ea
 	if ch.isClosing() {
 		return ch.ignore(m)
 	}
+	return ch.doInOrder(m)
+}
+
+// doInOrder handles a method after the publishes and settlements before it have finished.
+func (ch *channel) doInOrder(m codec.Method) error {
 	switch m := m.(type) {
 	case *codec.ExchangeDeclare:
 		return ch.declareExchange(m)

@@ -13,7 +13,7 @@ import (
 	"leat/queries"
 )
 
-// The former names of the parts in a Config.
+// Async and the following types are the former names of the parts in a Config.
 //
 // Deprecated: Use the concrete types.
 type (

@@ -66,14 +66,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		views: projections.New(pool, logger),
 	}
 	b.store.Logger, b.store.PartitionAge = logger, config.Partition
-	b.disk = &disk{store: b.store, views: b.views, logger: logger, budget: config.DiskBudget, reserve: config.DiskReserve}
-	ready := readiness{views: b.views, disk: &diskCheck{check: b.store.CheckDisk}}
-	if private != nil {
-		b.disk.space, ready.failure = private.Space, private.Failure
-	}
-	if b.disk.known() {
-		ready.disk.state = b.disk.State
-	}
+	ready := b.watchDisk(config, private)
 	b.retention = &eventstore.Retention{Store: b.store, Age: config.Retention, Sealed: config.Seal > 0, Archived: config.Archived}
 	id := rand.Text()
 	b.notifier = eventstore.NewNotifier(eventstore.NotifierConfig{URL: config.DirectURL, Broker: id, Logger: logger})
@@ -141,6 +134,19 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 	b.server = b.newServer(telemetry.handler(b.api))
 	b.server.BaseContext = func(net.Listener) context.Context { return work }
 	return b
+}
+
+// watchDisk sets up the disk monitor, and returns the readiness check that consults it.
+func (b *broker) watchDisk(config Config, private *pgserver.Server) readiness {
+	b.disk = &disk{store: b.store, views: b.views, logger: b.logger, budget: config.DiskBudget, reserve: config.DiskReserve}
+	ready := readiness{views: b.views, disk: &diskCheck{check: b.store.CheckDisk}}
+	if private != nil {
+		b.disk.space, ready.failure = private.Space, private.Failure
+	}
+	if b.disk.known() {
+		ready.disk.state = b.disk.State
+	}
+	return ready
 }
 
 func (b *broker) newServer(handler http.Handler) *http.Server {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -132,7 +133,7 @@ func changeText(c *api.Change) string {
 		texts[i] += valueText(s.To)
 	}
 	if c.Dropped > 0 {
-		texts = append(texts, fmt.Sprintf("drops %d messages", c.Dropped))
+		texts = slices.Concat(texts, []string{fmt.Sprintf("drops %d messages", c.Dropped)})
 	}
 	return strings.Join(texts, ", ")
 }

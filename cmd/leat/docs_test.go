@@ -149,7 +149,7 @@ func TestDocsLinks(t *testing.T) {
 			}
 		}
 	}
-	from := append(linked["../../docs/README.md"], "../../docs/README.md")
+	from := append([]string{"../../docs/README.md"}, linked["../../docs/README.md"]...)
 	for page := range texts {
 		require.True(t, filepath.Dir(page) == "../.." || slices.Contains(from, page), "docs/README.md does not list %s", page)
 	}

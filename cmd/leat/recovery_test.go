@@ -59,7 +59,7 @@ func subscribeTo(t *testing.T, c *client.Client, stream string, config client.Su
 			return s.read(ctx, m)
 		})
 	}()
-	t.Cleanup(func() { <-s.ended })
+	t.Cleanup(func() { t.Log("subscription ended:", <-s.ended) })
 	return s
 }
 

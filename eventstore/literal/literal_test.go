@@ -39,13 +39,13 @@ func TestQuantities(t *testing.T) {
 		"010": "10", "10MB": "10000000", "1.1 gb": "1100000000", "2Mi": "2097152", "08KiB": "8192", "5 bytes": "5",
 		"1.000": "!fractions", "0.0001kB": "!fractions", "1,5GB": "!comma", "1XB": "!units", "9999999TB": "!range", "1MB2": "!size",
 	})
-	check(t, literal.Int, map[string]string{"010": "10", " 09 ": "9", "-010": "-10", "01_000": "1000", "0x10": "16", "1,000": "!comma", "1.0": "!whole"})
+	check(t, literal.Int, map[string]string{"010": "10", "\t09\t": "9", "-010": "-10", "01_000": "1000", "0x10": "16", "1,000": "!comma", "1.0": "!whole"})
 	check(t, literal.Float, map[string]string{".5": "0.5", "010": "10", "0,5": "!comma", "NaN": "!number", "inf": "!number"})
 }
 
 func TestWords(t *testing.T) {
 	t.Parallel()
-	check(t, literal.Bool, map[string]string{"Yes": "true", "ON": "true", "False ": "false", "0": "false", "maybe": "!true or false"})
+	check(t, literal.Bool, map[string]string{"Yes": "true", "ON": "true", "False\t": "false", "0": "false", "maybe": "!true or false"})
 	require.Equal(t, []string{"a", "b c"}, literal.List(" a, b c,"))
 	require.Equal(t, "dropOldest", literal.Keyword("DROP_OLDEST", "reject", "dropOldest"))
 	require.Equal(t, "LIFO", literal.Keyword("LIFO", "fifo"))

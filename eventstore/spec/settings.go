@@ -15,7 +15,6 @@ import (
 
 	jsonv2 "github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
-
 	jsonv1 "github.com/go-json-experiment/json/v1"
 
 	"leat/eventstore/wire"

@@ -7,7 +7,6 @@ import (
 	"unicode/utf8"
 
 	jsonv2 "github.com/go-json-experiment/json"
-
 	"github.com/go-json-experiment/json/jsontext"
 )
 

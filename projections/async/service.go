@@ -82,7 +82,7 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 	s.cfg.task("declare projections").Restart(ctx, s.declare)
 	if ctx.Err() != nil {
-		return nil
+		return nil //nolint:nilerr // cancellation is the normal end
 	}
 	var group errgroup.Group
 	for _, r := range s.runners {
