@@ -61,12 +61,11 @@ func openPool(ctx context.Context, config Config, gate *restoreGate) (*pgxpool.P
 // upgrade brings the schema to the version of this binary.
 func upgrade(ctx context.Context, config Config) error {
 	logger := config.Logger
-	pool, err := Connect(ctx, config.DirectURL)
-	if err != nil {
+	var result migrations.Result
+	err := unlessSilent(ctx, config.DirectURL, silentAfter, func(ctx context.Context, pool *pgxpool.Pool) (err error) {
+		result, err = Migrate(ctx, pool, logger)
 		return err
-	}
-	defer pool.Close()
-	result, err := Migrate(ctx, pool, logger)
+	})
 	if err != nil {
 		return err
 	}
