@@ -45,7 +45,9 @@ func (u tenant) expect(status int, line, body string) string {
 	request, err := http.NewRequest(method, u.URL()+path, strings.NewReader(body))
 	require.NoError(u.t, err)
 	request.Header.Set("Content-Type", "application/json")
-	if u.token != "" {
+	if u.token != "" && strings.HasPrefix(path, "/v1/") {
+		request.Header.Set("Authorization", "Bearer "+u.token)
+	} else if u.token != "" {
 		request.SetBasicAuth("any", u.token)
 	}
 	response, err := http.DefaultClient.Do(request)

@@ -18,7 +18,7 @@ func TestStreams(t *testing.T) {
 	var channel map[string]any
 	require.NoError(t, json.Unmarshal(created.body, &channel))
 	require.Equal(t, map[string]any{
-		"dedupWindow": "10m0s", "deleteAfter": "0s", "audited": false, "producers": []any{}, "publishRate": 0.0, "retention": map[string]any{"age": "1h0m0s", "bytes": 0.0, "messages": 5.0},
+		"dedupWindow": "10m0s", "deleteAfter": "0s", "audited": false, "versioned": false, "producers": []any{}, "publishRate": 0.0, "retention": map[string]any{"age": "1h0m0s", "bytes": 0.0, "messages": 5.0},
 	}, channel["policy"])
 	require.NotContains(t, channel, "mode")
 	altered := read[api.Channel](s.must(200, http.MethodPatch, "/v1/channels/s", `{"policy":{"retention":{"bytes":1000}}}`))

@@ -51,7 +51,7 @@ export default function ChannelPage({ params }: { params: { name: string } }) {
       <Answer of={channel}>
         {(channel) => {
           const own = Object.entries(tabs[channel.kind]).filter(
-            ([tab]) => (!asOf || tab !== 'try') && (tab !== 'keys' || channel.policy.versioned),
+            ([tab]) => (!asOf || tab !== 'try') && (tab !== 'keys' || channel.policy?.versioned),
           )
           const [chosen, [, Tab]] = own.find(([tab]) => tab === query.get('tab')) ?? (own[0] as (typeof own)[number])
           return (
