@@ -113,7 +113,7 @@ func TestHints(t *testing.T) {
 		{"POST", "/v1/channels", "", "Use PUT /v1/channels/{name}."},
 		{"DELETE", "/v1/events", "", "takes GET, HEAD, not DELETE."},
 		{"GET", "/nothing", "", "GET /openapi.json lists all addresses."},
-		{"POST", "/v1/channels/q/messages", `{"order":1}`, "order is not a field here; the fields are messages. Wrap each payload: " + wrapped},
+		{"POST", "/v1/channels/q/messages", `{"order":1}`, "order is not a field here; the fields are messages, expectedVersions. Wrap each payload: " + wrapped},
 		{"POST", "/v1/channels/q/messages", `[1]`, "not an array. Wrap each payload: " + wrapped},
 		{"POST", "/v1/channels/q/messages", ``, wrapped},
 		{"POST", "/v1/channels/q/messages", `{"messages":[{"order":1}]}`, "Item 0: order is not a field here; the fields are routingKey, payload, payloadBase64,"},

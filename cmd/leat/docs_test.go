@@ -74,8 +74,8 @@ func TestNamesExist(t *testing.T) {
 	texts := read(t, paths)
 	maps.Copy(texts, documentation(t))
 	for path, text := range texts {
-		if strings.HasSuffix(path, "_test.go") {
-			continue // tests make functions of their own
+		if strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "../../migrations/0") || strings.HasPrefix(path, "../../migrations/releases/") {
+			continue // tests make functions of their own, and migrations are frozen
 		}
 		for _, name := range regexp.MustCompile(`\bleat_core\.\w+|\bleat\.[a-z]\w*\(`).FindAllString(text, -1) {
 			require.True(t, functions[strings.TrimSuffix(name, "(")], "%s: there is no function %s", path, name)
