@@ -211,7 +211,7 @@ func TestConsumersShareClaims(t *testing.T) {
 		got := make(chan int, consumers)
 		ended := make(chan struct{})
 		for who := range consumers {
-			c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1000, RoutingKeys: filter})
+			c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1000, Lease: time.Hour, RoutingKeys: filter})
 			go func() {
 				defer func() { ended <- struct{}{} }()
 				defer c.Close()

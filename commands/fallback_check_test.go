@@ -21,10 +21,12 @@ func TestOneLookForAllQueues(t *testing.T) {
 	const queues = 100
 	found := make(chan string, queues)
 	for i := range queues {
-		queue, mode := fmt.Sprint("q", i), []string{commands.Standard, commands.FIFO}[i%2]
-		b.declare(queue, mode, commands.PolicyPatch{})
+		b.declare(fmt.Sprint("q", i), []string{commands.Standard, commands.FIFO}[i%2], commands.PolicyPatch{})
+	}
+	for i := range queues {
+		queue := fmt.Sprint("q", i)
 		go func() {
-			got, err := b.Poll(ctx, commands.PollRequest{Queue: queue, Max: 1, Wait: patience})
+			got, err := b.Poll(ctx, commands.PollRequest{Queue: queue, Max: 1, Wait: time.Minute})
 			if refused, ok := errors.AsType[*eventstore.Error](err); ok {
 				found <- queue + " " + string(refused.Code)
 				return
