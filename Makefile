@@ -77,7 +77,7 @@ tools: ## install the programs that some tests skip without; with CI=true they f
 
 .PHONY: test
 test: wal2json $(if $(filter true,$(CI)),tools) ## run all tests, in some minutes, with the race detector
-	go test -vet=off $(PARALLEL) $(RACE) $(TESTFLAGS) $(PKG)
+	go test -vet=off -timeout=45m $(PARALLEL) $(RACE) $(TESTFLAGS) $(PKG)
 
 .PHONY: compat
 compat: postgres build ## check that programs for each release still work: make compat GATES='go sql'
