@@ -89,7 +89,9 @@ func (h *Head) Run(ctx context.Context) error {
 		if !h.awaited() {
 			continue
 		}
-		settled, err := h.store.ReplicatedPosition(ctx)
+		asking, cancel := context.WithTimeout(ctx, 15*time.Second) // the connection may have gone silent
+		settled, err := h.store.ReplicatedPosition(asking)
+		cancel()
 		if err == nil {
 			h.move(settled)
 		}

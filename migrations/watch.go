@@ -28,7 +28,10 @@ func Watch(ctx context.Context, pool *pgxpool.Pool) error {
 		}
 		// The readiness check reports a database that is down.
 		var version int64
-		if pool.QueryRow(ctx, versionSQL).Scan(&version) == nil && version > want.version {
+		asking, cancel := context.WithTimeout(ctx, 15*time.Second) // the connection may have gone silent
+		err := pool.QueryRow(asking, versionSQL).Scan(&version)
+		cancel()
+		if err == nil && version > want.version {
 			return &NewerError{Database: version, Binary: want.version}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/commands"
@@ -38,7 +39,7 @@ func openReplica(ctx context.Context, primary *pgxpool.Pool, config Config) (*ev
 }
 
 // openPool opens the pool of a broker.
-func openPool(ctx context.Context, config Config, gate *restoreGate) (*pgxpool.Pool, error) {
+func openPool(ctx context.Context, config Config, gate *restoreGate, start *silence) (*pgxpool.Pool, error) {
 	database, err := pgsession.Parse(config.DatabaseURL)
 	if err != nil {
 		return nil, err
@@ -54,7 +55,9 @@ func openPool(ctx context.Context, config Config, gate *restoreGate) (*pgxpool.P
 		config.Logger.Warn("the connection pool is reduced to fit a limit; pool_max_conns in the URL chooses its size", "size", size, "limit", limit.Name, "free", limit.Free)
 		database.Pool.MinConns = size // so that brokers which start later count them as taken
 	}
-	database.Pool.AfterConnect = gate.check
+	database.Pool.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
+		return errors.Join(start.add(ctx, conn), gate.check(ctx, conn))
+	}
 	return pgxpool.NewWithConfig(ctx, database.Pool)
 }
 
@@ -62,7 +65,20 @@ func openPool(ctx context.Context, config Config, gate *restoreGate) (*pgxpool.P
 func upgrade(ctx context.Context, config Config) error {
 	logger := config.Logger
 	var result migrations.Result
-	err := unlessSilent(ctx, config.DirectURL, silentAfter, func(ctx context.Context, pool *pgxpool.Pool) (err error) {
+	err := unlessSilent(ctx, config.DirectURL, silentAfter, func(ctx context.Context, s *silence) error {
+		database, err := pgsession.Parse(config.DirectURL)
+		if err != nil {
+			return err
+		}
+		if _, err := database.Fit(ctx); err != nil {
+			return err
+		}
+		database.Pool.AfterConnect = s.add
+		pool, err := pgxpool.NewWithConfig(ctx, database.Pool)
+		if err != nil {
+			return err
+		}
+		defer pool.Close()
 		result, err = Migrate(ctx, pool, logger)
 		return err
 	})

@@ -7,65 +7,62 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore/pgsession"
 	"leat/eventstore/supervise"
 )
 
-// silentAfter is how long all sessions of the upgrade may be idle or gone before it gives up.
+// silentAfter is how long all sessions of a starting broker may be idle or gone before it gives up.
 const silentAfter = 20 * time.Second
 
 var errSilent = errors.New("the connection to the database went silent, although the server responds: check proxies and firewalls")
 
-// unlessSilent runs work that may take any time on a pool of its own. A proxy can drop a connection
-// and still acknowledge its packets, so the server is asked whether the pool's sessions make progress.
-func unlessSilent(ctx context.Context, url string, after time.Duration, work func(context.Context, *pgxpool.Pool) error) error {
+// silence watches work that may take any time. A proxy can drop a connection and still acknowledge its
+// packets, so the server is asked whether the work's sessions make progress.
+type silence struct {
+	config *pgsession.Config
+	end    context.CancelFunc
+	mu     sync.Mutex
+	pids   []int64
+	ended  bool
+}
+
+// unlessSilent runs work, which has to report its connections to silence.add, and may end the watch early.
+func unlessSilent(ctx context.Context, url string, after time.Duration, work func(context.Context, *silence) error) error {
 	config, err := pgsession.Parse(url)
 	if err != nil {
 		return err
 	}
-	fitting, done := context.WithTimeout(ctx, silentAfter)
-	defer done()
-	if _, err := config.Fit(fitting); err != nil {
-		return err
-	}
-	s := sessions{config: config}
-	watched := config.Pool.Copy()
-	watched.AfterConnect = s.add
-	pool, err := pgxpool.NewWithConfig(ctx, watched)
-	if err != nil {
-		return err
-	}
-	defer pool.Close()
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	watching, end := context.WithCancel(ctx)
+	defer end()
+	s := &silence{config: config, end: end}
 	watcher.Go(func() {
-		for pause := after; supervise.Sleep(ctx, pause); pause = after / 4 {
-			if s.stalled(ctx, after) {
+		for pause := after; supervise.Sleep(watching, pause); pause = after / 4 {
+			if s.stalled(watching, after) {
 				cancel(errSilent)
 			}
 		}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.ended = true
 	})
-	if err = work(ctx, pool); err != nil && errors.Is(context.Cause(ctx), errSilent) {
+	if err = work(ctx, s); errors.Is(context.Cause(ctx), errSilent) {
 		return errSilent
 	}
 	return err
 }
 
-// sessions are the backends of a pool.
-type sessions struct {
-	config *pgsession.Config
-	mu     sync.Mutex
-	pids   []int64
-}
-
-func (s *sessions) add(_ context.Context, conn *pgx.Conn) error {
+// add is the AfterConnect of a pool, which may outlive the watch.
+func (s *silence) add(_ context.Context, conn *pgx.Conn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.pids = append(s.pids, int64(conn.PgConn().PID()))
+	if !s.ended {
+		s.pids = append(s.pids, int64(conn.PgConn().PID()))
+	}
 	return nil
 }
 
@@ -77,7 +74,7 @@ select pg_backend_pid() = $3::bigint and not exists (
       and (starts_with(a.state, 'idle') and a.state_change < clock_timestamp() - $2::interval) is not true)`
 
 // stalled reports whether the server confirms that no session has worked for the given time.
-func (s *sessions) stalled(ctx context.Context, after time.Duration) (stalled bool) {
+func (s *silence) stalled(ctx context.Context, after time.Duration) (stalled bool) {
 	ctx, cancel := context.WithTimeout(ctx, probeWithin)
 	defer cancel()
 	conn, err := s.config.Connect(ctx, "leat start")

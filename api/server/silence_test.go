@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"leat/migrations/dbtest"
@@ -14,13 +14,20 @@ import (
 func TestUnlessSilent(t *testing.T) {
 	t.Parallel()
 	url := dbtest.URL(dbtest.NewEmpty(t))
-	require.ErrorIs(t, unlessSilent(t.Context(), url, 100*time.Millisecond, func(ctx context.Context, pool *pgxpool.Pool) error {
-		return pool.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
-			return conn.Conn().PgConn().WaitForNotification(ctx) // a response that never comes
+	watch := func(after time.Duration, work func(context.Context, *pgx.Conn) error) error {
+		conn, err := pgx.Connect(t.Context(), url)
+		require.NoError(t, err)
+		defer conn.Close(t.Context())
+		return unlessSilent(t.Context(), url, after, func(ctx context.Context, s *silence) error {
+			require.NoError(t, s.add(ctx, conn))
+			return work(ctx, conn)
 		})
+	}
+	require.ErrorIs(t, watch(100*time.Millisecond, func(ctx context.Context, conn *pgx.Conn) error {
+		return conn.PgConn().WaitForNotification(ctx) // a response that never comes
 	}), errSilent)
-	require.NoError(t, unlessSilent(t.Context(), url, 3*time.Second, func(ctx context.Context, pool *pgxpool.Pool) error {
-		_, err := pool.Exec(ctx, `select pg_sleep(5)`)
+	require.NoError(t, watch(2*time.Second, func(ctx context.Context, conn *pgx.Conn) error {
+		_, err := conn.Exec(ctx, `select pg_sleep(4)`)
 		return err
 	}), "a long statement is progress")
 }
