@@ -146,7 +146,7 @@ test('the settings of channels: in words, changed after the plan of the broker',
   await page.goto('/channels/set.stream?tab=settings')
   await page.getByRole('button', { name: 'Change settings' }).click()
   await dialog.getByLabel('Retention messages').fill('1')
-  await expect(dialog.getByRole('region', { name: 'Preview' })).toContainText('would remove messages at once, at least 2.')
+  await expect(dialog.getByRole('region', { name: 'Preview' })).toContainText('would remove 2 messages at once')
   await dialog.getByRole('button', { name: 'Change settings' }).click() // the browser asks for the box
   await dialog.getByLabel('Do it all the same').check()
   expect((await broker.api('GET', '/v1/channels/set.stream')).policy.retention.messages).toBe(0)

@@ -73,8 +73,7 @@ test('the past is read page by page, from an offset, a time or the beginning', a
   await expect(page.getByRole('button', { name: '{"n":0}', exact: true })).toBeInViewport()
   await expect(page.getByText('scroll down to read on')).toBeVisible()
   const before = (await shown(page)).length
-  await page.locator('.table.high').focus()
-  await page.keyboard.press('End')
+  await page.locator('.table.high').evaluate((table) => table.scrollTo(0, table.scrollHeight))
   await expect.poll(async () => (await shown(page)).length).toBeGreaterThan(before)
   const read = await shown(page)
   expect(read).toEqual(numbers(0, read.length))
