@@ -141,9 +141,9 @@ type meanwhile struct {
 	do func()
 }
 
-func (l meanwhile) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position) error {
+func (l meanwhile) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
 	l.do()
-	return l.log.Copy(ctx, w, from, to)
+	return l.log.Copy(ctx, w, from, to, kept)
 }
 
 // Two runs do not write into one archive at once. What a run left that was killed is
