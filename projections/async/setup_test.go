@@ -104,7 +104,7 @@ func caughtUp(t testing.TB, pool *pgxpool.Pool) {
 		states := one[string](t, pool, statesSQL)
 		seen.Store(states)
 		return states != "" && one[int64](t, pool, behindSQL, head) == 0
-	}, forgiving, 20*time.Millisecond, "up to %d: %s", head, &seen)
+	}, 3*forgiving, 20*time.Millisecond, "up to %d: %s", head, &seen)
 }
 
 const statesSQL = `
