@@ -44,6 +44,8 @@ select exists (select from leat.views_alive)`
 // Alive reports whether the views are complete. After a crash of PostgreSQL they are not,
 // until a broker has rebuilt them.
 func (v *Views) Alive(ctx context.Context) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // the connection may have gone silent
+	defer cancel()
 	var alive bool
 	err := v.pool.QueryRow(ctx, aliveSQL).Scan(&alive)
 	return alive, err

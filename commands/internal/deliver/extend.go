@@ -63,6 +63,8 @@ func (b *Broker) extendSettlement(
 		position eventstore.Position
 	)
 	args := []any{s.channel.ID, deliveries, messages, lease, s.actor}
+	ctx, cancel := bounded(ctx)
+	defer cancel()
 	if err := stmt.QueryRow(ctx, b.env.DB, extendSQL, args, &statuses, &until, &seconds, &position); err != nil {
 		return SettleResult{}, time.Time{}, 0, err
 	}

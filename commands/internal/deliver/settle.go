@@ -131,10 +131,18 @@ func (b *Broker) settle(ctx context.Context, s settlement, same []string, sql st
 		statuses []status
 		position eventstore.Position
 	)
+	ctx, cancel := bounded(ctx)
+	defer cancel()
 	if err := stmt.QueryRow(ctx, b.env.DB, sql, args, &statuses, &position); err != nil {
 		return SettleResult{}, err
 	}
 	return b.settled(ctx, s, statuses, position, same...)
+}
+
+// bounded gives a statement the deadline of a batch. A consumer's context has none, and a settlement that hung on
+// a silent connection would keep its messages in flight for ever, because their leases are still being extended.
+func bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, core.BatchTimeout)
 }
 
 // settled counts the statuses of a settlement. same are the outcomes that the command
@@ -158,6 +166,8 @@ func (b *Broker) settled(
 		return result, nil
 	}
 	deliveries, messages := columns(lost)
+	ctx, cancel := bounded(ctx)
+	defer cancel()
 	rows, err := b.env.DB.Query(ctx, outcomesSQL, s.channel.ID, deliveries, messages)
 	if err != nil {
 		return result, stmt.MaybeExecuted(err)

@@ -1,0 +1,54 @@
+package commands_test
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/migrations/dbtest"
+)
+
+// deadlines records by statement name whether it had a deadline.
+type deadlines struct{ sync.Map }
+
+func (d *deadlines) TraceQueryStart(ctx context.Context, _ *pgx.Conn, query pgx.TraceQueryStartData) context.Context {
+	name, _, _ := strings.Cut(query.SQL, "\n")
+	_, has := ctx.Deadline()
+	d.Store(name[strings.LastIndex(name, ".")+1:], has)
+	return ctx
+}
+
+func (*deadlines) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+
+// Without a deadline, a silent database connection would stop a push consumer for ever.
+func TestSettlementsHaveDeadlines(t *testing.T) {
+	t.Parallel()
+	seen := &deadlines{}
+	config := dbtest.New(t).Config()
+	config.ConnConfig.Tracer = seen
+	pool, err := pgxpool.NewWithConfig(ctx, config)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	b := serve(t, pool, commands.Config{})
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.publishTexts("q", "", "a", "b")
+	got := b.receive("q", 2)
+
+	_, _, err = b.Extend(ctx, commands.ExtendRequest{SettleRequest: settle("q", got...)})
+	require.NoError(t, err)
+	_, err = b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", got[0])})
+	require.NoError(t, err)
+	_, err = b.Release(ctx, settle("q", got[1]))
+	require.NoError(t, err)
+	b.ack("q", got...)
+	for _, name := range []string{"extend", "nack", "release", "ack", "outcomes"} {
+		has, _ := seen.Load(name)
+		require.Equal(t, true, has, name)
+	}
+}
