@@ -261,10 +261,10 @@ type sealedBlock struct {
 }
 
 func blocksOf(seals []Seal) (blocks []sealedBlock) {
-	for i := range seals {
-		from := seals[i].From
-		for _, block := range seals[i].Blocks {
-			blocks = append(blocks, sealedBlock{Block: block, from: from, seal: seals[i].Position})
+	for _, seal := range seals {
+		from := seal.From
+		for _, block := range seal.Blocks {
+			blocks = append(blocks, sealedBlock{Block: block, from: from, seal: seal.Position})
 			from = block.To + 1
 		}
 	}

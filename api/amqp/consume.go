@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
 	"leat/eventstore"
@@ -85,7 +84,7 @@ func (ch *channel) consumed(queue string) (found commands.Declared, err error) {
 		if found, err = ch.findQueue(ctx, name); err != nil {
 			return err
 		}
-		if err := ch.connection.allow(access.Consume, found.Name); err != nil {
+		if err := ch.connection.allowConsume(found.Name); err != nil {
 			return err
 		}
 		return ch.note(ctx, "amqp", found.Name)
@@ -163,7 +162,7 @@ func (c *consumer) push(from *commands.Consumer) error {
 			continue // Next waits before it tells the same error again
 		}
 		if err == nil {
-			err = c.connection.allow(access.Consume, c.queue) // the user may have lost the right
+			err = c.connection.allowConsume(c.queue) // the user may have lost the right
 		}
 		if err != nil {
 			return err

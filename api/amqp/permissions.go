@@ -32,9 +32,9 @@ func (c *connection) permit(need access.Right, channel string, op rabbitmq.Opera
 	return refuse(accessRefused, "%s access to %s refused for user '%s'", op, at, user.User)
 }
 
-// allow checks that the client may take the messages of a queue.
-func (c *connection) allow(need access.Right, channel string) error {
-	return c.permit(need, channel, rabbitmq.Read, c.queueAt(c.queueName(channel)))
+// allowConsume checks that the client may take the messages of a queue.
+func (c *connection) allowConsume(channel string) error {
+	return c.permit(access.Consume, channel, rabbitmq.Read, c.queueAt(c.queueName(channel)))
 }
 
 func (c *connection) allowPublish(t target, channel string) error {

@@ -7,7 +7,6 @@ import (
 	"reflect"
 	"strings"
 
-	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
 	"leat/commands/rabbitmq"
@@ -161,7 +160,7 @@ func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
 	err = c.patiently(func(ctx context.Context) error {
 		found, err := ch.findQueue(ctx, name)
 		if err == nil {
-			err = c.allow(access.Consume, found.Name)
+			err = c.allowConsume(found.Name)
 		}
 		if err != nil {
 			return err

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"leat/api"
-	"leat/api/access"
 	"leat/api/amqp/internal/codec"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
@@ -33,7 +32,7 @@ func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() erro
 		for {
 			batch, err := s.next(c.life)
 			if err == nil {
-				err = c.connection.allow(access.Consume, c.queue)
+				err = c.connection.allowConsume(c.queue)
 			}
 			if err != nil {
 				return err

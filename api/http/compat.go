@@ -13,16 +13,30 @@ import (
 	"leat/queries"
 )
 
-// Async and the following types are the former names of the parts in a Config.
+// Async is the former name of a part of Config.
 //
-// Deprecated: Use the concrete types.
-type (
-	Async    = *async.Service
-	Commands = *commands.Broker
-	Head     = *eventstore.Head
-	Log      = *eventstore.Retention
-	Queries  = *queries.Queries
-)
+// Deprecated: Use *async.Service.
+type Async = *async.Service
+
+// Commands is the former name of a part of Config.
+//
+// Deprecated: Use *commands.Broker.
+type Commands = *commands.Broker
+
+// Head is the former name of a part of Config.
+//
+// Deprecated: Use *eventstore.Head.
+type Head = *eventstore.Head
+
+// Log is the former name of a part of Config.
+//
+// Deprecated: Use *eventstore.Retention.
+type Log = *eventstore.Retention
+
+// Queries is the former name of a part of Config.
+//
+// Deprecated: Use *queries.Queries.
+type Queries = *queries.Queries
 
 // withAliases adds the former paths of renamed routes. An alias needs the same right as its successor.
 func (s *server) withAliases(routes []route) []route {
