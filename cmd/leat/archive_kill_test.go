@@ -146,7 +146,7 @@ func (a *archiving) kill(path string, after int, later time.Duration) (files []s
 	running := a.start()
 	select {
 	case <-a.gate.reached:
-	case <-time.After(patience):
+	case <-time.After(4 * patience): // compression is slow under the race detector
 		a.Error("it does not come so far")
 	}
 	if later > 0 { // at any moment after that
