@@ -37,3 +37,10 @@ begin
     return erased;
 end
 $$;
+
+-- Returns a keyed digest that stands for an erased identifier, so that the broker still recognizes a
+-- client that sends it again. Without the key, which only the owner reads, it confirms no guess.
+create function leat_core.pseudonym(name text) returns text
+language sql stable strict security definer set search_path = '' as $$
+    select 'leat-erased:' || encode(substr(sha256(k.key || sha256(k.key || convert_to(name, 'UTF8'))), 1, 16), 'hex') from leat.pseudonym_key k
+$$;

@@ -76,3 +76,15 @@ language sql stable as $$ -- runs under its callers' settings
     where (r.origins is not null or wanted && int8range(r.first_id, r.ids[cardinality(r.ids)], '[]'))
       and exists (select from unnest(coalesce(r.origins, r.ids)) o where wanted @> o)
 $$;
+
+-- Replaces the dedup ids of erased messages by their pseudonyms, under which leat.dedup has them until
+-- their window ends. A publish calls this only before leat.channels.erased_until.
+create function leat_core.mask_dedup(channel integer, now_ timestamptz, dedup_ids text[]) returns text[]
+language plpgsql stable as $$ -- runs under its callers' settings
+begin
+    return array(
+        select coalesce((select d.dedup_id from leat.dedup d where d.channel_id = channel and d.dedup_id = u.masked and d.expires_at > now_), u.id)
+        from (select u.id, u.n, leat_core.pseudonym(u.id) as masked from unnest(dedup_ids) with ordinality u (id, n) offset 0) u
+        order by u.n);
+end
+$$;
