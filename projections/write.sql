@@ -161,6 +161,9 @@ begin
             statuses := leat_core.check_producers(entry.producers, size, actors, statuses);
         end if;
         if dedup_ids is not null then
+            if entry.erased_until > now_ then
+                dedup_ids := leat_core.mask_dedup(channel, now_, dedup_ids);
+            end if;
             step := leat_core.deduplicate(entry, now_, wait, dedup_ids, routing_keys, payloads, content_types, headers,
                 case when names is not null then leat_core.answers(size, targets, channel, ns, channels) end, ids, statuses);
             ids := step.ids;
