@@ -1,4 +1,4 @@
--- Brokers of formats 1 and 2 do not notice an upgrade, unlike later ones (migrations.Watch).
+-- Brokers of formats 1 and 2 never notice an upgrade, and later ones only within a second (migrations.Watch).
 -- leat_core.fence recognizes them by the name of their sessions. If the URL sets another name,
 -- leat_core.append recognizes their catalog events. Their statements begin with a comment that
 -- names a package, which tells them from an application.

@@ -56,7 +56,8 @@
 //
 // A release that changes a function also adds a migration, if only an empty one; TestUpgradeDatabase
 // enforces this. Older brokers then refuse to start, and so never restore their own functions.
-// Running ones stop (Watch). There are no down migrations.
+// Running ones stop (Watch); until they do, leat_core.fence refuses their sessions by name, so such a
+// release also changes the name in pgsession. There are no down migrations.
 //
 // Reading order: migrations.go, state.go, releases.go, upgrade.go, functions.go, dependents.go,
 // rights.go, format1.go.

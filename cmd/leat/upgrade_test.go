@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"leat/migrations/dbtest"
@@ -57,9 +58,11 @@ func TestUpgradeDatabase(t *testing.T) {
 
 		const versionSQL, digestSQL = `select max(version_id) from leat.schema_versions`, `select digest from leat.sql_functions`
 		version, digest := old.sql(versionSQL), old.sql(digestSQL)
+		application := old.sql(`select application_name from pg_stat_activity where datname = current_database() and application_name ~ '^leat(/|$)'`)
 		broker := serveProcess(t, "--database-url", url)
 		if broker.sql(digestSQL) != digest {
 			require.NotEqual(t, version, broker.sql(versionSQL), "the functions differ from the release: add a migration, so that it cannot restore its own")
+			requireRefusedAtOnce(t, url, application)
 			requireFenced(t, old, url)
 		}
 		fresh := inDatabase(t, dbtest.URL(dbtest.New(t)), schemaLinesSQL)
@@ -105,6 +108,17 @@ func killUpgrade(t *testing.T, url string) {
 		upgrade.stop(syscall.SIGKILL)
 	}
 	inDatabase(t, url, `drop function stall cascade`)
+}
+
+// requireRefusedAtOnce stands in for the commands that wait behind an upgrade's locks. They run before their broker can
+// notice the new schema.
+func requireRefusedAtOnce(t *testing.T, url, application string) {
+	t.Helper()
+	conn, err := pgx.Connect(t.Context(), url+"&application_name="+application)
+	require.NoError(t, err)
+	defer func() { _ = conn.Close(t.Context()) }()
+	_, err = conn.Exec(t.Context(), "-- commands.publish\nselect leat.publish('jobs', '1'::bytea)")
+	require.ErrorContains(t, err, "A newer leat", "refuse sessions named %q in leat_core.fence, and choose a new name in pgsession", application)
 }
 
 // requireFenced asserts that a broker which outlived an upgrade writes nothing, and cannot restart.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
@@ -14,8 +15,10 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// defaultApplication lets the schema tell this release from earlier ones, whose sessions are named "leat".
-const defaultApplication = "leat/3"
+// defaultApplication lets leat_core.fence tell this release from earlier ones, whose sessions have the earlierApplications.
+const defaultApplication = "leat/4"
+
+var earlierApplications = []string{"leat", "leat/3"}
 
 // Config describes connections to one database. Change it only before the first connection.
 type Config struct {
@@ -59,7 +62,7 @@ func ParseStandby(url string) (*Config, error) {
 	}
 	Survive(conn)
 	c.pins = takeSettings(conn.RuntimeParams)
-	if name := conn.RuntimeParams["application_name"]; name == "" || name == "leat" {
+	if name := conn.RuntimeParams["application_name"]; name == "" || slices.Contains(earlierApplications, name) {
 		conn.RuntimeParams["application_name"] = defaultApplication
 	}
 	conn.AfterConnect = c.pin(direct)
