@@ -5,6 +5,9 @@ SHELL := /bin/sh
 
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 
+# The program that make build writes. CI keeps one with the race detector beside the usual one.
+BINARY ?= bin/leat
+
 # Arguments of leat serve, for example: make run ARGS='--listen 127.0.0.1:9000'
 ARGS ?=
 
@@ -46,22 +49,25 @@ PARALLEL := -parallel=4
 # The race detector needs a C compiler.
 RACE := $(shell command -v $${CC:-cc} >/dev/null 2>&1 && echo -race)
 
+# Otherwise each process with the race detector sleeps for a second before it exits.
+export GORACE := atexit_sleep_ms=0 $(GORACE)
+
 .PHONY: help
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z][a-z\/-]*:.*## / { printf "  %-9s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: run
 run: postgres build ## start a broker on ./data with a PostgreSQL of its own
-	@exec bin/leat serve $(ARGS)
+	@exec $(BINARY) serve $(ARGS)
 
 .PHONY: build
 build: ## build bin/leat
-	@go build -ldflags '-X main.version=$(VERSION)' -o bin/leat ./cmd/leat
+	@go build -ldflags '-X main.version=$(VERSION)' -o $(BINARY) ./cmd/leat
 
 .PHONY: install
 install: build ## install leat into PREFIX/bin: make install PREFIX=~/.local
 	install -d '$(BINDIR)'
-	install -m 755 bin/leat '$(BINDIR)/leat'
+	install -m 755 $(BINARY) '$(BINDIR)/leat'
 
 .PHONY: postgres
 postgres: ## install the PostgreSQL server programs if there are none

@@ -2,7 +2,12 @@ module leat
 
 go 1.26.0
 
-ignore ./api/console/node_modules
+ignore (
+	./api/client/python
+	./api/client/typescript
+	./api/console/node_modules
+	./bin
+)
 
 require (
 	github.com/DataDog/sketches-go v1.4.8
