@@ -21,18 +21,20 @@ type published struct {
 }
 
 const publishedSQL = `-- async.published
-select coalesce(e.channel_id, 0),
-       e.at,
-       greatest(e.at, e.due_at),
-       count(*),
-       case when c.kind = 'queue' then array_agg(e.position) end
-from leat.events e
-left join leat.channels c on c.id = e.channel_id
-where e.position > $1
-  and e.position <= $2
-  and e.kind = 'message.published'
-  and not (select leat_core.forgotten($1::bigint + 1)) @> e.position
-group by e.channel_id, e.at, e.due_at, c.kind`
+select coalesce(g.channel_id, 0),
+       g.at,
+       greatest(g.at, g.due_at),
+       cardinality(g.ids)::bigint,
+       case when (select c.kind from leat.channels c where c.id = g.channel_id) = 'queue' then g.ids end
+from (
+    select e.channel_id, e.at, e.due_at, array_agg(e.position) as ids
+    from leat.events e
+    where e.position > $1
+      and e.position <= $2
+      and e.kind = 'message.published'
+      and not (select leat_core.forgotten($1::bigint + 1)) @> e.position
+    group by e.channel_id, e.at, e.due_at
+) g`
 
 // happened is any other event of messages, or the deletion of a channel. A damaged event
 // has no IDs, because some projections do not need them.
