@@ -8,6 +8,7 @@ import (
 	"io"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/go-json-experiment/json/jsontext"
 )
@@ -23,13 +24,18 @@ var (
 	errHeadersNumber   = errors.New("has a number that is out of the range of a double")
 )
 
+var decoders = sync.Pool{New: func() any { return new(jsontext.Decoder) }}
+
 // Headers accepts a JSON object that jsonb stores without loss: its names are unique, and its numbers are in the
 // range of a double. An empty text means no headers.
 func Headers(raw json.RawMessage) error {
 	if len(raw) == 0 {
 		return nil
 	}
-	from := jsontext.NewDecoder(bytes.NewBuffer(raw))
+	from, _ := decoders.Get().(*jsontext.Decoder)
+	defer decoders.Put(from)
+	from.Reset(bytes.NewBuffer(raw))
+	escapes := bytes.IndexByte(raw, '\\') >= 0 // JSON has no other way to write NUL
 	if from.PeekKind() != jsontext.KindBeginObject {
 		return errHeadersShape
 	}
@@ -38,8 +44,10 @@ func Headers(raw json.RawMessage) error {
 		if err != nil {
 			return fmt.Errorf("%w: %s", errHeadersShape, strings.TrimPrefix(err.Error(), "jsontext: "))
 		}
-		if err := checkToken(token); err != nil {
-			return err
+		if escapes || token.Kind() == jsontext.KindNumber {
+			if err := checkToken(token); err != nil {
+				return err
+			}
 		}
 		if token.Kind() == jsontext.KindNumber {
 			more := expansion(token.String())
