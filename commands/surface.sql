@@ -121,8 +121,8 @@ begin
     if action = 'ack' then
         select array_agg(g.delivery order by g.start) as deliveries, array_agg(g.start order by g.start) as starts into groups
         from (select u.delivery, min(u.n)::integer as start from unnest(r.deliveries) with ordinality u (delivery, n) group by 1) g;
-        statuses := leat_core.ack_many(array(select channel.id from unnest(groups.starts)), array(select actor from unnest(groups.starts)),
-            groups.deliveries, groups.starts, r.messages, fifo, true);
+        statuses := (leat_core.ack_many(array(select channel.id from unnest(groups.starts)), array(select actor from unnest(groups.starts)),
+            groups.deliveries, groups.starts, r.messages, fifo, true)).statuses;
     else
         statuses := (leat_core.settle(channel.id, r.deliveries, r.messages, action, actor, span, reason, error_class)).statuses;
     end if;

@@ -16,7 +16,8 @@ $$;
 -- for all keys.
 --
 -- If a lane has no messages in flight, its next waiting message becomes its head. An empty lane
--- is marked as gone, and the sweeper deletes it. The caller holds the lanes.
+-- is marked as gone, and the sweeper deletes it. The caller holds the lanes. Returns whether a claim
+-- has anything to do in one of them now.
 --
 -- The statement looks up rows with lateral and limit, and changes them by ctid. With a join, the
 -- planner could begin at the wrong table, and read all lanes or all runs.
@@ -25,8 +26,9 @@ create function leat_core.free_lanes(
     channels integer[],
     keys     text[],
     counts   integer[] default null,
-    heads    bigint[] default null
-) returns void
+    heads    bigint[] default null,
+    out ready boolean
+)
 language plpgsql as $$ -- runs under its callers' settings
 declare
     seen record;
@@ -55,21 +57,25 @@ begin
     ) l
     where l.state <> 3;
 
-    update leat.lanes l
-    set turn = default, in_flight = s.in_flight, (state, due_at, head_id) = (
-        select case when s.in_flight > 0 then 2 when h.first_id is null and s.locked then 3 when h.until is not null then 1 else 0 end,
-            case when h.first_id is null and s.locked then now_ + interval '1 minute' else h.until end,
-            case when s.in_flight > 0 then s.head else coalesce(h.first_id, 9223372036854775807) end
-        from (select) one
-        left join (
-            -- An expired message need not become due: a claim settles it before the key goes on.
-            select r.first_id, case when r.due_at > now_ and coalesce(r.expires_at > now_, true) then r.due_at end as until
-            from leat_core.lane_runs(l.channel_id, l.routing_key, s.head) r
-            where s.in_flight <= 0
-            limit 1
-        ) h on true)
-    from (select unnest(seen.lanes) as tid, unnest(seen.heads) as head, unnest(seen.in_flight) as in_flight, unnest(seen.locked) as locked) s
-    where l.ctid = s.tid;
+    with changed as (
+        update leat.lanes l
+        set turn = default, in_flight = s.in_flight, (state, due_at, head_id) = (
+            select case when s.in_flight > 0 then 2 when h.first_id is null and s.locked then 3 when h.until is not null then 1 else 0 end,
+                case when h.first_id is null and s.locked then now_ + interval '1 minute' else h.until end,
+                case when s.in_flight > 0 then s.head else coalesce(h.first_id, 9223372036854775807) end
+            from (select) one
+            left join (
+                -- An expired message need not become due: a claim settles it before the key goes on.
+                select r.first_id, case when r.due_at > now_ and coalesce(r.expires_at > now_, true) then r.due_at end as until
+                from leat_core.lane_runs(l.channel_id, l.routing_key, s.head) r
+                where s.in_flight <= 0
+                limit 1
+            ) h on true)
+        from (select unnest(seen.lanes) as tid, unnest(seen.heads) as head, unnest(seen.in_flight) as in_flight, unnest(seen.locked) as locked) s
+        where l.ctid = s.tid
+        returning l.state
+    )
+    select exists (select from changed c where c.state <= 1) into ready;
 end
 $$;
 

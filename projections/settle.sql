@@ -3,9 +3,10 @@
 -- ascending order. Groups with the same channel and actor are neighbours. fifo says that some of
 -- the channels may be FIFO queues.
 --
--- Returns null if all messages are settled. Otherwise returns a status for each message:
+-- statuses is null if all messages are settled. Otherwise it has a status for each message:
 -- 0 settled, 1 not in flight under this receipt. leat_core.receipt_outcome tells what became of
--- such a message. Without wait, the function waits at most 100 ms for each lock.
+-- such a message. freed says that other messages of a FIFO key may be ready now. Without wait, the
+-- function waits at most 100 ms for each lock.
 create function leat_core.ack_many(
     channels    integer[],
     actors      text[],
@@ -13,8 +14,10 @@ create function leat_core.ack_many(
     starts      integer[],
     message_ids bigint[],
     fifo        boolean,
-    wait        boolean
-) returns smallint[]
+    wait        boolean,
+    out statuses smallint[],
+    out freed    boolean
+)
 language plpgsql
 set search_path = ''
 set plan_cache_mode = force_generic_plan
@@ -25,7 +28,6 @@ declare
     whole    record;
     rest     record;
     acked    bigint[] := message_ids;
-    statuses smallint[];
     done     text;
 begin
     if not wait then
@@ -40,7 +42,7 @@ begin
             done := leat_core.fence();
             insert into leat.events (kind, channel_id, actor, delivery, message_ids)
             values ('message.acked', channels[1], actors[1], deliveries[1], message_ids);
-            return null;
+            return;
         end if;
     end if;
     if fifo then
@@ -127,10 +129,10 @@ begin
         if exists (select from leat.circuits c where c.channel_id = any (whole.channels)) then
             perform leat_core.leave_circuits(clock_timestamp(), whole.channels, whole.keys,
                 (select range_agg(int8range(a, a, '[]')) from unnest(acked) a), true, null);
+            freed := true;
         end if;
-        perform leat_core.free_lanes(clock_timestamp(), whole.channels, whole.keys, whole.counts);
+        freed := leat_core.free_lanes(clock_timestamp(), whole.channels, whole.keys, whole.counts) or freed;
     end if;
-    return statuses;
 end
 $$;
 

@@ -39,7 +39,7 @@ func (b *Broker) ackSettlement(ctx context.Context, s settlement) (SettleResult,
 	}
 	result, err := b.settled(ctx, s, done.statuses, done.position, outcomeAcked)
 	b.env.Metrics.Acked.Add(float64(result.Settled))
-	if err == nil && result.Settled > 0 && (s.channel.FIFO || s.channel.KeysBounded) {
+	if err == nil && result.Settled > 0 && (s.channel.FIFO && done.freed || s.channel.KeysBounded) {
 		b.env.Notifier.Committed(s.channel.ID) // the ack makes the next message of each key ready
 	}
 	return result, err
@@ -65,6 +65,7 @@ type ackJob struct {
 	settlement
 	statuses []status
 	position eventstore.Position
+	freed    bool // some FIFO key of the batch has more messages
 }
 
 func (a *ackJob) Size() (items, weight int) { return len(a.receipts), 0 }
@@ -87,8 +88,8 @@ func (b *Broker) newHeldAcker() *batch.Coalescer[*ackJob] {
 
 // The query reads the sequence last. So the position is not below those of the new events.
 const ackSQL = `-- commands.ack
-select a.statuses, (select s.last_value from leat.position_seq s)
-from leat_core.ack_many($1, $2, $3, $4, $5, $6, $7) a (statuses)`
+select a.statuses, a.freed is true, (select s.last_value from leat.position_seq s)
+from leat_core.ack_many($1, $2, $3, $4, $5, $6, $7) a`
 
 // ackAll acks the receipts of several settlements in one statement.
 func ackAll(jobs []*ackJob, wait bool) stmt.Statement {
@@ -96,15 +97,16 @@ func ackAll(jobs []*ackJob, wait bool) stmt.Statement {
 	c := newAckColumns(jobs, order)
 	var (
 		statuses []status
+		freed    bool
 		position eventstore.Position
 	)
-	ack := stmt.OneRow(ackSQL, []any{c.channels, c.actors, c.deliveries, c.starts, c.messages, c.fifo, wait}, &statuses, &position)
+	ack := stmt.OneRow(ackSQL, []any{c.channels, c.actors, c.deliveries, c.starts, c.messages, c.fifo, wait}, &statuses, &freed, &position)
 	return ack.Then(func() error {
 		if statuses != nil && len(statuses) != len(order) {
 			return fmt.Errorf("ack %d receipts: got %d statuses", len(order), len(statuses))
 		}
 		for _, job := range jobs {
-			job.statuses, job.position = make([]status, len(job.receipts)), position
+			job.statuses, job.freed, job.position = make([]status, len(job.receipts)), freed, position
 		}
 		for i, status := range statuses {
 			jobs[order[i].settlement].statuses[order[i].receipt] = status
