@@ -125,6 +125,9 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 		return nil, err
 	}
 	c.handle = queueHandle{opened}
+	if opened.Independent() {
+		c.linger = prefetch / 4
+	}
 	return func() error {
 		defer opened.Stop()
 		return c.push(opened)

@@ -60,6 +60,8 @@ type source struct {
 	mu      sync.Mutex
 	pending []settling
 	working chan struct{} // closed when nothing is pending any more; nil: nothing is
+	linger  int           // so many acks may wait for others
+	hurry   chan struct{} // closed to end that wait; nil: no ack waits
 }
 
 // handle is a consumer of Leat, or a subscription to a stream.
@@ -79,13 +81,44 @@ func (s *source) add(one settling) {
 	s.pending = append(s.pending, one)
 	if s.working == nil {
 		s.working = make(chan struct{})
+		s.hurry = make(chan struct{})
 		s.connection.server.Commands.Go(s.work)
 	}
+	if one.how != acked || len(s.pending) > s.linger {
+		s.hasten()
+	}
+}
+
+// ackTick is how often lingering acks are stored. All connections use the same ticks, so their acks share a transaction.
+const ackTick = 20 * time.Millisecond
+
+// hasten ends the wait for the next tick. The caller holds mu.
+func (s *source) hasten() {
+	if s.hurry != nil {
+		close(s.hurry)
+		s.hurry = nil
+	}
+}
+
+// gather waits for more acks. The client gets no response to them, and has its room already. The caller holds mu.
+func (s *source) gather() {
+	hurry := s.hurry
+	if hurry == nil {
+		return
+	}
+	s.mu.Unlock()
+	select {
+	case <-hurry:
+	case <-time.After(time.Until(time.Now().Truncate(ackTick).Add(ackTick))):
+	}
+	s.mu.Lock()
+	s.hurry = nil
 }
 
 func (s *source) work() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.gather()
 	for len(s.pending) > 0 {
 		all := s.pending
 		s.pending = nil
@@ -103,6 +136,7 @@ func (s *source) work() {
 func (s *source) finish() {
 	s.mu.Lock()
 	working := s.working
+	s.hasten()
 	s.mu.Unlock()
 	if working != nil {
 		<-working

@@ -44,6 +44,7 @@ type Consumer struct {
 	channel core.Channel
 	request ConsumeRequest
 	lease   time.Duration
+	expires bool // the queue has a TTL
 	leave   func()
 	through eventstore.Connection // as it was at the beginning
 	changed chan struct{}         // holds one signal that the room has changed
@@ -63,7 +64,8 @@ type Consumer struct {
 }
 
 const consumeSQL = `-- commands.consume
-select c.id, c.mode = 'fifo', c.kind, extract(epoch from c.lease)::float8
+select c.id, c.mode = 'fifo', c.key_concurrency > 0, c.limit_messages + c.limit_bytes > 0, c.message_ttl > '0', c.kind,
+    extract(epoch from c.lease)::float8
 from leat.channels c
 where c.name = $1 and c.deleted_at is null`
 
@@ -93,11 +95,9 @@ func (c *Consumer) begin(ctx context.Context) error {
 		return err
 	}
 	// The cache may hold a queue that was deleted, so this reads the database.
-	ch, lease, err := c.broker.findConsumed(ctx, c.request.Queue)
-	if err != nil {
+	if err := c.find(ctx); err != nil {
 		return err
 	}
-	c.channel, c.lease = ch, lease
 	if c.request.Lease != 0 {
 		c.lease = c.request.Lease
 	}
@@ -105,25 +105,27 @@ func (c *Consumer) begin(ctx context.Context) error {
 	return c.broker.register(ctx, c)
 }
 
-func (b *Broker) findConsumed(ctx context.Context, name string) (ch core.Channel, lease time.Duration, err error) {
+// find reads the consumer's queue.
+func (c *Consumer) find(ctx context.Context) error {
+	name, ch := c.request.Queue, &c.channel
 	if !eventstore.IsName(name) {
-		return core.Channel{}, 0, core.ChannelNotFound(name)
+		return core.ChannelNotFound(name)
 	}
 	var (
 		kind    string
 		seconds float64
 	)
-	ch.Name = name
-	err = stmt.QueryRow(ctx, b.env.Pool, consumeSQL, []any{name}, &ch.ID, &ch.FIFO, &kind, &seconds)
+	err := stmt.QueryRow(ctx, c.broker.env.Pool, consumeSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.KeysBounded, &ch.Limited, &c.expires, &kind, &seconds)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
-		return core.Channel{}, 0, core.ChannelNotFound(name)
+		return core.ChannelNotFound(name)
 	case err != nil:
-		return core.Channel{}, 0, err
+		return err
 	case kind != catalog.Queue:
-		return core.Channel{}, 0, eventstore.NoQueue(name, kind)
+		return eventstore.NoQueue(name, kind)
 	}
-	return ch, time.Duration(seconds * float64(time.Second)), nil
+	ch.Name, c.lease = name, time.Duration(seconds*float64(time.Second))
+	return nil
 }
 
 // Lease returns how long a delivery belongs to the consumer. If the request had no lease,
@@ -132,6 +134,11 @@ func (c *Consumer) Lease() time.Duration { return c.lease }
 
 // FIFO reports whether the queue keeps the order of each routing key.
 func (c *Consumer) FIFO() bool { return c.channel.FIFO }
+
+// Independent reports whether a message in flight has no effect on the others of its queue, so that its ack is not urgent.
+func (c *Consumer) Independent() bool {
+	return !c.channel.FIFO && !c.channel.KeysBounded && !c.channel.Limited && !c.expires
+}
 
 func (c *Consumer) poll(room int) PollRequest {
 	r := c.request
