@@ -113,7 +113,7 @@ func New(cfg Config) *Broker {
 	}
 	b.Declarations = b.newDeclarations()
 	wait := cmp.Or(cfg.PublishWait, 30*time.Second)
-	b.publishing = publish.New(env, b.Declarations, wait)
+	b.publishing = publish.New(env, b.Declarations, b.delivering, wait)
 	b.transacting = transact.New(env, b.publishing, b.delivering, wait)
 	b.channelUsage = usage.New(tracker, b.Declarations)
 	return b

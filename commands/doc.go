@@ -92,6 +92,10 @@
 // projects. If the copy was stale, that function routes the messages itself, as it does for SQL callers,
 // and the broker reloads (TestPublishMeetsChanges).
 //
+// Direct delivery: if a queue is empty and a consumer waits, the publish reserves that consumer and delivers in
+// its own transaction (deliver/reservation.go). The database refuses this whenever a claim could have another
+// result (TestDirectDeliveryEqualsAClaim, TestDirectDeliveryOvertakesNothing).
+//
 // Streams: a stream is like a FIFO queue with a single key. A publish takes the append lock of
 // the stream and reads the next offset from leat.stream_heads, so a stream has one writer at a
 // time. A broker sends the publishes of a stream in one batch at a time. For publishes of other

@@ -16,13 +16,19 @@ begin
     if not wait then
         done := set_config('lock_timeout', '100ms', true);
     end if;
+    -- "on conflict" searches the index twice, and duplicates are rare. A caller's own transaction is spared the subtransaction.
+    if not wait and cardinality(ids) >= 8 then
+        begin
+            insert into leat.dedup (channel_id, dedup_id, message_id, expires_at, answer)
+            select * from leat_core.dedup_rows(entry.id, dedup_ids, ids, now_ + entry.dedup_window, answers, statuses);
+            return;
+        exception
+            when unique_violation then null;
+        end;
+    end if;
     loop
-        -- In the order of the dedup ids, so that two batches cannot deadlock.
         insert into leat.dedup (channel_id, dedup_id, message_id, expires_at, answer)
-        select entry.id, dedup_ids[n] collate "C", ids[n], now_ + entry.dedup_window, answers[n]
-        from (select generate_series(1, cardinality(ids)) as n) m
-        where dedup_ids[n] is not null and coalesce(statuses[n], 0) = 0
-        order by 2, 3
+        select * from leat_core.dedup_rows(entry.id, dedup_ids, ids, now_ + entry.dedup_window, answers, statuses)
         on conflict do nothing;
         get diagnostics stored = row_count;
         if stored = cardinality(array_remove(dedup_ids, null)) then
@@ -56,12 +62,29 @@ begin
 end
 $$;
 
+-- Returns the rows of leat.dedup for new messages: in the order of the dedup ids, so that two batches cannot
+-- deadlock. The planner inlines this function.
+create function leat_core.dedup_rows(channel integer, dedup_ids text[], ids bigint[], until timestamptz, answers jsonb[], statuses smallint[])
+returns table (channel_id integer, dedup_id text, message_id bigint, expires_at timestamptz, answer jsonb)
+language sql immutable as $$
+    select channel, dedup_ids[n] collate "C", ids[n], until, answers[n]
+    from (select generate_series(1, cardinality(ids)) as n) m
+    where dedup_ids[n] is not null and coalesce(statuses[n], 0) = 0
+    order by 2, 3
+$$;
+
 -- Returns what a duplicate has in common with the first message; null without a payload. Each attempt to
 -- publish has its own trace context.
 create function leat_core.content(key text, content_type text, headers jsonb, payload bytea) returns bytea
 language sql stable as $$
     select convert_to(jsonb_build_array(key, coalesce(content_type, 'application/json'),
         coalesce(headers, '{}') - '{traceparent,tracestate}'::text[])::text, 'UTF8') || payload
+$$;
+
+-- Returns leat.dedup.answer for a message with one copy.
+create function leat_core.answer(target text) returns jsonb
+language sql stable as $$
+    select jsonb_build_array(jsonb_build_object('target', target))
 $$;
 
 -- Returns leat.dedup.answer for each message: an object for each copy, and one without a target if the
@@ -78,7 +101,7 @@ declare
 begin
     answers := array_fill(null::jsonb, array[size]);
     foreach target in array targets loop
-        alive := case when target.id <> home then jsonb_build_array(jsonb_build_object('target', target.name)) end;
+        alive := case when target.id <> home then leat_core.answer(target.name) end;
         while channels[i] = target.id loop
             one := case when dead[i] then jsonb_set(coalesce(alive, '[{}]'), '{0,dead}', 'true') else alive end;
             answers[ns[i]] := coalesce(answers[ns[i]] || one, one);

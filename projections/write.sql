@@ -19,7 +19,10 @@
 -- patience milliseconds for those.
 --
 -- A broker passes the routes that it has decided, sorted by channel and message, with their version
--- in leat.route_versions. Without the current version, the routes are decided here.
+-- in leat.route_versions. Without the current version, the routes are decided here. If an exchange sends
+-- every message to one and the same channel under its own key, the broker names only this sole target.
+--
+-- A broker may also name a consumer that waits for the messages (leat_core.deliver_parcel).
 create function leat_core.write_messages(
     channel       integer,
     wait          boolean,
@@ -47,7 +50,11 @@ create function leat_core.write_messages(
     expected      bigint[] default null,      -- the version that the message's key must have
     unchanged     jsonb[] default null,       -- of the first message of a request: versions by key
     oversized     boolean default false,      -- a request may be larger than a queue's limit
-    separately    boolean default false       -- a full queue refuses only its own copy, and is named in the notes
+    separately    boolean default false,      -- a full queue refuses only its own copy, and is named in the notes
+    sole          integer default null,       -- instead of ns, channels and keys
+    drained       bigint default null,        -- null: no consumer waits
+    consumer      text default null,
+    lease         interval default null       -- null: that of the queue
 ) returns leat.written
 language plpgsql
 set search_path = ''
@@ -62,8 +69,8 @@ declare
     step     record;
     lost     boolean;         -- the queue views are lost or being rebuilt
     entry    leat.channels;
-    target   leat.channels;
-    targets  leat.channels[]; -- where messages arrive, in the order of the arrivals; null: only in the channel itself
+    target   leat.channels;   -- where messages arrive, if that is one channel
+    targets  leat.channels[]; -- where messages arrive, in the order of the arrivals; null: see target
     fifos    integer[];       -- the targets that are FIFO queues,
     streams  integer[];       -- streams,
     limited  integer[];       -- and queues with a limit
@@ -75,6 +82,7 @@ declare
     offsets  bigint[];
     data     jsonb[];
     arrived  bigint[];        -- the id of each arrival
+    alike    boolean;         -- the messages arrive only in target, as one parcel
     parcels  leat.parcel[];
     bounced  jsonb;           -- see leat_core.check_limits
     now_     timestamptz;
@@ -90,9 +98,20 @@ begin
         w.statuses := array_fill(3, array[size]);
         return w;
     end if;
-    select c.* into entry from leat.channels c
-    where c.id = channel and c.deleted_at is null and exists (select from leat.views_alive v where v.low_until is null);
-    if not found then
+    if sole is null then -- a whole row costs less than its columns
+        select c as entry, c as target into step from leat.channels c
+        where c.id = channel and c.deleted_at is null and exists (select from leat.views_alive v where v.low_until is null);
+    else
+        select c as entry, (
+            select t from leat.channels t
+            where t.id = sole and exists (select from leat.route_versions v where v.channel_id = channel and v.version = version)) as target
+        into step from leat.channels c
+        where c.id = channel and c.deleted_at is null and exists (select from leat.views_alive v where v.low_until is null);
+    end if;
+    if found then
+        entry := step.entry;
+        target := step.target;
+    else
         select c.* into entry from leat.channels c where c.id = channel and c.deleted_at is null;
         if not found then
             w.statuses := array_fill(4, array[size]);
@@ -105,7 +124,16 @@ begin
     end if;
 
     -- Route and lock. Ids are drawn afterwards, so they follow the commit order within a key or stream.
-    if entry.mode <> 'standard' or entry.linked or version is not null or entry.limit_messages + entry.limit_bytes > 0 then
+    -- A single standard queue without a limit needs neither a list of arrivals nor locks.
+    if (target.mode = 'standard' and target.limit_messages + target.limit_bytes = 0
+        and (sole is not null or not entry.linked and version is null)) is not true
+    then
+        if sole is not null then
+            ns := leat_core.series(size);
+            channels := array_fill(sole, array[size]);
+            keys := routing_keys;
+            sole := null;
+        end if;
         if entry.linked or version is not null then
             select array(select c from leat.channels c where c.id = any (channels) order by c.id) into targets
             from leat.route_versions v
@@ -145,6 +173,9 @@ begin
         if coalesce(fifos, streams, limited) is not null then
             statuses := leat_core.hold_keys(size, ns, channels, keys, fifos, streams || case when cause is null then limited end, wait, patience);
         end if;
+    elsif sole is not null then
+        reached := array[sole];
+        names := array[target.name];
     end if;
     if current_setting('transaction_isolation') <> 'read committed' then
         perform leat_core.check_snapshot(channel || channels);
@@ -165,7 +196,10 @@ begin
                 dedup_ids := leat_core.mask_dedup(channel, now_, dedup_ids);
             end if;
             step := leat_core.deduplicate(entry, now_, wait, dedup_ids, routing_keys, payloads, content_types, headers,
-                case when names is not null then leat_core.answers(size, targets, channel, ns, channels) end, ids, statuses);
+                case
+                    when sole is not null then array_fill(leat_core.answer(target.name), array[size])
+                    when names is not null then leat_core.answers(size, targets, channel, ns, channels) end,
+                ids, statuses);
             ids := step.ids;
             statuses := step.statuses;
         end if;
@@ -194,17 +228,35 @@ begin
         end if;
     end if;
 
-    -- Pack. New messages that are all alike and stay in their channel are one parcel as they are.
-    if num_nonnulls(names, cause, statuses, priorities, due_ats, expires_ats, delays, ttls) = 0
-        and entry.message_ttl = '0' and entry.kind = 'queue' and size <= 1000
-    then
-        parcels := array[leat_core.parcel(entry.id, entry.mode, entry.key_concurrency, routing_keys, ids)];
-    else
+    -- Pack. New messages that are all alike and arrive in one queue are one parcel as they are.
+    alike := cause is null and statuses is null and size <= 1000 and case
+        when sole is null then names is null and entry.kind = 'queue'
+        else actors is null or (actors[1] = all (actors)) is true end; -- the event of copies names their actor
+    if alike and sole is null then
+        parcels := array[leat_core.parcel(channel, target.mode, target.key_concurrency, routing_keys, ids)];
+    elsif alike then
+        for n in 1 .. size loop
+            arrived[n] := nextval('leat.position_seq');
+        end loop;
+        parcels := array[leat_core.parcel(sole, 'standard', target.key_concurrency, routing_keys, arrived, ids, null, actors[1])];
+    end if;
+    if num_nonnulls(priorities, due_ats, expires_ats, delays, ttls) > 0 or target.message_ttl > '0' then
+        for n in 1 .. case when coalesce(delays, ttls) is null then 0 else size end loop
+            due_ats[n] := coalesce(due_ats[n], now_ + delays[n]);
+            expires_ats[n] := coalesce(expires_ats[n], now_ + ttls[n]);
+        end loop;
+        if alike then
+            parcels := leat_core.time_parcel(now_, target, parcels[1], priorities, due_ats, expires_ats);
+            alike := parcels is not null;
+        end if;
+    end if;
+    if not alike then
         if targets is null then
             ns := leat_core.series(size);
-            channels := array_fill(channel, array[size]);
+            channels := array_fill(target.id, array[size]);
             keys := routing_keys;
-            targets := array[entry];
+            targets := array[target];
+            sole := null;
         end if;
         if statuses is not null then
             statuses := leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses);
@@ -212,38 +264,33 @@ begin
             from unnest(ns, channels, keys) a (n, channel, key)
             where statuses[a.n] = 0;
         end if;
-        if coalesce(delays, ttls) is not null then
-            for n in 1 .. size loop
-                due_ats[n] := coalesce(due_ats[n], now_ + delays[n]);
-                expires_ats[n] := coalesce(expires_ats[n], now_ + ttls[n]);
-            end loop;
-        end if;
         if entry.kind = 'stream' and cause is null then
             offsets := leat_core.take_offsets(channel, payloads, statuses);
             if entry.versioned then
                 data := leat_core.index_messages(channel, routing_keys, w.versions, offsets, ids, dedup_ids);
             end if;
         end if;
+        arrived := null;
         if ns is not null and (offsets is null or names is not null) then
             step := leat_core.pack(now_, targets, case when cause is null then channel end, ns, channels, keys, coalesce(origins, ids),
                 parents, actors, case when cause is not null then headers end, priorities, due_ats, expires_ats, payloads);
             parcels := step.parcels;
             arrived := step.ids;
         end if;
-        -- The event has what counts in the channel.
-        if entry.message_ttl > '0' or entry.max_priority < any (priorities) or expires_ats is not null then
-            for n in 1 .. size loop
-                expires_ats[n] := leat_core.expiry(now_, due_ats[n], expires_ats[n], entry.message_ttl);
-                data[n] := case when priorities[n] > entry.max_priority then
-                    jsonb_strip_nulls(jsonb_build_object('priority', entry.max_priority, 'dedupId', dedup_ids[n])) end;
-            end loop;
-            if entry.amqp is not null and entry.kind = 'queue' and leat_core.too_soon(now_) > any (expires_ats) then
-                expires_ats := array(
-                    select h.expires_at
-                    from unnest(ids) with ordinality m (id, n)
-                    left join (select unnest(p.ids) as id, p.expires_at from unnest(parcels) p) h on h.id = m.id
-                    order by m.n);
-            end if;
+    end if;
+    -- The event has what counts in the channel.
+    if entry.message_ttl > '0' or entry.max_priority < any (priorities) or expires_ats is not null then
+        for n in 1 .. size loop
+            expires_ats[n] := leat_core.expiry(now_, due_ats[n], expires_ats[n], entry.message_ttl);
+            data[n] := case when priorities[n] > entry.max_priority then
+                jsonb_strip_nulls(jsonb_build_object('priority', entry.max_priority, 'dedupId', dedup_ids[n])) end;
+        end loop;
+        if entry.amqp is not null and entry.kind = 'queue' and leat_core.too_soon(now_) > any (expires_ats) then
+            expires_ats := array(
+                select h.expires_at
+                from unnest(ids) with ordinality m (id, n)
+                left join (select unnest(p.ids) as id, p.expires_at from unnest(parcels) p) h on h.id = m.id
+                order by m.n);
         end if;
     end if;
 
@@ -260,12 +307,20 @@ begin
     where coalesce(statuses[n], 0) = 0;
 
     -- Project.
-    if targets is null then
-        done := leat_core.place_standard(now_, parcels, lost is not true);
-    elsif parcels is not null then
-        if cause is not null or names is not null then
-            done := leat_core.log_copies(now_, coalesce(cause, 'link'), coalesce(source, channel), parcels, indexed);
+    if parcels is not null and (cause is not null or names is not null) then
+        done := leat_core.log_copies(now_, coalesce(cause, 'link'), coalesce(source, channel), parcels, indexed);
+    end if;
+    if drained is not null and alike and limited is null and lost is not true then
+        lease := coalesce(lease, target.lease);
+        w.delivery := leat_core.deliver_parcel(now_, target, parcels[1], consumer, now_ + lease, drained);
+        if w.delivery is not null then
+            return row(ids, null, null, null, null, null, null, reached, names, w.stale, null, arrived,
+                w.delivery, now_, now_ + lease, parcels[1].priority, headers::text[])::leat.written;
         end if;
+    end if;
+    if targets is null then
+        done := leat_core.place_standard(now_, parcels, true);
+    elsif parcels is not null then
         if fifos is not null then
             w.dead := leat_core.place_fifo(now_, parcels, fifos, coalesce(arrived, ids), lost is not true, wait);
         end if;
@@ -279,10 +334,19 @@ begin
     end if;
     if (wait or cause is not null) and (targets is null or ns is not null) then -- a broker announces its own publishes
         if exists (select from leat.listeners) then
-            done := leat_core.wake(coalesce(channels, array[channel]));
+            done := leat_core.wake(coalesce(channels, array[target.id]));
         end if;
     end if;
-    w := row(ids, statuses, offsets, w.notes, ns, channels, w.dead, reached, names, w.stale, w.versions)::leat.written;
+    w.ids := ids;
+    if targets is null then
+        if sole is not null then
+            w.copies := arrived;
+            w.target_ids := reached;
+            w.names := names;
+        end if;
+        return w;
+    end if;
+    w := row(ids, statuses, offsets, w.notes, ns, channels, w.dead, reached, names, w.stale, w.versions, null, null, null, null, null, null)::leat.written;
     if dedup_ids is not null and (w.dead is not null or 1 = any (statuses)) then
         return leat_core.answer_duplicates(w, channel, targets, dedup_ids);
     end if;

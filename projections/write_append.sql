@@ -20,6 +20,33 @@ language sql stable as $$
         null, null, null, null, null, actor, headers, case when keys[1] = all (keys) then keys[1] end, keys, ids, origins, parents)::leat.parcel
 $$;
 
+-- Returns a parcel with the times and the priority that its messages have in a queue. Returns null if the messages
+-- differ in these, or need leat_core.hand_over.
+create function leat_core.time_parcel(
+    now_ timestamptz, queue leat.channels, p leat.parcel, priorities smallint[], due_ats timestamptz[], expires_ats timestamptz[]
+) returns leat.parcel[]
+language plpgsql stable as $$
+begin
+    if cardinality(p.ids) > 1 then
+        if array_remove(priorities, priorities[1]) <> '{}' or array_remove(due_ats, due_ats[1]) <> '{}'
+            or array_remove(expires_ats, expires_ats[1]) <> '{}'
+        then
+            return null;
+        end if;
+    end if;
+    p.due_at := due_ats[1];
+    p.expires_at := leat_core.expiry(now_, due_ats[1], expires_ats[1], queue.message_ttl);
+    p.priority := leat_core.priority(priorities[1], queue.mode, queue.max_priority);
+    return case when (queue.amqp is not null and p.expires_at < leat_core.too_soon(now_)) is not true then array[p] end;
+end
+$$;
+
+-- Returns the priority that counts in a queue; null is 0.
+create function leat_core.priority(given smallint, mode text, max_priority smallint) returns smallint
+language sql immutable as $$
+    select case when mode = 'standard' and given > 0 then nullif(least(given, max_priority), 0::smallint) end
+$$;
+
 -- Gives arrivals their ids and offsets, applies the TTL and priority bound of their channels, and groups
 -- them into parcels. Arrivals in the channel home are the messages themselves; all others are copies.
 create function leat_core.pack(
@@ -95,7 +122,7 @@ begin
             elsif varied or target.message_ttl > '0' then
                 p.due_at := due_ats[n];
                 p.expires_at := leat_core.expiry(now_, due_ats[n], expires_ats[n], target.message_ttl);
-                p.priority := case when target.mode = 'standard' then nullif(least(coalesce(priorities[n], 0), target.max_priority), 0) end;
+                p.priority := leat_core.priority(priorities[n], target.mode, target.max_priority);
                 if target.amqp is not null and p.expires_at < leat_core.too_soon(now_) and p.due_at is null then
                     handed := leat_core.hand_over(now_, target, parcels, p);
                     parcels := handed.parcels;
@@ -235,5 +262,8 @@ $$;
 -- Returns the data of a message.copied event.
 create function leat_core.copied_data(routed bigint, parents bigint[], routing_key text, keys text[]) returns jsonb
 language sql stable as $$
-    select jsonb_strip_nulls(jsonb_build_object('from', routed, 'parents', parents, 'keys', case when routing_key is null then keys end))
+    select case
+        when parents is not null then jsonb_strip_nulls(jsonb_build_object('from', routed, 'parents', parents, 'keys', case when routing_key is null then keys end))
+        when routing_key is null then jsonb_build_object('from', routed, 'keys', keys)
+        else jsonb_build_object('from', routed) end
 $$;

@@ -31,6 +31,7 @@ type dispatcher struct {
 	broker  *Broker
 	channel core.Channel
 	woken   chan struct{} // holds one wake-up
+	turn    sync.Mutex    // held during an attempt or a Reservation
 
 	// Guarded by the broker's mu.
 	waiters    []*waiter // by priority, then in the order of their arrival
@@ -41,7 +42,12 @@ type dispatcher struct {
 	emptySince time.Time // when the last claim found too few messages; zero after a wake-up
 	gatherer   batch.Gatherer
 
-	// Only the running goroutine uses these fields.
+	// For reservations. The broker's mu guards these, too.
+	spare     int           // how many messages a waiter is due that the last claim left without any
+	reserveAt time.Time     // there is no Reservation before this time
+	attempted chan struct{} // to close after an attempt
+
+	// Only the running goroutine uses these fields. A Reservation may use those that it changes only in its turn.
 	from     bounds
 	settled  eventstore.Position // no open transaction has a message up to here
 	claims   int
@@ -89,6 +95,8 @@ func (d *dispatcher) run() {
 // attempt serves the waiters once.
 func (d *dispatcher) attempt() {
 	d.gather()
+	d.turn.Lock()
+	defer d.endTurn()
 	d.failed = d.round() != nil
 }
 
@@ -254,7 +262,7 @@ func (d *dispatcher) serve(line []*waiter) error {
 			return err
 		}
 		served, unserved, enough := split(group)
-		d.claimed(len(served), time.Since(start), enough)
+		d.claimed(len(served), len(unserved), time.Since(start), enough)
 		d.conclude(served, nil)
 		line = slices.Concat(unserved, rest)
 		switch {
@@ -271,9 +279,12 @@ func (d *dispatcher) serve(line []*waiter) error {
 }
 
 // claimed notes a claim. If it found too few messages, the queue has none until a wake-up.
-func (d *dispatcher) claimed(served int, took time.Duration, enough bool) {
+func (d *dispatcher) claimed(served, unserved int, took time.Duration, enough bool) {
 	d.broker.mu.Lock()
 	defer d.broker.mu.Unlock()
+	if d.spare = 0; unserved > 0 {
+		d.spare = d.flow.grain(time.Now(), served+unserved)
+	}
 	if served > 0 {
 		d.gatherer.Done(served, took)
 	}

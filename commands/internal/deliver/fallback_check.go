@@ -77,8 +77,11 @@ func (b *Broker) resting() (queues []eventstore.ChannelID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for id, d := range b.dispatchers {
-		if d.resting {
-			queues = append(queues, id)
+		if !d.resting {
+			continue
+		}
+		if queues = append(queues, id); len(d.waiters) == 0 { // a Reservation has served the last one
+			d.nudge()
 		}
 	}
 	b.checking = len(queues) > 0

@@ -11,14 +11,16 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/commands/internal/batch"
+	"leat/commands/internal/deliver"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
 )
 
 const publishSQL = `-- commands.publish
-select w.ids, w.statuses, w.offsets, w.notes, w.ns, w.channels, w.dead, w.target_ids, w.names, w.stale is true, w.versions
-from leat_core.write_messages($1, $2, $3, $4, $5, $6::text[]::jsonb[], $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19,
-    expected => $20, unchanged => $21::text[]::jsonb[], oversized => $22, separately => $23) w`
+select w.ids, w.statuses, w.offsets, w.notes, w.ns, w.channels, w.dead, w.target_ids, w.names, w.stale is true, w.versions,
+    w.copies, w.delivery, w.delivered_at, w.lease_until, w.priority, w.headers
+from leat_core.write_messages($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19,
+    expected => $20, unchanged => $21, oversized => $22, separately => $23, sole => $24, drained => $25, consumer => $26, lease => $27) w`
 
 // publishJob is a submission in a batch, with the answers to its pending messages.
 type publishJob struct {
@@ -42,36 +44,64 @@ func (b *Broker) newPublisher(parallel, maxItems int, patience time.Duration) *b
 		MinItems:  batch.MinItems,
 		MaxItems:  maxItems,
 		MaxWeight: batch.MaxBytes,
-		Run: func(jobs []*publishJob) error {
-			// Two batches lock the channels in the same order.
-			slices.SortStableFunc(jobs, func(a, b *publishJob) int { return cmp.Compare(a.channel.ID, b.channel.ID) })
-			var statements []stmt.Statement
-			for len(jobs) > 0 {
-				n := 1
-				for n < len(jobs) && jobs[n].channel.ID == jobs[0].channel.ID && jobs[n].table == jobs[0].table &&
-					jobs[n].amqp == jobs[0].amqp && jobs[n].separately() == jobs[0].separately() {
-					n++
-				}
-				statements, jobs = append(statements, publishAll(jobs[:n], publishWay{patience: patience})), jobs[n:]
-			}
-			return b.env.Commit(b.env.Metrics.PublishCommits, statements...)
-		},
+		Run:       func(jobs []*publishJob) error { return b.commit(jobs, publishWay{patience: patience}) },
 		Separable: batch.Separable,
 		Start:     b.env.Workers.Run,
 	}
 }
 
+// commit stores a batch in one transaction.
+func (b *Broker) commit(jobs []*publishJob, way publishWay) error {
+	// Two batches lock the channels in the same order.
+	slices.SortStableFunc(jobs, func(a, b *publishJob) int { return cmp.Compare(a.channel.ID, b.channel.ID) })
+	var (
+		writes     []*write
+		statements []stmt.Statement
+	)
+	for len(jobs) > 0 {
+		n := 1
+		for n < len(jobs) && jobs[n].channel.ID == jobs[0].channel.ID && jobs[n].table == jobs[0].table &&
+			jobs[n].amqp == jobs[0].amqp && jobs[n].separately() == jobs[0].separately() {
+			n++
+		}
+		w := newWrite(jobs[:n])
+		w.reserve(b.consumers, len(writes) == 0)
+		writes, statements, jobs = append(writes, w), append(statements, w.statement(way)), jobs[n:]
+	}
+	err := b.env.Commit(b.env.Metrics.PublishCommits, statements...)
+	for _, w := range writes {
+		if w.deliver(err == nil); err == nil && !w.result.delivery.Valid {
+			b.published(w.jobs...)
+		}
+	}
+	return err
+}
+
+// write is one call of leat_core.write_messages, for submissions that share their channel and their routing table.
+type write struct {
+	jobs        []*publishJob
+	columns     *publishColumns
+	reservation *deliver.Reservation // nil: no consumer waits
+	result      written
+}
+
+func newWrite(jobs []*publishJob) *write { return &write{jobs: jobs, columns: newPublishColumns(jobs)} }
+
 // publishAll stores the pending messages of submissions that share their channel and their routing table.
 func publishAll(jobs []*publishJob, way publishWay) stmt.Statement {
-	c := newPublishColumns(jobs)
-	var w written
-	return stmt.OneRow(publishSQL, c.args(way), &w.ids, &w.statuses, &w.offsets, &w.notes, &w.ns, &w.channels, &w.dead,
-		&w.targets, &w.names, &w.stale, &w.versions).Then(func() error {
-		answers, err := w.answers(len(c.keys))
+	return newWrite(jobs).statement(way)
+}
+
+func (x *write) statement(way publishWay) stmt.Statement {
+	w := &x.result
+	return stmt.OneRow(publishSQL, x.reservation.AppendArgs(x.columns.args(way)), &w.ids, &w.statuses, &w.offsets, &w.notes,
+		&w.ns, &w.channels, &w.dead, &w.targets, &w.names, &w.stale, &w.versions,
+		&w.copies, &w.delivery, &w.deliveredAt, &w.leaseUntil, &w.priority, &w.headers).Then(func() error {
+		answers, err := w.answers(len(x.columns.keys))
 		if err != nil {
 			return err
 		}
-		for _, job := range jobs {
+		for _, job := range x.jobs {
 			n := len(job.pending)
 			job.answers, answers, job.stale = answers[:n:n], answers[n:], w.stale
 		}
@@ -91,6 +121,12 @@ type written struct {
 	names        []string
 	stale        bool
 	versions     pgtype.FlatArray[pgtype.Int8]
+	copies       []int64 // of each message, in the only target
+
+	delivery                pgtype.Int8 // null: the messages were not delivered at once
+	deliveredAt, leaseUntil pgtype.Timestamptz
+	priority                pgtype.Int2
+	headers                 [][]byte
 }
 
 // answers returns the result message by message.
@@ -113,6 +149,12 @@ func (w *written) answers(messages int) ([]publishAnswer, error) {
 			for _, arrival := range first {
 				a.arrive(routed{name: arrival.Target, dead: arrival.Dead})
 			}
+		}
+	}
+	if w.copies != nil {
+		only := []routed{{id: eventstore.ChannelID(w.targets[0]), name: w.names[0]}}
+		for i := range answers {
+			answers[i].routedTo = only
 		}
 	}
 	for i, n := range w.ns {

@@ -7,6 +7,7 @@ import (
 	"leat/commands/internal/batch"
 	"leat/commands/internal/catalog"
 	"leat/commands/internal/core"
+	"leat/commands/internal/deliver"
 	"leat/commands/internal/routing"
 )
 
@@ -14,6 +15,7 @@ import (
 type Broker struct {
 	env       *core.Env
 	catalog   catalog.Declarations
+	consumers *deliver.Broker
 	wait      time.Duration // how long a publish retries while another transaction holds a key
 	routes    routing.Cache
 	producers producerRates
@@ -25,9 +27,9 @@ type Broker struct {
 }
 
 // New returns a Broker.
-func New(env *core.Env, d catalog.Declarations, wait time.Duration) *Broker {
+func New(env *core.Env, d catalog.Declarations, consumers *deliver.Broker, wait time.Duration) *Broker {
 	b := &Broker{
-		env: env, catalog: d, wait: wait,
+		env: env, catalog: d, consumers: consumers, wait: wait,
 		producers: producerRates{rates: map[producer]*core.Rate{}},
 		durable:   make(chan struct{}, max(1, env.Pool.Config().MaxConns/4)),
 	}

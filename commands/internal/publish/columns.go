@@ -16,6 +16,7 @@ import (
 type publishColumns struct {
 	routes
 	channel          eventstore.ChannelID
+	sole             eventstore.ChannelID // the only target of an exchange, in place of the copies; 0: there is none
 	amqp, separately bool
 	requests         []int32
 	keys             []string
@@ -44,6 +45,9 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 		keys:       make([]string, 0, n),
 		payloads:   make([][]byte, 0, n),
 	}
+	if c.table != nil {
+		c.copies = make([]route, 0, n)
+	}
 	request := int32(0)
 	for _, p := range jobs {
 		for _, to := range p.copies {
@@ -61,7 +65,23 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 			c.add(n, request, p.actor, &p.messages[i])
 		}
 	}
+	if jobs[0].channel.Exchange && c.hasSoleTarget() {
+		c.sole, c.copies = c.copies[0].Target, nil
+	}
 	return c
+}
+
+// hasSoleTarget reports whether each message has one copy, under its own key, and all in the same channel.
+func (c *publishColumns) hasSoleTarget() bool {
+	if len(c.copies) == 0 || len(c.copies) != len(c.keys) {
+		return false
+	}
+	for i, to := range c.copies {
+		if to.message != i || to.Target != c.copies[0].Target || to.Key != c.keys[i] {
+			return false
+		}
+	}
+	return true
 }
 
 // add appends a message. n is the length of the columns.
@@ -142,5 +162,6 @@ func (c *publishColumns) args(way publishWay) []any {
 	return []any{
 		int32(c.channel), way.wait, c.keys, c.payloads, c.actors, c.headers, c.contentTypes, c.priorities, c.dues, c.expires, c.dedupIDs,
 		c.delays, c.ttls, c.requests, way.patience.Milliseconds(), version, ns, targets, keys, c.expected, c.unchanged, c.amqp, c.separately,
+		pgtype.Int4{Int32: int32(c.sole), Valid: c.sole != 0},
 	}
 }

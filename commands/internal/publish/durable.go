@@ -144,7 +144,7 @@ func (b *Broker) tryDurable(ctx context.Context, a *DurableAppend) (s DurableSta
 		return s, publishError(eventstore.FromPg(err))
 	}
 	b.env.Metrics.Received.Add(float64(job.stored))
-	b.published(job.submission, job.answers)
+	b.published(job)
 	return s, nil
 }
 

@@ -206,7 +206,6 @@ func (b *Broker) publish(ctx context.Context, p *submission) (PublishResult, err
 				b.outdate(job)
 			}
 			p.settle(job.answers)
-			b.published(p, job.answers)
 		}
 		if p.gone {
 			if refreshed {
@@ -259,21 +258,20 @@ func (b *Broker) refresh(ctx context.Context, p *submission) error {
 	return nil
 }
 
-// published wakes polls if messages were stored that can be delivered now.
-func (b *Broker) published(p *submission, answers []publishAnswer) {
-	if !p.deliverable {
-		return
-	}
+// published wakes the consumers of the channels where jobs have stored messages that can be delivered now.
+func (b *Broker) published(jobs ...*publishJob) {
 	ready := map[eventstore.ChannelID]struct{}{}
-	for _, a := range answers {
-		if a.status != stored {
-			continue
-		}
-		if !p.channel.Exchange {
-			ready[p.channel.ID] = struct{}{}
-		}
-		for _, to := range a.routedTo {
-			ready[to.id] = struct{}{}
+	for _, job := range jobs {
+		for _, a := range job.answers {
+			if a.status != stored || !job.deliverable {
+				continue
+			}
+			if !job.channel.Exchange {
+				ready[job.channel.ID] = struct{}{}
+			}
+			for _, to := range a.routedTo {
+				ready[to.id] = struct{}{}
+			}
 		}
 	}
 	if len(ready) > 0 {

@@ -51,6 +51,6 @@ func (s *Staged) Finish(committed bool, err error) {
 	if committed {
 		s.p.stored = s.job.stored
 		s.broker.env.Metrics.Received.Add(float64(s.job.stored))
-		s.broker.published(s.p, s.job.answers)
+		s.broker.published(s.job)
 	}
 }

@@ -1,0 +1,125 @@
+package deliver
+
+import (
+	"time"
+
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// Bounds of direct delivery.
+const (
+	mostDirect     = 100                   // messages; for more, a claim costs little
+	reserveWait    = 10 * time.Millisecond // for a claim that is due
+	reserveBackoff = 50 * time.Millisecond // after the database has refused a direct delivery
+)
+
+// Reservation holds a waiting consumer for a publish, which delivers its messages in its own transaction
+// (leat_core.deliver_parcel). That saves the claim. It takes the place of one attempt of the queue's dispatcher, which
+// waits meanwhile. A nil Reservation stands for no consumer.
+type Reservation struct {
+	dispatcher *dispatcher
+	waiter     *waiter
+	began      time.Time
+	leave      func()
+}
+
+// Reserve returns the consumer that a claim would give all of a queue's next messages to, or nil. The caller has to
+// call Deliver. With patient, it waits for a claim that is due, if that will probably leave such a consumer. Otherwise the
+// claim for one publish would keep the next publish from delivering, and so on for as long as the queue is busy.
+func Reserve(b *Broker, queue eventstore.ChannelID, messages int, patient bool) *Reservation {
+	b.mu.Lock()
+	d := b.dispatchers[queue]
+	if d == nil || messages > mostDirect || len(d.waiters) == 0 || time.Now().Before(d.reserveAt) {
+		b.mu.Unlock()
+		return nil
+	}
+	var attempted chan struct{}
+	if patient && d.emptySince.IsZero() && messages <= d.spare {
+		attempted = make(chan struct{})
+		d.attempted, d.spare = attempted, 0
+	}
+	b.mu.Unlock()
+	if attempted != nil {
+		select {
+		case <-attempted:
+		case <-time.After(reserveWait):
+		}
+	}
+	if !d.turn.TryLock() {
+		return nil
+	}
+	if leave, err := b.env.Enter(); err == nil {
+		if w := d.reserve(messages); w != nil {
+			return &Reservation{dispatcher: d, waiter: w, began: time.Now(), leave: leave}
+		}
+		leave()
+	}
+	d.turn.Unlock()
+	return nil
+}
+
+// endTurn ends an attempt, and the wait of Reserve for it.
+func (d *dispatcher) endTurn() {
+	d.turn.Unlock()
+	d.broker.mu.Lock()
+	defer d.broker.mu.Unlock()
+	if d.attempted != nil {
+		close(d.attempted)
+		d.attempted = nil
+	}
+}
+
+// reserve marks the first waiter, if the queue is empty and the waiter is due all the messages.
+func (d *dispatcher) reserve(messages int) *waiter {
+	d.broker.mu.Lock()
+	defer d.broker.mu.Unlock()
+	if d.emptySince.IsZero() || d.perSecond > 0 || len(d.waiters) == 0 {
+		return nil
+	}
+	w := d.waiters[0]
+	if w.filters() || w.err != nil || messages > w.req.Max || len(d.waiters) > 1 && messages > d.flow.grain(time.Now(), len(d.waiters)) {
+		return nil
+	}
+	w.claiming = true
+	d.reserveAt = time.Now().Add(forever)
+	return w
+}
+
+// Queue returns the name of the queue.
+func (r *Reservation) Queue() string { return r.dispatcher.channel.Name }
+
+// AppendArgs appends the parameters drained, consumer and lease of leat_core.write_messages.
+func (r *Reservation) AppendArgs(args []any) []any {
+	if r == nil {
+		return append(args, nil, nil, nil)
+	}
+	var consumer, lease any
+	req := &r.waiter.req
+	if req.Consumer != "" {
+		consumer = req.Consumer
+	}
+	if req.Lease > 0 {
+		lease = stmt.Interval(req.Lease)
+	}
+	return append(args, int64(r.dispatcher.settled), consumer, lease)
+}
+
+// Deliver ends the reservation. Without deliveries, the consumer goes on waiting.
+func (r *Reservation) Deliver(deliveries []Delivery) {
+	d, w := r.dispatcher, r.waiter
+	defer r.leave()
+	defer d.turn.Unlock()
+	again := time.Now()
+	if len(deliveries) == 0 {
+		again = again.Add(reserveBackoff)
+	} else {
+		w.deliveries = deliveries
+		w.ends = r.began.Add(deliveries[0].LeaseUntil.Sub(deliveries[0].PublishedAt))
+		d.flow.add(again, len(deliveries))
+	}
+	d.conclude([]*waiter{w}, nil)
+	d.broker.mu.Lock()
+	defer d.broker.mu.Unlock()
+	d.reserveAt = again
+}

@@ -1,0 +1,50 @@
+package publish
+
+import (
+	"cmp"
+	"encoding/json"
+
+	"leat/commands/internal/deliver"
+	"leat/eventstore"
+)
+
+// directBytes bounds the payloads of a direct delivery, which are copied.
+const directBytes = 256 << 10
+
+// reserve looks for a consumer that waits for these messages. See deliver.Reserve for patient.
+func (x *write) reserve(consumers *deliver.Broker, patient bool) {
+	ch, weight := x.jobs[0].channel, 0
+	for _, job := range x.jobs {
+		weight += job.weight
+	}
+	if c := x.columns; weight <= directBytes && c.delays == nil && (c.sole != 0 || !ch.Linked && !ch.Limited && !ch.KeysBounded) {
+		x.reservation = deliver.Reserve(consumers, cmp.Or(c.sole, ch.ID), len(c.keys), patient)
+	}
+}
+
+// deliver ends the reservation, if there is one. After the commit, the consumer gets the payloads from memory.
+func (x *write) deliver(committed bool) {
+	if x.reservation == nil {
+		return
+	}
+	var deliveries []deliver.Delivery
+	if c, w := x.columns, &x.result; committed && w.delivery.Valid {
+		deliveries = make([]deliver.Delivery, len(w.ids))
+		for i, origin := range w.ids {
+			id := eventstore.MessageID(cmp.Or(get(w.copies, i), origin))
+			headers := get(w.headers, i)
+			if headers == nil {
+				headers = json.RawMessage(`{}`)
+			}
+			deliveries[i] = deliver.Delivery{
+				Receipt:   eventstore.Receipt{Delivery: eventstore.Position(w.delivery.Int64), Message: id},
+				MessageID: id, OriginMessageID: eventstore.MessageID(origin),
+				Channel: x.reservation.Queue(), PublishedTo: x.jobs[0].channel.Name, RoutingKey: c.keys[i],
+				Payload:     append([]byte{}, c.payloads[i]...), // the publisher may reuse its own
+				ContentType: cmp.Or(get(c.contentTypes, i).String, JSON), Headers: headers,
+				Priority: int(w.priority.Int16), Attempt: 1, PublishedAt: w.deliveredAt.Time, LeaseUntil: w.leaseUntil.Time,
+			}
+		}
+	}
+	x.reservation.Deliver(deliveries)
+}
