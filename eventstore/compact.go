@@ -132,11 +132,17 @@ func (c *compaction) stage(ctx context.Context) error {
 			if err := c.stagePartition(ctx, part); err != nil {
 				return err
 			}
+			if _, err := c.tx.Exec(ctx, packPartitionSQL, part.Low); err != nil {
+				return err
+			}
 		}
 	}
 	slices.SortFunc(c.next.Kept, func(a, b Block) int { return cmp.Compare(a.To, b.To) })
 	return nil
 }
+
+const packPartitionSQL = `-- eventstore.packPartition
+select leat_core.pack_partition($1)`
 
 const stagePartitionSQL = `-- eventstore.stagePartition
 select leat_core.stage_partition($1, $2)`

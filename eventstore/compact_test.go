@@ -148,7 +148,8 @@ func TestCompactionLeavesLittleWaste(t *testing.T) {
 func TestCompactionUnderOldSnapshot(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
-	c.exec(`select leat.publish('q', convert_to(repeat(md5(i::text), 30000), 'UTF8')) from generate_series(1, 7) i`)
+	c.exec(`select leat.publish('q', convert_to(repeat(md5(i::text), 30000), 'UTF8')) from generate_series(1, 7) i;
+		select leat.publish_batch('q', array_fill('x'::bytea, '{40}')); select leat.poll('q', 47)`) // a batch that gets packed
 	const sizeSQL = `select coalesce(sum(length(payload || 'x')), 0) from leat.events`
 	want := c.number(sizeSQL)
 	require.NoError(t, pgx.BeginTxFunc(t.Context(), c.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
@@ -198,6 +199,9 @@ func TestCompactionFreesTheDisk(t *testing.T) {
 	c := newChain(t)
 	require.Less(t, keptShare(t, c.pool, "dead", 100, 1000), 5.0)
 	require.EqualValues(t, 300, c.kept())
+	require.Less(t, c.number(`select max(pg_column_size(message_ids)) from leat.events_1`), int64(400), "100 ids are compressed")
+	require.Less(t, c.number(`select pg_table_size('leat.events_1')`), int64(100*2000), "no padding remains")
+	c.whole()
 }
 
 func BenchmarkCompaction(b *testing.B) {

@@ -21,8 +21,30 @@ declare
 begin
     -- The constraint spares the attach a scan.
     execute format('alter table %s add constraint bounds check (position >= %s and position < %s)', staged, low, high);
+    -- One kept message keeps the ids of its whole batch. They compress well, but PostgreSQL only compresses
+    -- rows above 2 kB. So such rows are padded until leat_core.pack_partition.
+    execute format($q$
+        alter table %s
+            add padding text generated always as (case when cardinality(message_ids) between 32 and 250 then repeat(' ', 2000) end) stored,
+            alter padding set storage plain, alter message_ids set storage main, alter origin_ids set storage main,
+            alter routing_key set storage main, alter actor set storage main, alter headers set storage main, alter data set storage main
+        $q$, staged);
     execute format('grant insert on %s to public', staged);
     return staged;
+end
+$$;
+
+-- Removes the padding from a staged table that has been filled. The rows stay frozen and compressed.
+create function leat_core.pack_partition(low bigint) returns void
+language plpgsql security definer set search_path = '' as $$
+declare
+    padded boolean;
+begin
+    execute format('select exists (select from leat.kept_%s where padding is not null)', low) into padded;
+    execute format('alter table leat.kept_%s drop padding', low);
+    if padded then
+        execute format('cluster leat.kept_%1$s using kept_%1$s_pkey; alter table leat.kept_%1$s set without cluster', low);
+    end if;
 end
 $$;
 
