@@ -69,6 +69,22 @@ func TestKeyConcurrencyCountsMixedRuns(t *testing.T) {
 	b.verify()
 }
 
+func TestRebuildMixesRuns(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.declare("by-key", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	b.publishMixed("q", 200)
+	b.publishMixed("by-key", 20)
+	exec(t, b.pool, `select leat_core.rebuild_views()`)
+	b.verify()
+	require.Equal(t, []string{"q 2", "by-key 20"}, texts(t, b.pool, `select c.name || ' ' || count(*)
+		from leat.queue_runs r join leat.channels c on c.id = r.channel_id group by c.id order by c.id`))
+	for i, d := range b.receive("q", 200) {
+		require.Equal(t, fmt.Sprint("k", i%10), d.RoutingKey)
+	}
+}
+
 func TestPurgeMeetsASplitOfMixedRuns(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -7,7 +7,8 @@
 create function leat_core.rebuild_views() returns bigint
 language plpgsql set search_path = '' set work_mem = '256MB' as $$
 declare
-    held bigint;
+    held   bigint;
+    by_key integer[];
 begin
     perform leat_core.need_read_committed('A rebuild');
     perform pg_advisory_xact_lock(leat_core.lock_class('views'), 1);
@@ -18,27 +19,38 @@ begin
     perform setval('leat.rebuild_seq', 1, false);
     delete from leat.queue_runs;
     delete from leat.lanes;
+    by_key := array(select c.id from leat.channels c where c.key_concurrency > 0 and c.deleted_at is null);
     with placed as (
         delete from leat.unplaced
+    ), keyed as ( -- the key that a run must share; null where runs may be mixed
+        select f.*, case when f.fifo or f.state = 3 or f.channel_id = any (by_key) then f.routing_key end as own_key
+        from leat_core.fold(count => true) f
     ), folded as (
         -- An island is a sequence of neighbouring messages that can share a run: of a FIFO key, or of a
         -- priority in a standard queue. Each run comes from one island, so that the runs never overlap.
-        select f.*, row_number() over w as n,
-            (f.routing_key, f.state, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner, f.cause, f.died_at, f.headers, f.origin is null)
-                is distinct from (lag(f.routing_key) over w, lag(f.state) over w, lag(f.deliveries) over w, lag(f.delivery) over w, lag(f.due_at) over w,
+        select f.*, sum(b.bytes) over w - b.bytes as before,
+            (f.own_key, f.state, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner, f.cause, f.died_at, f.headers, f.origin is null)
+                is distinct from (lag(f.own_key) over w, lag(f.state) over w, lag(f.deliveries) over w, lag(f.delivery) over w, lag(f.due_at) over w,
                     lag(f.expires_at) over w, lag(f.owner) over w, lag(f.cause) over w, lag(f.died_at) over w,
                     lag(f.headers) over w, lag(f.origin) over w is null) as begins
-        from leat_core.fold(count => true) f
-        window w as (partition by f.channel_id, case when f.fifo or f.state = 3 then f.routing_key end, f.rank order by f.id)
+        from keyed f
+        cross join lateral (
+            select case when f.origin is null then 8 else 16 end
+                + case when f.own_key is null and f.routing_key <> '' then 4 + octet_length(f.routing_key) else 0 end
+        ) b (bytes)
+        window w as (partition by f.channel_id, case when f.fifo or f.state = 3 then f.routing_key end, f.rank order by f.id rows unbounded preceding)
     ), numbered as (
-        select f.*, max(case when f.begins then f.n end) over w as island
+        select f.*, max(case when f.begins then f.before end) over w as island
         from folded f
-        window w as (partition by f.channel_id, case when f.fifo or f.state = 3 then f.routing_key end, f.rank order by f.id)
+        window w as (partition by f.channel_id, case when f.fifo or f.state = 3 then f.routing_key end, f.rank order by f.id rows unbounded preceding)
     ), filled as (
         -- All messages of an island have the same values, and min() returns this value.
-        insert into leat.queue_runs (channel_id, routing_key, rank, fifo, state, deliveries, delivery, due_at, expires_at,
+        insert into leat.queue_runs (channel_id, routing_key, keys, rank, fifo, state, deliveries, delivery, due_at, expires_at,
             owner, cause, died_at, first_id, ids, origins, headers)
-        select n.channel_id, n.routing_key, n.rank, bool_and(n.fifo),
+        select n.channel_id,
+            case when min(n.routing_key collate "C") = max(n.routing_key collate "C") then min(n.routing_key collate "C") end,
+            case when min(n.routing_key collate "C") <> max(n.routing_key collate "C") then array_agg(n.routing_key order by n.id) end,
+            n.rank, bool_and(n.fifo),
             -- A message that has become due meanwhile is ready at once, without a sweep.
             case when min(n.state) = 1 and min(n.due_at) <= clock_timestamp() and not bool_and(n.fifo) then 0 else min(n.state) end,
             min(n.deliveries), min(n.delivery), min(n.due_at), min(n.expires_at), min(n.owner), (array_agg(n.cause))[1], min(n.died_at),
@@ -46,8 +58,7 @@ begin
             case when bool_or(n.origin is not null) then array_agg(coalesce(n.origin, n.id) order by n.id) end,
             (array_agg(n.headers))[1]
         from numbered n
-        group by n.channel_id, n.routing_key, n.rank, n.state = 3, n.island,
-            (n.n - n.island) / case when n.origin is null then 200 else 100 end
+        group by n.channel_id, n.own_key, n.rank, n.state = 3, n.island, (n.before - n.island) / 1600 -- as large as a publish makes them
         returning cardinality(ids) as size
     )
     select coalesce(sum(f.size), 0) into held from filled f;
