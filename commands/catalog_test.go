@@ -53,38 +53,3 @@ func TestChangeIsAllOrNothing(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 2, results[0].Messages)
 }
-
-// BenchmarkLargeCatalog reports how much longer commands take beside 10,000 channels and 100,000 deleted
-// queues than in an empty catalog.
-func BenchmarkLargeCatalog(b *testing.B) {
-	brokers := []broker{setup(b), setup(b)}
-	for _, on := range brokers {
-		on.declare("q", commands.Standard, commands.PolicyPatch{})
-	}
-	_, err := brokers[1].pool.Exec(ctx, `
-		insert into leat.channels
-		select r.* from leat.channels c, generate_series(1001, 111000) n,
-			jsonb_populate_record(c, jsonb_build_object('id', n, 'name', 'c' || n, 'deleted_at', case when n > 11000 then now() end)) r;
-		select setval('leat.channels_id_seq', 111000)`)
-	require.NoError(b, err)
-	for name, work := range map[string]func(broker){
-		"publish": func(on broker) { on.publishTexts("q", "", "1") },
-		"declare, link and delete": func(on broker) {
-			_, err := on.Change(ctx, "test", commands.DeclareChannel{Spec: commands.ChannelSpec{Name: "reply"}},
-				commands.DeclareLink{Spec: commands.LinkSpec{Source: "q", Target: "reply"}}, commands.DeleteChannel{Name: "reply"})
-			require.NoError(b, err)
-		},
-	} {
-		b.Run(name, func(b *testing.B) {
-			var took [2]time.Duration
-			for b.Loop() {
-				for i, on := range brokers {
-					began := time.Now()
-					work(on)
-					took[i] += time.Since(began)
-				}
-			}
-			b.ReportMetric(took[1].Seconds()/took[0].Seconds(), "large/empty")
-		})
-	}
-}

@@ -4,7 +4,7 @@
 create function leat_core.walk_links(start integer, backward boolean default false)
 returns table (channel_id integer, hops integer, path text)
 language plpgsql stable set search_path = '' set enable_hashjoin = off set enable_mergejoin = off
-set plan_cache_mode = force_generic_plan as $$
+set enable_seqscan = off set plan_cache_mode = force_generic_plan as $$
 #variable_conflict use_column
 declare
     seen  integer[];

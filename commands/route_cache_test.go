@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"leat/commands"
+	"leat/commands/internal/routing"
+	"leat/eventstore"
 )
 
 // The brokers do not notify each other, so only the version check can tell that a cached route is stale.
@@ -43,6 +46,35 @@ func TestLinkRoutesTheNextPublishAtEveryBroker(t *testing.T) {
 	b.link("back", "q", topic("#"))
 	exec(t, b.pool, `delete from leat.route_versions`)
 	require.Equal(t, []string{"q"}, routedTo())
+}
+
+// The planner scans all links for a source if one exchange has them all. It must not do so for each target.
+func TestLoadingRoutesReadsEachLinkTwice(t *testing.T) {
+	t.Parallel()
+	const links = 500
+	b := setup(t)
+	b.exchange("x", commands.Fanout)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	link := b.link("x", "q", commands.Match{})
+	exec(t, b.pool, fmt.Sprintf(`
+		insert into leat.channels select r.* from leat.channels c, generate_series(101, 100 + %d) n,
+			jsonb_populate_record(c, jsonb_build_object('id', n, 'name', 'q' || n)) r where c.name = 'q';
+		insert into leat.links select r.* from leat.links l, leat.channels c,
+			jsonb_populate_record(l, jsonb_build_object('id', c.id, 'target_id', c.id)) r where c.id > 100;
+		analyze leat.links, leat.channels`, links))
+	require.NoError(t, pgx.BeginFunc(ctx, b.pool, func(tx pgx.Tx) error {
+		read := func() (n int) {
+			require.NoError(t, tx.QueryRow(ctx, `select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relname = 'links'`).Scan(&n))
+			return n
+		}
+		var source eventstore.ChannelID
+		require.NoError(t, tx.QueryRow(ctx, `select source_id from leat.links where id = $1`, link.ID).Scan(&source))
+		before := read()
+		table, err := routing.Load(ctx, tx, source)
+		require.NotNil(t, table)
+		require.InDelta(t, 2*links, read()-before, links)
+		return err
+	}))
 }
 
 // routes compares Go with SQL, here for each pair of header values.

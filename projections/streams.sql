@@ -227,7 +227,7 @@ begin
         join leat.streams s on s.channel_id = c.id
         join leat.stream_ends h on h.channel_id = s.channel_id
         cross join lateral (select min(m.next) as next from leat.mirrors m where m.channel_id = s.channel_id) m
-        where c.deleted_at is null
+        where c.deleted_at is null and (c.retention_messages > 0 or c.retention_bytes > 0 or c.retention_age > '0') -- channels_trimmed
           and least(h.next_offset, m.next) > s.first_offset
           and ((c.retention_messages > 0 and h.next_offset - s.first_offset > c.retention_messages)
             or (c.retention_bytes > 0 and h.bytes - s.first_bytes > c.retention_bytes)

@@ -4,12 +4,13 @@ import (
 	"context"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 
+	"leat/commands/internal/stmt"
 	"leat/eventstore"
 )
 
-// One statement, so that the version belongs to the links.
+// One statement, so that the version belongs to the links. It only visits channels that have links: if one exchange
+// has most of them, each visit is planned as a scan of all links.
 const loadSQL = `-- routing.load
 with recursive reached (id) as (
     select $1::integer
@@ -17,6 +18,7 @@ with recursive reached (id) as (
     select l.target_id
     from reached r
     cross join lateral (select l.target_id from leat.links l where l.source_id = r.id and l.enabled offset 0) l
+    where (select c.linked from leat.channels c where c.id = l.target_id)
 )
 select v.version, l.id, l.source_id, l.target_id, l.match, coalesce(l.pattern, ''), l.headers::text, l.header_mode is not distinct from 'any',
     l.rewrite_key, c.kind <> 'exchange', c.mode in ('fifo', 'stream') or c.limit_messages + c.limit_bytes > 0
@@ -37,8 +39,8 @@ type linkRow struct {
 }
 
 // Load compiles the routes of a channel. It returns nil if no enabled link leads from there.
-func Load(ctx context.Context, pool *pgxpool.Pool, source eventstore.ChannelID) (*Table, error) {
-	rows, _ := pool.Query(ctx, loadSQL, source) // CollectRows returns the error
+func Load(ctx context.Context, db stmt.Querier, source eventstore.ChannelID) (*Table, error) {
+	rows, _ := db.Query(ctx, loadSQL, source) // CollectRows returns the error
 	links, err := pgx.CollectRows(rows, pgx.RowToStructByPos[linkRow])
 	if err != nil || len(links) == 0 {
 		return nil, eventstore.FromPg(err)
