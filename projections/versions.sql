@@ -20,7 +20,7 @@ declare
     slots  integer[];    -- of each message: the first one with its key
     heads  bigint[];     -- by slot
     low    integer := 1; -- the first message of the request
-    wanted bigint[];     -- by slot: what the request expects next, so that a duplicate passes its expectation on
+    wanted numeric[];    -- by slot: what the request expects next, so that a duplicate passes its expectation on
     failed integer;
     other  record;
     undone bigint[];     -- the new messages of refused requests
@@ -41,7 +41,7 @@ begin
         failed := null;
         wanted := null;
         for n in low .. high loop
-            wanted[slots[n]] := coalesce(expected[n], wanted[slots[n]]) + 1;
+            wanted[slots[n]] := coalesce(expected[n], wanted[slots[n]])::numeric + 1;
             continue when statuses[n] <> 0;
             if wanted[slots[n]] <> heads[slots[n]] + 1 and failed is null then
                 failed := n;

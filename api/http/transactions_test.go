@@ -53,6 +53,17 @@ func TestTransactionTakesEffectOnce(t *testing.T) {
 	require.Equal(t, "publish[0].key", problem.Errors[0].Field)
 }
 
+func TestTransactionKeepsItsOrderAcrossLinks(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("s", versionedStream)
+	s.declare("x", `{"kind":"exchange","type":"fanout"}`)
+	s.must(201, "PUT", "/v1/links", `{"source":"x","target":"s"}`)
+	s.must(200, "POST", "/v1/transactions", `{"publish":[{"channel":"x","messages":[{"routingKey":"a","payload":1}]},
+		{"channel":"s","messages":[{"routingKey":"a","payload":2,"expectedVersion":1}]}]}`)
+	require.Equal(t, "1..2 1=1 2=2 next 0", s.key("a"))
+}
+
 // A member of a group cannot commit past an earlier transaction, and only stored messages count against the rate.
 func TestTransactionsOfALeaseKeepTheirOrder(t *testing.T) {
 	t.Parallel()

@@ -72,6 +72,7 @@ func TestVersionsAreChecked(t *testing.T) {
 
 	for _, body := range []string{
 		`{"messages":[{"routingKey":"b","payload":1,"dedupId":"x"},{"routingKey":"a","payload":9,"expectedVersion":2,"dedupId":"y"}]}`,
+		`{"messages":[{"routingKey":"a","payload":9,"expectedVersion":9223372036854775807}]}`,
 		`{"messages":[{"routingKey":"b","payload":1}],"expectedVersions":{"a":2}}`,
 	} {
 		problem := post(409, body).problem()

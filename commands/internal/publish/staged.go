@@ -27,6 +27,9 @@ func Stage(ctx context.Context, b *Broker, req PublishRequest) (*Staged, error) 
 	return &Staged{broker: b, p: p, end: end, refund: b.refund(p, req.Actor)}, nil
 }
 
+// Linked reports whether links may take the messages to other channels.
+func (s *Staged) Linked() bool { return s.p.channel.Linked }
+
 // Write stores the messages in tx. It may be called again after a rollback.
 func (s *Staged) Write(ctx context.Context, tx pgx.Tx) (PublishResult, error) {
 	p := new(*s.p)

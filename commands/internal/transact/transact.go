@@ -113,7 +113,7 @@ func (b *Broker) attempt(ctx context.Context, t Transaction, staged []*publish.S
 			return stmt.NotExecuted(err)
 		}
 		result.Publish = make([]publish.PublishResult, len(staged))
-		for _, i := range lockOrder(t.Publish) {
+		for _, i := range lockOrder(t.Publish, staged) {
 			if result.Publish[i], err = staged[i].Write(ctx, tx); err != nil {
 				return inPart("publish", i, stmt.NotExecuted(err))
 			}
@@ -169,12 +169,13 @@ func (b *Broker) consume(ctx context.Context, tx pgx.Tx, t Transaction) (in inpu
 }
 
 // lockOrder returns the indexes of publishes by channel, so that transactions do not wait for each other in a cycle.
-func lockOrder(requests []publish.PublishRequest) []int {
+// Links may lead several of them to one channel, so with links the order of the request counts, and a cycle ends in a retry.
+func lockOrder(requests []publish.PublishRequest, staged []*publish.Staged) []int {
 	order := make([]int, len(requests))
 	for i := range order {
 		order[i] = i
 	}
-	if len(requests) > 0 && requests[0].AMQP { // a channel keeps its order across exchanges
+	if len(requests) > 0 && requests[0].AMQP || slices.ContainsFunc(staged, (*publish.Staged).Linked) {
 		return order
 	}
 	slices.SortStableFunc(order, func(i, j int) int { return cmp.Compare(requests[i].Channel, requests[j].Channel) })
