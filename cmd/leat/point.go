@@ -18,7 +18,7 @@ func pointCommand(c *cli) *cobra.Command {
 	}
 	cmd.AddCommand(
 		pointListCommand(c), pointShowCommand(c), pointCreateCommand(c), pointCommitCommand(c), pointResetCommand(c),
-		pointDeleteCommand(c), pointAlterCommand(c), pointWaitCommand(c),
+		pointDeleteCommand(c), pointAlterCommand(c), pointWaitCommand(c), pointFailCommand(c),
 	)
 	return cmd
 }

@@ -43,3 +43,20 @@ func pointWaitCommand(c *cli) *cobra.Command {
 	})
 	return cmd
 }
+
+func pointFailCommand(c *cli) *cobra.Command {
+	cmd := &cobra.Command{Use: "fail <stream> <point> <offset>", Short: "Report a failed attempt at the next message of a point"}
+	reason := cmd.Flags().String("reason", "", "why the message failed")
+	cmd.RunE = c.remote(func(c *call) error {
+		offset, err := eventstore.ParseOffset(c.args[2])
+		if err != nil {
+			return wrongUsage(cmd, "%q is not an offset", c.args[2])
+		}
+		result, err := c.broker.FailPoint(c.ctx(), c.args[0], c.args[1], offset, *reason)
+		if err != nil {
+			return err
+		}
+		return c.show(result, func(t *table) { t.row(result.Outcome) })
+	})
+	return cmd
+}

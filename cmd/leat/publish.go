@@ -152,28 +152,30 @@ func (f *publishFlags) publish(c *call, in io.Reader) error {
 	if err != nil {
 		return err
 	}
-	return c.show(result, func(t *table) {
-		for _, m := range result.Messages {
-			switch {
-			case m.Duplicate:
-				t.row(fmt.Sprintf("message %d was published before, with the same dedup id and content", m.MessageID))
-			case m.DeadLettered:
-				t.row(fmt.Sprintf("published message %d into the dead letters: the circuit of its routing key is not closed", m.MessageID))
-			case m.Version > 0:
-				t.row(fmt.Sprintf("published message %d at offset %d, version %d", m.MessageID, *m.Offset, m.Version))
-			case m.Offset != nil:
-				t.row(fmt.Sprintf("published message %d at offset %d", m.MessageID, *m.Offset))
-			default:
-				t.row(fmt.Sprintf("published message %d", m.MessageID))
-			}
-			if len(m.RoutedTo) > 0 {
-				t.row("copied to " + strings.Join(m.RoutedTo, ", "))
-			}
-			if len(m.DeadLetteredIn) > 0 {
-				t.row("into the dead letters of " + strings.Join(m.DeadLetteredIn, ", "))
-			}
+	return c.show(result, func(t *table) { publishedRows(t, result) })
+}
+
+func publishedRows(t *table, result api.PublishResult) {
+	for _, m := range result.Messages {
+		switch {
+		case m.Duplicate:
+			t.row(fmt.Sprintf("message %d was published before, with the same dedup id and content", m.MessageID))
+		case m.DeadLettered:
+			t.row(fmt.Sprintf("published message %d into the dead letters: the circuit of its routing key is not closed", m.MessageID))
+		case m.Version > 0:
+			t.row(fmt.Sprintf("published message %d at offset %d, version %d", m.MessageID, *m.Offset, m.Version))
+		case m.Offset != nil:
+			t.row(fmt.Sprintf("published message %d at offset %d", m.MessageID, *m.Offset))
+		default:
+			t.row(fmt.Sprintf("published message %d", m.MessageID))
 		}
-	})
+		if len(m.RoutedTo) > 0 {
+			t.row("copied to " + strings.Join(m.RoutedTo, ", "))
+		}
+		if len(m.DeadLetteredIn) > 0 {
+			t.row("into the dead letters of " + strings.Join(m.DeadLetteredIn, ", "))
+		}
+	}
 }
 
 func (f *publishFlags) message(payload []byte) (api.Message, error) {
