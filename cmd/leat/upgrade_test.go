@@ -3,6 +3,7 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -19,10 +20,11 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 		folder := dataFolder(t)
 		old := serveRelease(t, program, "--data", folder)
 		data := old.fill()
+		logsProgress := old.sql(`select to_regclass('leat.archive_restore')`) != "" // of relays; formats 1 and 2 do not
 		killEverything(t, old.process, folder)
 
 		restored, notes := restoreArchive(t, data.archive)
-		require.Contains(t, notes, "These relays start again at the first row")
+		require.Equal(t, !logsProgress, strings.Contains(notes, "These relays start again at the first row"), notes)
 		data.checkState(serveProcess(t, "--database-url", restored), "epoch")
 
 		data.check(serveProcess(t, "--data", folder))
