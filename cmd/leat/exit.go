@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"regexp"
 
 	"leat/api"
 	"leat/eventstore"
@@ -88,7 +89,7 @@ func (c *cli) complain(w io.Writer, err error) {
 		fmt.Fprintln(w, "  start one with: leat serve; or name another with --url or LEAT_URL")
 		return
 	}
-	fmt.Fprintln(w, "leat:", err)
+	fmt.Fprintln(w, "leat:", maskPasswords(err.Error()))
 	if refused {
 		_, lines := errors.AsType[*linesError](err)
 		explain(w, problem, lines)
@@ -96,6 +97,16 @@ func (c *cli) complain(w io.Writer, err error) {
 	if usage, ok := errors.AsType[*usageError](err); ok {
 		usage.hint(w)
 	}
+}
+
+var (
+	passwordInURL     = regexp.MustCompile(`(://[^\s:/@"]*:)[^\s"]+@`)
+	passwordAsKeyword = regexp.MustCompile(`(?i)(password\s*=\s*)('[^']*'|[^\s&"]+)`)
+)
+
+// maskPasswords is for errors that quote an argument, which may be a connection string in the wrong place.
+func maskPasswords(text string) string {
+	return passwordAsKeyword.ReplaceAllString(passwordInURL.ReplaceAllString(text, "${1}xxxxx@"), "${1}xxxxx")
 }
 
 // withoutPassword returns the URL of a broker without its password.

@@ -32,6 +32,22 @@ func TestHelpHasNoSecrets(t *testing.T) {
 	require.Contains(t, unanswered.errs, "no broker answers at http://leat:xxxxx@127.0.0.1:1")
 }
 
+func TestMisplacedURLsKeepTheirPassword(t *testing.T) {
+	t.Parallel()
+	for _, database := range []string{
+		"postgres://leat:a/" + secret + "@127.0.0.1:1/leat",
+		"postgres://leat@127.0.0.1:1/leat?password=" + secret,
+		"host=127.0.0.1 password = 'a " + secret + "'",
+	} {
+		for _, before := range [][]string{nil, {"migrate"}, {"serve", "--listen"}, {"serve", "--seal"}} {
+			got := command(t.Context(), "", append(before, database)...)
+			require.NotEqual(t, exitOK, got.code)
+			require.Contains(t, got.errs, "xxxxx")
+			require.NotContains(t, got.out+got.errs, secret)
+		}
+	}
+}
+
 // A connection that fails, or a URL that cannot be read, does not show the password.
 func TestErrorsHaveNoSecrets(t *testing.T) {
 	t.Parallel()
