@@ -263,6 +263,7 @@ language sql immutable as $$
             when '#' then '(?:\.[^.]*)*'
             else '\.' || regexp_replace(w.word, '([][(){}.*+?^$|\\])', '\\\1', 'g')
         end, '' order by w.n), '') || '$'
-    from unnest(string_to_array(pattern, '.')) with ordinality w (word, n)
+    from string_to_array(pattern, '.') words, unnest(words) with ordinality w (word, n)
+    where (w.word, words[w.n - 1]) is distinct from ('#', '#') -- a run means one, and takes cubic time to compile
     having pattern is not null
 $$;

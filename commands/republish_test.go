@@ -368,6 +368,7 @@ func TestRepublishPatterns(t *testing.T) {
 		require.Equal(t, pattern.Match(keys[i]), got, "%q and %q", patterns[i], keys[i])
 	}
 	require.NoError(t, rows.Err())
+	require.Equal(t, []string{"true"}, texts(t, b.pool, `select (leat_core.pattern_regex(repeat('#.', 126) || 'b') = leat_core.pattern_regex('#.b'))::text`))
 }
 
 // A transaction has published and is still open. The republish of a queue waits for it and

@@ -3,6 +3,7 @@ package rabbitmq
 import (
 	"fmt"
 	"regexp"
+	"regexp/syntax"
 	"time"
 
 	"github.com/dlclark/regexp2"
@@ -12,6 +13,7 @@ import (
 
 const (
 	maxPattern  = 16 << 10
+	maxRepeated = 2000 // instructions that counted repetitions may add to a pattern of the linear engine
 	matchWithin = time.Second
 )
 
@@ -21,26 +23,41 @@ type Pattern func(name string) bool
 func never(string) bool { return false }
 
 // Compile reads a regular expression. RabbitMQ's are PCRE, so those with lookarounds or backreferences use a
-// backtracking engine, where a timeout counts as no match. After an error the pattern matches nothing.
+// backtracking engine, where a timeout counts as no match. So do those with large counted repetitions, which the linear
+// engine would write out. After an error the pattern matches nothing.
 func Compile(text string) (Pattern, error) {
 	if len(text) > maxPattern || !check.Storable(text) {
 		return never, fmt.Errorf("must be text of at most %d bytes", maxPattern)
 	}
-	if linear, err := regexp.Compile(text); err == nil {
-		return linear.MatchString, nil
+	if tree, err := syntax.Parse(text, syntax.Perl); err == nil && writtenOut(tree) <= len(text)+maxRepeated {
+		if linear, err := regexp.Compile(text); err == nil {
+			return linear.MatchString, nil
+		}
 	}
 	backtracking, err := regexp2.Compile(text, regexp2.None)
 	if err != nil {
 		return never, fmt.Errorf("must be a regular expression: %w", err)
 	}
 	if posixClass.MatchString(text) { // that engine would read it as a list of characters
-		return never, fmt.Errorf("cannot combine %s with lookarounds or backreferences", posixClass.FindString(text))
+		return never, fmt.Errorf("cannot combine %s with lookarounds, backreferences or large repetitions", posixClass.FindString(text))
 	}
 	backtracking.MatchTimeout = matchWithin
 	return func(name string) bool {
 		matches, err := backtracking.MatchString(name)
 		return matches && err == nil
 	}, nil
+}
+
+// writtenOut estimates the instructions of an expression. The parser bounds the product of nested counts.
+func writtenOut(tree *syntax.Regexp) int {
+	size := 0
+	if tree.Op == syntax.OpLiteral {
+		size = len(tree.Rune)
+	}
+	for _, sub := range tree.Sub {
+		size += writtenOut(sub)
+	}
+	return max(size, 1) * max(tree.Min, tree.Max, 1)
 }
 
 var posixClass = regexp.MustCompile(`\[:\^?[a-z]+:\]`)
