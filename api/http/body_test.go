@@ -2,10 +2,13 @@ package httpapi_test
 
 import (
 	"runtime"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"leat/eventstore"
 )
 
 // Not parallel, because it counts allocations.
@@ -15,6 +18,10 @@ func TestElementsAreCountedWhileReading(t *testing.T) {
 	s.declare("s", `{"kind":"stream"}`)
 	const messages = "/v1/channels/q/messages"
 	list := "[" + strings.Repeat("{},", 1<<20) + "{}]"
+	keys := make([]string, 1<<19)
+	for i := range keys {
+		keys[i] = `"` + strconv.Itoa(i) + `":0`
+	}
 	for _, c := range []struct {
 		status                  int
 		path, contentType, body string
@@ -23,6 +30,7 @@ func TestElementsAreCountedWhileReading(t *testing.T) {
 		{413, messages, "application/json", `{"messages":[7,` + list[1:] + `}`},
 		{415, messages, "text/plain", `{"messages":` + list + `}`},
 		{413, messages, "application/x-ndjson", strings.Repeat("{}\n", 1<<20)},
+		{413, messages, "application/json", `{"expectedVersions":{` + strings.Join(keys, ",") + `}}`},
 		{413, "/ds/s", "application/json", list},
 		{413, "/v1/config/plan", "application/yaml", "links: " + list},
 		{413, "/v1/queues/q/ack", "application/json", `{"receipts":[` + strings.Repeat(`"",`, 300_000) + `""]}`},
@@ -45,6 +53,9 @@ func TestHeadersCountWithTheirNumbersWrittenOut(t *testing.T) {
 		refused := s.call("POST", "/v1/channels/q/messages", `{"messages":[{"payload":1,"headers":`+headers(200, number)+`}]}`)
 		require.Contains(t, refused.problem().Detail, "32 KiB")
 	}
+	many := strings.Repeat(`{"payload":1,"headers":`+headers(100, "1e308")+`},`, 600)
+	refused := s.call("POST", "/v1/channels/q/messages", `{"messages":[`+many+`{"payload":1}]}`)
+	require.Equal(t, eventstore.BatchTooLarge, refused.problem().Code)
 	// As text, these would exceed what PostgreSQL can allocate.
 	_, err := s.pool.Exec(t.Context(), `select leat.publish('q', '1', headers => $1)`, headers(9000, "1e131000"))
 	require.ErrorContains(t, err, "32 KiB")

@@ -38,7 +38,7 @@ func optionsWith(more ...*json.Unmarshalers) json.Options {
 func Decode(data []byte, v any) error {
 	with := options
 	if len(data) > maxItems && commas(data) >= maxItems { // counting slows every value down
-		with = longOptions
+		with = optionsWith(json.UnmarshalFromFunc(countValues()))
 	}
 	_, err := decode(data, v, with)
 	respell(reflect.ValueOf(v), "")

@@ -48,6 +48,9 @@ func refused(data []byte, err *json.SemanticError) error {
 	if errors.Is(err, errTooManyItems) {
 		return fault(eventstore.BatchTooLarge, err.JSONPointer.Parent(), errTooManyItems.Error())
 	}
+	if errors.Is(err, errTooManyValues) {
+		return errTooManyValues
+	}
 	if broken, ok := errors.AsType[ruleError](err); ok {
 		return fault(eventstore.InvalidField, err.JSONPointer, broken.Error())
 	}

@@ -13,15 +13,19 @@ import (
 
 // Limits of lists. They do not apply within raw values, which are not decoded.
 const (
-	MaxMessages = 10_000 // of a publish request
-	maxItems    = 50_000 // of any other array or object
+	MaxMessages = 10_000    // of a publish request
+	maxItems    = 50_000    // of any other array or object
+	maxValues   = 1_100_000 // of all lists of a request; a transaction may have a million receipts
 )
 
 // ErrTooManyMessages is the error for the message after MaxMessages.
 var ErrTooManyMessages = eventstore.NewError(eventstore.BatchTooLarge,
 	"The request holds more than %d messages. Send several requests.", MaxMessages)
 
-var errTooManyItems = fmt.Errorf("has more than %d items", maxItems)
+var (
+	errTooManyItems  = fmt.Errorf("has more than %d items", maxItems)
+	errTooManyValues = eventstore.NewError(eventstore.BatchTooLarge, "The request has more than %d values. Send several requests.", maxValues)
+)
 
 // countItems stops the decoder at the first item beyond the limit.
 func countItems(from *jsontext.Decoder, _ any) error {
@@ -35,6 +39,24 @@ func countItems(from *jsontext.Decoder, _ any) error {
 	return errors.ErrUnsupported
 }
 
+// countValues returns a countItems for one request, which also limits the sum of its lists.
+func countValues() func(*jsontext.Decoder, any) error {
+	values := 0
+	return func(from *jsontext.Decoder, into any) error {
+		if values++; values > maxValues {
+			return errTooManyValues
+		}
+		return countItems(from, into)
+	}
+}
+
+// counted is a value whose lists are limited, in a request that is otherwise read without counting.
+type counted[T any] struct{ value T }
+
+func (c *counted[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {
+	return json.UnmarshalDecode(from, &c.value, longOptions)
+}
+
 // Cost estimates the memory that Decode needs for the structure of data.
 func Cost(data []byte) int64 { return 32 * int64(commas(data)) }
 
@@ -44,12 +66,12 @@ func commas(data []byte) int { return bytes.Count(data, []byte{','}) }
 // early. The pointer is valid during the call only. versions gets the member expectedVersions.
 func DecodeMessages[T any](data []byte, versions *map[string]*int64, each func(*T) error) error {
 	var request struct {
-		Messages         streamed[T]       `json:"messages"`
-		ExpectedVersions map[string]*int64 `json:"expectedVersions"`
+		Messages         streamed[T]                `json:"messages"`
+		ExpectedVersions counted[map[string]*int64] `json:"expectedVersions"`
 	}
 	request.Messages.each = each
 	_, err := decode(data, &request, options)
-	*versions = request.ExpectedVersions
+	*versions = request.ExpectedVersions.value
 	if request.Messages.stopped != nil {
 		return request.Messages.stopped
 	}

@@ -132,3 +132,14 @@ func FuzzDecode(f *testing.F) {
 		}
 	}))
 }
+
+func TestNestedListsAreLimitedTogether(t *testing.T) {
+	t.Parallel()
+	list := "[" + strings.Repeat("0,", 39_999) + "0]"
+	var request struct {
+		Lists [][]int `json:"lists"`
+	}
+	err := strict.Decode([]byte(`{"lists":[`+strings.Repeat(list+",", 40)+list+`]}`), &request)
+	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.BatchTooLarge})
+	require.Less(t, len(request.Lists), 30, "the rest is not read")
+}

@@ -67,6 +67,24 @@ func Headers(raw json.RawMessage) error {
 	}
 }
 
+// Expansion returns about how many bytes the numbers of headers gain in jsonb, up to MaxHeaders. Every publish calls it
+// before Headers, so it only looks for exponents outside strings.
+func Expansion(raw json.RawMessage) (more int) {
+	quoted := false
+	for i := 0; i < len(raw); i++ {
+		switch c := raw[i]; {
+		case c == '\\':
+			i++
+		case c == '"':
+			quoted = !quoted
+		case !quoted && (c == 'e' || c == 'E'):
+			end := len(raw) - len(bytes.TrimLeft(raw[i+1:], "+-0123456789"))
+			more += min(max(expansion(string(raw[i:end])), 0), maxNumber)
+		}
+	}
+	return min(more, MaxHeaders)
+}
+
 // expansion returns about how many bytes a number gains in jsonb, which writes no exponents.
 func expansion(number string) int {
 	at := strings.IndexAny(number, "eE")

@@ -165,14 +165,19 @@ func (b *Broker) checkBatch(req PublishRequest) error {
 		return eventstore.NewError(eventstore.BatchTooLarge,
 			"The request holds %d messages; at most %d fit into one. Send several requests.", n, check.MaxMessages)
 	}
-	bytes := 0
+	bytes, expansion := 0, 0
 	for i := range req.Messages {
 		m := &req.Messages[i]
 		bytes += len(m.Payload) + len(m.Headers) + len(m.RoutingKey)
+		expansion += check.Expansion(m.Headers)
 	}
 	if bytes > check.MaxRequestBytes {
 		return eventstore.NewError(eventstore.BatchTooLarge,
 			"The messages of the request have %d bytes; at most %d fit into one request. Send several.", bytes, check.MaxRequestBytes)
+	}
+	if expansion > check.MaxRequestBytes {
+		return eventstore.NewError(eventstore.BatchTooLarge,
+			"Written out in full, the numbers in the headers add more than %d bytes to the request. Send several.", check.MaxRequestBytes)
 	}
 	var f check.Faults
 	f.Label("actor", req.Actor)
