@@ -101,6 +101,14 @@ func TestSettingsArePinned(t *testing.T) {
 	require.Equal(t, pinned, text(t, conn, sample))
 }
 
+func TestTriggersFireWhereReplicaIsTheDefault(t *testing.T) {
+	t.Parallel()
+	plain, url := dbtest.NewURL(t)
+	_, err := plain.Exec(t.Context(), "alter database "+plain.Config().ConnConfig.Database+" set session_replication_role = replica")
+	require.NoError(t, err)
+	require.Equal(t, "origin", text(t, open(t, url), "show session_replication_role"))
+}
+
 type countingConn struct {
 	net.Conn
 	writes *atomic.Int64

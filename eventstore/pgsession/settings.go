@@ -98,7 +98,7 @@ where s.name = 'synchronous_commit'`
 // A standby refuses queries under a serializable default.
 const inspection = `-- pgsession.inspect
 set local statement_timeout = 0; ` + readCommitted + `;
-select pg_backend_pid(), current_setting('transaction_timeout', true), ` + durability
+select pg_backend_pid(), current_setting('transaction_timeout', true), current_setting('session_replication_role'), ` + durability
 
 // resolve completes the settings for the server of conn, and reports whether a pooler is in between.
 func (s settings) resolve(ctx context.Context, conn *pgconn.PgConn) (pins settings, pooled bool, err error) {
@@ -110,10 +110,14 @@ func (s settings) resolve(ctx context.Context, conn *pgconn.PgConn) (pins settin
 		return nil, false, fmt.Errorf("read session settings: unexpected response from server version %q", conn.ParameterStatus("server_version"))
 	}
 	row := results[2].Rows[0]
-	pins = settings{"synchronous_commit": string(row[2])}
+	pins = settings{"synchronous_commit": string(row[3])}
 	maps.Copy(pins, s)
 	if row[1] == nil { // before PostgreSQL 17
 		delete(pins, "transaction_timeout")
+	}
+	// This value disables triggers and cascading deletes. Changing it takes a privilege, so the others are left alone.
+	if string(row[2]) == "replica" {
+		pins["session_replication_role"] = "origin"
 	}
 	return pins, string(row[0]) != strconv.FormatUint(uint64(conn.PID()), 10), nil
 }
