@@ -70,7 +70,9 @@ func TestUpgradeKeepsVersionsHostsAndCompactedEvents(t *testing.T) {
 		old.stop(syscall.SIGTERM)
 
 		old = serveRelease(t, program, "--database-url", url, "--log-retention", "1ms", "--projections=false")
-		require.Eventually(t, func() bool { return old.sql(`select first_position from leat.log_begin where first_position > 1`) != "" },
+		require.Eventually(t, func() bool {
+			return old.sql(`select first_position from leat.log_begin where first_position > 1`) != ""
+		},
 			2*patience, 100*time.Millisecond, "retention compacts the first partition")
 		old.cli("archive", "--to", dir)
 		digest := jsonAs[chainResult](t, []byte(old.cli("verify", "--chain", "-o", "json"))).Digest
