@@ -293,9 +293,9 @@ func (b *Broker) watchUses(ctx context.Context) error {
 	}
 	for _, q := range b.uses.compare(rows) {
 		switch err := b.note(ctx, q); {
-		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}):
+		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // consumers without room would not notice
 			b.uses.end(q, err)
-		case !core.IsGone(err): // the consumers of a deleted queue end by themselves
+		default:
 			errs = append(errs, err)
 		}
 	}
