@@ -26,6 +26,7 @@ require (
 	github.com/jackc/puddle/v2 v2.2.3
 	github.com/klauspost/compress v1.20.5
 	github.com/lmittmann/tint v1.2.1
+	github.com/michaelklishin/rabbit-hole/v3 v3.5.0
 	github.com/nats-io/nats.go v1.56.0
 	github.com/netresearch/go-cron v0.19.0
 	github.com/parquet-go/parquet-go v0.32.0

@@ -182,7 +182,7 @@ begin
         when link.match not in ('all', 'exact', 'topic', 'headers', 'unmatched') then 'match.type must be all, exact, topic, headers or unmatched'
         when link.pattern is null and link.match in ('exact', 'topic') then 'match.pattern is missing: match type ' || link.match || ' needs it'
         when link.pattern is not null and link.match not in ('exact', 'topic')
-            and not exists (select from leat.channels c where c.id = link.source_id and link.match = 'all' and c.mode = 'fanout' and c.amqp ? 'vhost')
+            and not exists (select from leat.channels c where c.id = link.source_id and link.match <> 'unmatched' and c.mode in ('fanout', 'headers') and c.amqp ? 'vhost')
             then 'match.pattern does not go with match type ' || link.match || ': it is for exact and topic'
         when octet_length(link.pattern) > 255 then 'match.pattern is longer than 255 bytes'
         when octet_length(link.rewrite_key) > 255 then 'rewriteKey is longer than 255 bytes'

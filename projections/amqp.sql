@@ -3,10 +3,10 @@
 -- RabbitMQ hands a message to a waiting consumer before it applies a TTL or a length limit. Here every
 -- message is stored first, so those for which a consumer has room are exempt instead.
 
--- Returns an argument of a declaration, for the values that no setting of a channel expresses.
+-- Returns an argument of a declaration or its policy, for the values that no setting of a channel expresses.
 create function leat_core.amqp_argument(amqp jsonb, name text) returns text
 language sql immutable as $$
-    select amqp -> 'arguments' ->> name
+    select coalesce(amqp -> 'policyArguments' ->> name, amqp -> 'arguments' ->> name)
 $$;
 
 -- Returns how many more messages the connected consumers of a queue can take.

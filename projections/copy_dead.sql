@@ -8,6 +8,8 @@
 --
 --   {"queue": "work", "reason": "rejected", "count": 3, "to": <where the last copy went>,
 --    "at": <the first time>, "keys": [<routing key then>], "from": <where that copy had gone; null: it was no dead letter>}
+--
+-- In AMQP queues, a repeated death also has lastFrom, which is like from for the last time.
 create function leat_core.copy_dead(
     channel    leat.channels,
     now_       timestamptz,
@@ -52,7 +54,9 @@ begin
                         coalesce((jsonb_agg(d.death) filter (where d.death @> kind)) -> 0, jsonb_build_object(
                             'at', to_char(now_ at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'), 'keys', jsonb_build_array(r.routing_key),
                             'from', r.headers #> '{leat-deaths,0,to}'))
-                        || kind || jsonb_build_object('to', entry.name, 'count', coalesce(sum((d.death ->> 'count')::integer) filter (where d.death @> kind), 0) + 1))
+                        || kind || jsonb_build_object('to', entry.name, 'count', coalesce(sum((d.death ->> 'count')::integer) filter (where d.death @> kind), 0) + 1)
+                        || case when channel.amqp is not null and bool_or(d.death @> kind)
+                            then jsonb_build_object('lastFrom', r.headers #> '{leat-deaths,0,to}') else '{}' end)
                     || coalesce(jsonb_agg(d.death order by d.n) filter (where not d.death @> kind), '[]') as deaths
                 from jsonb_array_elements(r.headers -> 'leat-deaths') with ordinality d (death, n)
             ) d

@@ -21,7 +21,8 @@ begin
             where r.channel_id = channel.id and r.state <= 1
             window newest as (order by r.state desc, i.id desc)
         ) m
-        where m.messages > nullif(channel.limit_messages, 0) or m.bytes > channel.limit_bytes);
+        where leat_core.excess(m.messages, channel.limit_messages, channel.amqp, 'x-max-length') > 0
+            or leat_core.excess(m.bytes, channel.limit_bytes, channel.amqp, 'x-max-length-bytes') > 0);
 end
 $$;
 
@@ -70,7 +71,9 @@ declare
     wanted  leat.channels := jsonb_populate_record(channel, patch - 'dead_letter_to');
     dropped bigint := 0;
 begin
-    if (wanted.limit_messages, wanted.limit_bytes, wanted.overflow) <> (channel.limit_messages, channel.limit_bytes, channel.overflow) then
+    if (wanted.limit_messages, wanted.limit_bytes, wanted.overflow) <> (channel.limit_messages, channel.limit_bytes, channel.overflow)
+        or channel.amqp ? 'policyArguments' -- they may have turned a limit of 1 into 0
+    then
         dropped := leat_core.beyond_limit(wanted);
     end if;
     if (wanted.retention_age, wanted.retention_bytes, wanted.retention_messages, wanted.dead_letter_retention)

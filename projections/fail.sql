@@ -67,7 +67,7 @@ declare
 begin
     if leat_core.dead_letters_by_key(channel) then
         runs := leat_core.unmix_runs(runs);
-        last.amqp := channel.amqp - 'arguments'; -- ends the recursion
+        last.amqp := channel.amqp - 'arguments' - 'policyArguments'; -- ends the recursion
         for keyed in select r.routing_key, array_agg(r.ctid) as runs from leat.queue_runs r where r.ctid = any (runs) group by 1 order by 1 loop
             last.dead_letter_to := leat_core.hold_amqp_queue(channel.amqp ->> 'vhost', keyed.routing_key);
             perform leat_core.dead_letter_runs(last, now_, actor, reason, data, keyed.runs);

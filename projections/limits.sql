@@ -59,7 +59,10 @@ begin
             elsif queue.overflow = 'reject' and 0 < greatest(
                 leat_core.excess(size.messages + request.messages - room, queue.limit_messages, queue.amqp, 'x-max-length'),
                 leat_core.excess(leat_core.bytes_beyond(room, size.messages + request.messages, size.bytes + request.bytes),
-                    queue.limit_bytes, queue.amqp, 'x-max-length-bytes'))
+                    queue.limit_bytes, queue.amqp, 'x-max-length-bytes'),
+                -- A consumer's room does not help a message that the empty queue would refuse.
+                case when room > 0 then greatest(leat_core.excess(1, queue.limit_messages, queue.amqp, 'x-max-length'),
+                    leat_core.excess(request.bytes / request.messages, queue.limit_bytes, queue.amqp, 'x-max-length-bytes')) end)
             then
                 status := 6;
             else

@@ -21,9 +21,12 @@ type attributes struct {
 	Internal   bool           `json:"internal,omitempty"`
 	Arguments  map[string]any `json:"arguments,omitempty"`
 	// Fallback is the channel for the dead letters of a queue, or for what an exchange cannot route. It may not exist yet.
-	Fallback   string `json:"fallback,omitempty"`
-	Owner      string `json:"owner,omitempty"`      // id of the broker whose connection has the exclusive queue
-	Connection string `json:"connection,omitempty"` // id of that connection
+	Fallback string `json:"fallback,omitempty"`
+	// PolicyArguments is rabbitmq.Translation.PolicyArguments.
+	PolicyArguments json.RawMessage `json:"policyArguments,omitempty"`
+	Keyed           bool            `json:"keyed,omitempty"`      // all bindings of this headers exchange have their keys
+	Owner           string          `json:"owner,omitempty"`      // id of the broker whose connection has the exclusive queue
+	Connection      string          `json:"connection,omitempty"` // id of that connection
 }
 
 // attributesOf reads the attributes of a channel. One that no AMQP client has declared is durable.
@@ -47,9 +50,7 @@ func argumentsOf(t codec.Table) map[string]any {
 	}
 	value, _ := toJSON(t)
 	text, _ := json.Marshal(value)
-	var same map[string]any
-	_ = json.Unmarshal(text, &same)
-	return same
+	return rabbitmq.ParseArguments(text)
 }
 
 // differs returns a fault if a declaration says something else than the first one did.
@@ -64,14 +65,14 @@ func (a attributes) differs(declared attributes, what rabbitmq.Address) error {
 		return refuse(resourceLocked, "cannot obtain exclusive access to %s: it was declared with exclusive=%t", what, declared.Exclusive)
 	}
 	for _, err := range []error{
-		flag("durable", a.Durable, declared.Durable), flag("auto_delete", a.AutoDelete, declared.AutoDelete),
+		flag("durable", a.Durable && !a.Exclusive, declared.Durable && !declared.Exclusive), flag("auto_delete", a.AutoDelete, declared.AutoDelete),
 		flag("internal", a.Internal, declared.Internal),
 	} {
 		if err != nil {
 			return err
 		}
 	}
-	if name := rabbitmq.Inequivalent(what.Exchange, a.Arguments, declared.Arguments); name != "" {
+	if name := rabbitmq.Inequivalent(what.Exchange, attributesOf(a.json()).Arguments, declared.Arguments); name != "" {
 		return refuse(preconditionFailed, "inequivalent arg '%s' for %s: received %s but current is %s",
 			name, what, shown(a.Arguments[name]), shown(declared.Arguments[name]))
 	}

@@ -132,7 +132,7 @@ func (ch *channel) doInOrder(m codec.Method) error {
 			return refuse(preconditionFailed, "cannot switch from confirm to tx mode")
 		}
 		if ch.tx == nil {
-			ch.tx = &transaction{}
+			ch.beginTransaction()
 		}
 		return ch.reply(false, &codec.TxSelectOK{})
 	case *codec.TxCommit:
@@ -266,7 +266,7 @@ func (ch *channel) forgetSettled() {
 		ch.first = min(ch.first, s.tag)
 	}
 	ch.mu.Unlock()
-	ch.tx = &transaction{}
+	ch.beginTransaction()
 }
 
 // recover gives all messages back that were not settled.

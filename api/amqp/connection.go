@@ -49,6 +49,7 @@ type connection struct {
 
 	// These are set before the first channel opens.
 	name       string // both addresses, as RabbitMQ writes them
+	since      time.Time
 	client     string // name that the client has given itself
 	actor      string
 	vhost      string
@@ -77,7 +78,7 @@ func newConnection(s *Server, conn net.Conn) *connection {
 		server: s, conn: conn, out: newOutput(conn), channels: map[uint16]*channel{}, targets: map[target]string{}, frameMax: mostFrame,
 		name: fmt.Sprintf("%v -> %v", conn.RemoteAddr(), conn.LocalAddr()), exclusive: map[string]eventstore.ChannelID{}, id: rand.Text(), release: func() {},
 	}
-	c.account = s.Budget.Account()
+	c.account, c.since = s.Budget.Account(), time.Now()
 	c.reader = codec.Reader{Source: conn, FrameMax: mostFrame}
 	c.life, c.end = context.WithCancelCause(context.Background())
 	c.work, c.endWork = context.WithCancel(context.Background())

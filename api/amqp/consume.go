@@ -23,6 +23,8 @@ type consumer struct {
 	channel   *channel
 	tag       string
 	noAck     bool
+	exclusive bool
+	arguments codec.Table
 	quorum    bool
 	window    int           // how many messages the client may have and not settle
 	settled   chan struct{} // holds a signal that the client has settled messages
@@ -50,7 +52,7 @@ func (ch *channel) consume(m *codec.BasicConsume) error {
 	c := &consumer{
 		source: source{connection: ch.connection, queue: found.Name}, channel: ch, tag: m.ConsumerTag, noAck: m.NoAck,
 		queueID: found.ID, temporary: found.Kind == commands.Queue && attributesOf(found.AMQP).AutoDelete,
-		quorum: isQuorum(found), ended: make(chan struct{}), settled: make(chan struct{}, 1),
+		exclusive: m.Exclusive, arguments: m.Arguments, quorum: isQuorum(found), ended: make(chan struct{}), settled: make(chan struct{}, 1),
 	}
 	if c.tag == "" {
 		c.tag = "amq.ctag-" + rand.Text()
@@ -154,8 +156,8 @@ func (c *consumer) push(from *commands.Consumer) error {
 		}
 		limit, room := c.limit()
 		if limit < c.window && room == 0 { // the consumers of the channel share a limit, and have reached it
-			if c.await(time.Now().Add(idle)); c.life.Err() != nil {
-				return nil //nolint:nilerr // the consumer has ended
+			if err := c.awaitShare(); err != nil || c.life.Err() != nil {
+				return err
 			}
 			continue
 		}

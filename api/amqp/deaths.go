@@ -46,6 +46,10 @@ func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outg
 		p.Headers.Set("x-first-death-"+name, first.Get(name))
 		p.Headers.Set("x-last-death-"+name, newest.Get(name))
 	}
+	if from, repeated := last.Get("lastFrom").(string); repeated {
+		queue, _ := last.Get("queue").(string)
+		p.Headers.Set("x-last-death-exchange", c.exchangeOf(from, queue))
+	}
 	p.Expiration = ""             // it has had its effect
 	if headers.Get("CC") == nil { // the keys have ended with the first x-dead-letter-routing-key
 		p.Headers.Delete("CC")

@@ -3,6 +3,7 @@ package amqp
 import (
 	"context"
 	"strings"
+	"time"
 
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
@@ -141,6 +142,18 @@ func (c *connection) drop(name string, id eventstore.ChannelID) {
 	if err := c.deleteUnlessUsed(name, commands.Precondition{ID: id, Unused: true}); err != nil {
 		c.server.Logger.Warn("delete an auto-delete queue: it will expire instead", "queue", name, "error", err)
 	}
+}
+
+// awaitShare waits a while for room under the channel's shared limit. Meanwhile no claim would notice that the queue is gone.
+func (c *consumer) awaitShare() error {
+	if c.await(time.Now().Add(2*time.Second)) > 0 {
+		return nil
+	}
+	found, err := c.connection.server.Commands.Declared(c.life, c.queue)
+	if isCode(err, eventstore.ChannelNotFound) || err == nil && found.ID != c.queueID {
+		return eventstore.NewError(eventstore.ChannelNotFound, "The queue %s was deleted.", c.queue)
+	}
+	return nil
 }
 
 // deleteExclusive deletes the queues that still belong to the connection.

@@ -109,3 +109,18 @@ func TestDeclarationsAreWhole(t *testing.T) {
 	require.NoError(t, next(t, consume(t, ch, "jobs")).Reject(false))
 	require.Equal(t, "rejected", string(next(t, kept).Body))
 }
+
+func TestDeletionCancelsAConsumerWithoutRoom(t *testing.T) {
+	t.Parallel()
+	b := start(t)
+	for _, shared := range []bool{false, true} {
+		ch := b.channel(t)
+		declare(t, ch, "q", nil)
+		publish(t, ch, "", "q", texts("a", "b")...)
+		require.NoError(t, ch.Qos(1, 0, shared))
+		cancelled := ch.NotifyCancel(make(chan string, 1))
+		next(t, consume(t, ch, "q"))
+		must(ch.QueueDelete("q", false, false, false))
+		require.Eventually(t, func() bool { return len(cancelled) == 1 }, patience, patience/1000)
+	}
+}

@@ -174,7 +174,7 @@ func TestDeliveryLimits(t *testing.T) {
 	} {
 		for _, exchange := range []string{"", name} {
 			queue := name + "-" + exchange
-			run("only waiting consumers get "+queue, func(t *testing.T, s scene) {
+			run("at most waiting consumers get "+queue, func(t *testing.T, s scene) {
 				s.queue(queue+"-dead", nil, queue+"-dlx")
 				arguments["x-dead-letter-exchange"] = queue + "-dlx"
 				s.queue(queue, arguments, name)
@@ -183,7 +183,11 @@ func TestDeliveryLimits(t *testing.T) {
 				s.expect(dead, "0")
 				live := s.listen(queue, 3, nil)
 				s.send(exchange, queue, "1", "2", "3", "4")
-				s.expect(live, "1", "2", "3")
+				if name == "bounce" { // RabbitMQ rejects before it looks for a consumer
+					s.expect(dead, "1", "2", "3")
+				} else {
+					s.expect(live, "1", "2", "3")
+				}
 				s.expect(dead, "4")
 				require.NoError(t, s.QueueUnbind(queue, "", name, nil))
 			})

@@ -72,7 +72,7 @@ func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare,
 	if routing == "" && m.Type == "x-delayed-message" {
 		return refuse(preconditionFailed, "Invalid argument, 'x-delayed-type' must be an existing exchange type")
 	} else if routing == "" {
-		return refuse(commandInvalid, "unknown exchange type '%s'", m.Type)
+		return refuse(preconditionFailed, "unknown exchange type '%s'", m.Type)
 	}
 	found, err := c.exchange(ctx, m.Exchange)
 	if err != nil && !isFault(err, notFound) {
@@ -204,16 +204,18 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 		if err != nil && !isFault(err, resourceLocked) {
 			return err
 		}
-		id, failed := c.link(ctx, b.spec)
-		if failed != nil || id == 0 {
+		ids, failed := c.links(ctx, b)
+		if failed != nil || ids == nil {
 			return failed
 		}
 		if err != nil {
 			return err
 		}
-		err = c.patiently(func(ctx context.Context) error { return c.server.Commands.DeleteLink(ctx, c.actor, id) })
-		if err != nil && !isCode(err, eventstore.LinkNotFound) {
-			return err
+		for _, id := range ids {
+			err = c.patiently(func(ctx context.Context) error { return c.server.Commands.DeleteLink(ctx, c.actor, id) })
+			if err != nil && !isCode(err, eventstore.LinkNotFound) {
+				return err
+			}
 		}
 		return c.endExchange(b.source)
 	})
@@ -223,21 +225,24 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 	return ch.reply(noWait, answer)
 }
 
-// link finds the link of a binding. It returns 0 if there is none.
-func (c *connection) link(ctx context.Context, spec commands.LinkSpec) (eventstore.LinkID, error) {
-	filter := queries.LinksFilter{Source: spec.Source, Target: spec.Target, Limit: queries.MaxLimit}
+// links finds the link of a binding, and the one that an earlier release stored for it without its key.
+func (c *connection) links(ctx context.Context, b binding) (ids []eventstore.LinkID, err error) {
+	filter, earlier := queries.LinksFilter{Source: b.spec.Source, Target: b.spec.Target, Limit: queries.MaxLimit}, b.spec.Match
+	if b.source.Type == commands.Headers && !attributesOf(b.source.AMQP).Keyed {
+		earlier.Pattern = nil
+	}
 	for {
 		page, next, err := c.server.Queries.Links(ctx, filter)
 		if isCode(err, eventstore.ChannelNotFound) {
-			return 0, nil
+			return nil, nil
 		}
 		for _, l := range page {
-			if isSame(l.Match, spec.Match) {
-				return l.ID, nil
+			if isSame(l.Match, b.spec.Match) || isSame(l.Match, earlier) {
+				ids = append(ids, l.ID)
 			}
 		}
 		if err != nil || next == "" {
-			return 0, err
+			return ids, err
 		}
 		filter.Cursor = next
 	}

@@ -1,6 +1,7 @@
 package amqp
 
 import (
+	"crypto/tls"
 	"maps"
 	"net/http"
 	"slices"
@@ -34,18 +35,27 @@ func (s *Server) connected() (list []management.Connection) {
 			continue // its client has not logged in yet
 		}
 		c.mu.Lock()
-		channels := slices.Collect(maps.Values(c.channels))
+		channels, state := slices.Collect(maps.Values(c.channels)), "running"
+		if c.blocked > 0 {
+			state = "blocked"
+		}
 		c.mu.Unlock()
 		one := management.Connection{
-			Name: c.name, VHost: c.vhost, User: c.user().User, Channels: len(channels),
+			Name: c.name, VHost: c.vhost, User: c.user().User, Channels: len(channels), State: state,
+			Heartbeat: int(c.beat.Seconds()), FrameMax: c.frameMax, Since: c.since.UnixMilli(),
 			Close: func() { c.close(refuse(connectionForced, "an operator has closed the connection")) },
 		}
+		one.Host, one.Port = management.SplitAddress(c.conn.LocalAddr().String())
+		one.PeerHost, one.PeerPort = management.SplitAddress(c.conn.RemoteAddr().String())
+		_, one.TLS = c.conn.(*tls.Conn)
 		one.Properties, _ = toJSON(c.properties)
 		for _, ch := range channels {
 			ch.mu.Lock()
 			for _, k := range ch.consumers {
+				arguments, _ := toJSON(k.arguments)
 				one.Consumers = append(one.Consumers, management.Consumer{
 					Tag: k.tag, Channel: k.queue, Number: ch.id, Ack: !k.noAck, Prefetch: k.window % mostOutstanding,
+					Exclusive: k.exclusive, Arguments: arguments,
 				})
 			}
 			ch.mu.Unlock()

@@ -49,6 +49,9 @@ func reserved(name string) bool {
 // persistent is the delivery mode of messages that were not published over AMQP.
 const persistent = 2
 
+// mostExpiration is ten years in milliseconds.
+const mostExpiration = 315_360_000_000
+
 // noContentType is what other protocols show for a message without a content type.
 const noContentType = "application/octet-stream"
 
@@ -56,11 +59,12 @@ const noContentType = "application/octet-stream"
 func messageOf(p *codec.Properties, keys []string) (m commands.Message, err error) {
 	m.ContentType, m.Priority = cmp.Or(p.ContentType, noContentType), int(p.Priority)
 	if p.Expiration != "" {
-		ms, err := strconv.ParseUint(p.Expiration, 10, 40)
-		if err != nil {
-			return m, refuse(preconditionFailed, "invalid expiration '%s': it must be a number of milliseconds", p.Expiration)
+		ms, err := strconv.ParseInt(p.Expiration, 10, 64)
+		if err != nil || ms < 0 || ms > mostExpiration {
+			return m, refuse(preconditionFailed, "invalid expiration '%s': it must be a number of milliseconds up to ten years", p.Expiration)
 		}
 		m.TTL = max(time.Duration(ms)*time.Millisecond, time.Millisecond)
+		p.Expiration = strconv.FormatInt(ms, 10) // as RabbitMQ delivers it
 	}
 	var o object
 	if storable(m.ContentType) != m.ContentType {

@@ -165,6 +165,9 @@ func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
 		if err != nil {
 			return err
 		}
+		if found.Kind == commands.Stream {
+			return refuse(notImplemented, "queue.purge not supported by stream %s", c.queueAt(name))
+		}
 		purged, err := c.server.Commands.Purge(ctx, c.actor, found.Name)
 		answer.MessageCount = uint32(min(purged, math.MaxUint32))
 		return err

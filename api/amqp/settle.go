@@ -1,6 +1,7 @@
 package amqp
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -338,13 +339,18 @@ func (c *connection) hold() {
 	}
 }
 
-// taken returns what the client has taken with basic.get and not settled.
+// taken returns what the client has taken with basic.get and not settled, or only in an open transaction.
 func (ch *channel) taken(from *source) (list []settling) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	for _, d := range ch.unacked {
 		if d.from == from && len(list) < mostReceipts {
 			list = append(list, settling{delivered: d})
+		}
+	}
+	for _, s := range cmp.Or(ch.tx, &transaction{}).settled {
+		if s.from == from && len(list) < mostReceipts {
+			list = append(list, s.settling)
 		}
 	}
 	return list

@@ -14,12 +14,14 @@ import (
 
 // subscribe makes a consumer of a stream. Its acks only say that the client can take more.
 func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() error, err error) {
-	if m.NoAck || c.channel.prefetch == 0 {
-		return nil, refuse(preconditionFailed, "consumer prefetch count is not set, or no_ack is: a stream needs a prefetch count and acks")
-	}
 	start, err := startOf(m.Arguments.Get("x-stream-offset"))
-	if err != nil {
+	switch at := c.connection.queueAt(m.Queue); {
+	case err != nil:
 		return nil, err
+	case c.channel.prefetch == 0:
+		return nil, refuse(preconditionFailed, "consumer prefetch count is not set for stream %s", at)
+	case m.NoAck:
+		return nil, refuse(notImplemented, "automatic acknowledgement not supported by stream %s", at)
 	}
 	s := &streamHandle{connection: c.connection, request: eventstore.SubscribeRequest{
 		Stream: c.queue, Start: start, Window: window, Actor: c.connection.actor,

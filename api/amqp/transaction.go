@@ -13,6 +13,13 @@ import (
 	"leat/eventstore"
 )
 
+// beginTransaction takes mu, because hold reads the settlements.
+func (ch *channel) beginTransaction() {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	ch.tx = &transaction{}
+}
+
 // commit stores the publishes and acks of the transaction atomically. Its rejections follow.
 func (ch *channel) commit() error {
 	if ch.tx == nil {
@@ -30,7 +37,7 @@ func (ch *channel) commit() error {
 		return err
 	}
 	c.answer(done.published)
-	ch.tx = &transaction{}
+	ch.beginTransaction()
 	for _, s := range done.settled {
 		if !s.acksInQueue() {
 			s.from.add(s.settling)

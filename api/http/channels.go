@@ -88,7 +88,7 @@ func (s *server) declareChannel(c *call) error {
 			return err
 		}
 	}
-	if spec.AMQP != nil && rabbitmq.DeadLettersByKey(rabbitmq.ParseArguments(spec.AMQP.Arguments)) {
+	if spec.AMQP != nil && (len(spec.AMQP.PolicyArguments) > 0 || rabbitmq.DeadLettersByKey(rabbitmq.ParseArguments(spec.AMQP.Arguments))) {
 		if err := s.Access.Check(c.identity, access.Configure, ""); err != nil {
 			return err
 		}

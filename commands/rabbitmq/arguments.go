@@ -81,6 +81,7 @@ const (
 	// deadLetterRetention is how long a queue keeps the dead letters that RabbitMQ would discard.
 	deadLetterRetention = spec.Duration(7 * 24 * time.Hour)
 	maxDeliveryLimit    = 999_999
+	highPriority        = 5 // of a quorum queue, which treats all higher ones alike
 )
 
 // settings consumes the arguments of a queue. An invalid argument is recorded and counts as absent.
@@ -156,7 +157,9 @@ func (s *settings) policy(p *spec.PolicyPatch, kind string) {
 	} else if limit == nil && kind == "quorum" {
 		p.MaxDeliveries = new(21)
 	}
-	p.MaxPriority = new(0)
+	if p.MaxPriority = new(0); kind == quorum {
+		p.MaxPriority = new(highPriority)
+	}
 	if most := s.number("x-max-priority", 0, check.AMQPPriority); most != nil {
 		p.MaxPriority = new(int(*most))
 	}

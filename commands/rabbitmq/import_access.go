@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -45,12 +44,8 @@ func (c *converter) limits(limits any, about string) {
 func (c *converter) policies() {
 	for _, p := range c.Policies {
 		about, definition := label("policy", p.Name, p.VHost), ParseArguments(p.Definition)
-		if definition["overflow"] == "reject-publish-dlx" { // without the key, a full queue would drop messages
-			definition["overflow"] = "reject-publish"
-			c.note("rejects messages when a queue is full, without dead-lettering them", about)
-		}
-		for _, key := range slices.Backward(slices.Sorted(maps.Keys(definition))) { // the dead-letter exchange depends on its key
-			if rule := brokenRule(key, definition); rule != "" {
+		for key, value := range definition {
+			if rule := brokenRule(key, value); rule != "" {
 				c.note(key+" was left out: "+rule, about)
 				delete(definition, key)
 			}

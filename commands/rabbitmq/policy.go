@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"encoding/json"
 	"maps"
+	"math"
 	"slices"
+	"strconv"
 	"strings"
 
 	"leat/commands/internal/check"
@@ -40,7 +42,7 @@ func newPolicy(name string, s spec.VHostPolicy) (p policy, invalid *ArgumentErro
 		return p, &ArgumentError{"definition", "must be an object of policy keys"}
 	}
 	for _, key := range slices.Sorted(maps.Keys(p.definition)) {
-		if rule := brokenRule(key, p.definition); rule != "" {
+		if rule := brokenRule(key, p.definition[key]); rule != "" {
 			return p, &ArgumentError{"definition." + key, rule}
 		}
 	}
@@ -48,17 +50,13 @@ func newPolicy(name string, s spec.VHostPolicy) (p policy, invalid *ArgumentErro
 }
 
 // brokenRule says what is wrong with an entry of a definition, or returns "".
-func brokenRule(key string, definition map[string]any) string {
-	value := definition[key]
+func brokenRule(key string, value any) string {
 	arguments := map[string]any{"x-dead-letter-exchange": "x", "x-dead-letter-routing-key": "k"} // each may need the other
 	switch {
 	case slices.Contains(ignored, key):
 		return ""
 	case !slices.Contains(policyKeys, key):
 		return "is not supported"
-	case strings.HasPrefix(key, "max-length") && value == int64(0), key == "overflow" && value == "reject-publish-dlx",
-		key == "dead-letter-routing-key" && value == "", key == "dead-letter-exchange" && value == "" && definition["dead-letter-routing-key"] == nil:
-		return "can have this value only as a queue argument" // no channel setting expresses it
 	case key == "max-age":
 		arguments[queueTypeKey] = stream
 	case key == alternateKey:
@@ -73,11 +71,15 @@ func brokenRule(key string, definition map[string]any) string {
 
 // ParseArguments reads a JSON object, with int64 for whole numbers. It returns nil for other text.
 func ParseArguments(text json.RawMessage) (arguments map[string]any) {
-	if json.Unmarshal(text, &arguments) != nil {
+	var texts map[string]json.RawMessage
+	if json.Unmarshal(text, &arguments) != nil || json.Unmarshal(text, &texts) != nil {
 		return nil
 	}
 	for name, value := range arguments {
-		if n, ok := value.(float64); ok && n == float64(int64(n)) {
+		n, isNumber := value.(float64)
+		if exact, err := strconv.ParseInt(string(texts[name]), 10, 64); err == nil {
+			arguments[name] = exact
+		} else if isNumber && n == math.Trunc(n) && math.Abs(n) < 1<<63 {
 			arguments[name] = int64(n)
 		}
 	}
@@ -114,4 +116,25 @@ func (p policy) merge(arguments map[string]any, kind string) map[string]any {
 		}
 	}
 	return merged
+}
+
+// policyArguments returns the merged arguments that differ from the declared ones in a way that no setting expresses.
+func policyArguments(declared, merged map[string]any) json.RawMessage {
+	special := map[string]any{
+		"x-max-length": int64(0), "x-max-length-bytes": int64(0), "x-overflow": "reject-publish-dlx", "x-dead-letter-routing-key": "",
+	}
+	if DeadLettersByKey(merged) {
+		special["x-dead-letter-exchange"] = ""
+	}
+	changed := map[string]any{}
+	for name, value := range special {
+		if (declared[name] == value) != (merged[name] == value) {
+			changed[name] = merged[name]
+		}
+	}
+	if len(changed) == 0 {
+		return nil
+	}
+	text, _ := json.Marshal(changed) // the values were read from JSON
+	return text
 }

@@ -21,6 +21,8 @@ type AMQPSpec struct {
 	Internal   bool            `json:"internal,omitempty"`
 	Arguments  json.RawMessage `json:"arguments,omitempty" doc:"a JSON object, such as {\"x-queue-type\": \"quorum\"}"`
 	Fallback   string          `json:"fallback,omitempty" doc:"channel of the dead-letter or alternate exchange; it is connected when an AMQP client declares it"`
+	// PolicyArguments are computed from the policies of the virtual host.
+	PolicyArguments json.RawMessage `json:"policyArguments,omitempty" doc:"arguments that a RabbitMQ policy replaces with values that no setting expresses, such as a length of 0"`
 }
 
 // LinkSpec declares a link. Missing fields have their defaults.
@@ -37,7 +39,7 @@ type LinkSpec struct {
 // unmatched goes with all types.
 type Match struct {
 	Type    string          `json:"type,omitempty" enum:"all,exact,topic,headers,unmatched" doc:"unmatched: messages that match no other link of the source; default: the type that the exchange fixes; all for links of queues and streams"`
-	Pattern *string         `json:"pattern,omitempty" maxLength:"255" doc:"exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words; all: the key of an AMQP fanout binding, which routing ignores"`
+	Pattern *string         `json:"pattern,omitempty" maxLength:"255" doc:"exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words; all, headers: the key of an AMQP binding, which routing ignores"`
 	Headers json.RawMessage `json:"headers,omitempty" doc:"headers: a JSON object of names and values. Values are compared with their types, and null stands for any value"`
 	Mode    string          `json:"mode,omitempty" enum:"all,any" doc:"headers: whether a message needs all of the headers, the default, or any one"`
 }

@@ -172,6 +172,9 @@ func (c *changing) channel(ctx context.Context, action string, change *spec.Chan
 	if _, _, err := c.DeclareChannel(ctx, c.actor, catalog.ChannelSpec{Name: name, Kind: s.Kind, Mode: s.Mode, Type: s.Type}); err != nil {
 		return err
 	}
+	if err := c.policyArguments(ctx, name); err != nil {
+		return err
+	}
 	if err := c.dropping(ctx, change, catalog.AlterChannel{Name: name, Patch: policy.PatchOf(c.now.complete(s).Policy)}); err != nil {
 		return err
 	}

@@ -23,22 +23,36 @@ func ChannelSpec(name string, s spec.ChannelSpec) (c catalog.ChannelSpec, err er
 	if s.AMQP == nil {
 		return c, nil
 	}
+	a, err := checkAMQP(name, s)
+	if err != nil {
+		return c, err
+	}
+	c.AMQP, err = json.Marshal(struct {
+		spec.AMQPSpec
+		Keyed bool `json:"keyed,omitempty"` // see rabbitmq.Keyed
+	}{a, a.VHost != "" && s.Type == catalog.Headers})
+	return c, err
+}
+
+// checkAMQP returns the attributes of a channel with their defaults.
+func checkAMQP(name string, s spec.ChannelSpec) (spec.AMQPSpec, error) {
 	a := *s.AMQP
-	a.Durable, a.Arguments = cmp.Or(a.Durable, new(true)), notNull(a.Arguments)
+	a.Durable, a.Arguments, a.PolicyArguments = cmp.Or(a.Durable, new(true)), notNull(a.Arguments), notNull(a.PolicyArguments)
 	switch err := check.Headers(a.Arguments); {
 	case err != nil:
-		return c, invalid("amqp.arguments", "%v", err)
+		return a, invalid("amqp.arguments", "%v", err)
 	case len(a.Arguments) > check.MaxHeaders:
-		return c, invalid("amqp.arguments", "are more than %d bytes", check.MaxHeaders)
+		return a, invalid("amqp.arguments", "are more than %d bytes", check.MaxHeaders)
+	case len(a.PolicyArguments) > check.MaxLabel || check.Headers(a.PolicyArguments) != nil:
+		return a, invalid("amqp.policyArguments", "must be an object of at most %d bytes", check.MaxLabel)
 	case a.VHost != "" && (!eventstore.IsName(a.VHost) || !strings.HasPrefix(name, rabbitmq.Prefix(a.VHost))):
-		return c, invalid("amqp.vhost", "must be / or a part of the channel's name up to a dot")
+		return a, invalid("amqp.vhost", "must be / or a part of the channel's name up to a dot")
 	case a.Fallback != "" && !eventstore.IsName(a.Fallback):
-		return c, invalid("amqp.fallback", eventstore.NameRule)
+		return a, invalid("amqp.fallback", eventstore.NameRule)
 	case a.Fallback != "" && s.Kind == catalog.Stream:
-		return c, invalid("amqp.fallback", "is for queues and exchanges only")
+		return a, invalid("amqp.fallback", "is for queues and exchanges only")
 	}
-	c.AMQP, err = json.Marshal(a)
-	return c, err
+	return a, nil
 }
 
 // ScheduleSpec converts the JSON form of a schedule.

@@ -61,7 +61,7 @@ func (d declared) items(c spec.Configuration) map[item]spec.Settings {
 		if known[s] == nil {
 			whole := d.complete(s)
 			if vhostOf(s) != "" {
-				whole.AMQP = &spec.AMQPSpec{VHost: s.AMQP.VHost, Fallback: s.AMQP.Fallback}
+				whole.AMQP = &spec.AMQPSpec{VHost: s.AMQP.VHost, Fallback: s.AMQP.Fallback, PolicyArguments: s.AMQP.PolicyArguments}
 			}
 			known[s] = spec.SettingsOf(whole)
 		}

@@ -1,8 +1,10 @@
 package configure
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"maps"
 	"slices"
 
@@ -95,6 +97,10 @@ func (g governor) move(name string, s spec.ChannelSpec, from, to rabbitmq.VHost)
 	}
 	defaults := g.complete(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy
 	s.Policy = is.Settings.Or(defaults).Without(was.Settings.Or(defaults)).Or(s.Policy)
+	if !bytes.Equal(was.PolicyArguments, is.PolicyArguments) {
+		s.AMQP = new(*s.AMQP)
+		s.AMQP.PolicyArguments = is.PolicyArguments
+	}
 	if was.Fallback == is.Fallback {
 		return s
 	}
@@ -158,9 +164,29 @@ func (c *changing) attributes(ctx context.Context, name string) error {
 	if !exists || vhostOf(s) == "" || vhostOf(s) == vhostOf(live) && s.AMQP.Fallback == live.AMQP.Fallback {
 		return nil
 	}
-	channel, err := ChannelSpec(name, s)
+	return c.alterAMQP(ctx, name, s)
+}
+
+// policyArguments changes them before the settings, because they decide what a new limit drops.
+func (c *changing) policyArguments(ctx context.Context, name string) error {
+	s, live := c.to.Channels[name], c.now.Channels[name]
+	if vhostOf(s) == "" || vhostOf(s) != vhostOf(live) ||
+		maps.Equal(spec.SettingsOf(s.AMQP.PolicyArguments), spec.SettingsOf(live.AMQP.PolicyArguments)) {
+		return nil
+	}
+	live.AMQP = new(*live.AMQP)
+	live.AMQP.PolicyArguments = s.AMQP.PolicyArguments
+	return c.alterAMQP(ctx, name, live)
+}
+
+func (c *changing) alterAMQP(ctx context.Context, name string, s spec.ChannelSpec) error {
+	a, err := checkAMQP(name, s)
+	if err != nil {
+		return err
+	}
+	attributes, err := json.Marshal(a)
 	if err == nil {
-		_, err = c.Change(ctx, c.actor, catalog.AlterAMQP(name, channel.AMQP))
+		_, err = c.Change(ctx, c.actor, catalog.AlterAMQP(name, attributes))
 	}
 	return err
 }

@@ -67,7 +67,7 @@ channels:
   orders:
     policy:
       maxDeliveries: 21
-      maxPriority: 0
+      maxPriority: 5
       deadLetterRetention: 168h0m0s
     amqp:
       vhost: /

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strconv"
 
 	"leat/api/access"
 	"leat/commands"
@@ -13,22 +14,45 @@ import (
 
 // Connection is an open AMQP connection.
 type Connection struct {
-	Name       string     `json:"name"`
-	VHost      string     `json:"vhost"`
-	User       string     `json:"user"`
-	Channels   int        `json:"channels"`
-	Properties any        `json:"client_properties"`
-	Consumers  []Consumer `json:"-"`
-	Close      func()     `json:"-"`
+	Name       string `json:"name"`
+	VHost      string `json:"vhost"`
+	User       string `json:"user"`
+	Channels   int    `json:"channels"`
+	Properties any    `json:"client_properties"`
+	Endpoints
+	TLS       bool       `json:"ssl"`
+	State     string     `json:"state"`   // running or blocked
+	Heartbeat int        `json:"timeout"` // seconds
+	FrameMax  int        `json:"frame_max"`
+	Since     int64      `json:"connected_at"` // Unix milliseconds
+	Consumers []Consumer `json:"-"`
+	Close     func()     `json:"-"`
+}
+
+// Endpoints are the addresses of a Connection.
+type Endpoints struct {
+	Host     string `json:"host"`
+	Port     int    `json:"port"`
+	PeerHost string `json:"peer_host"`
+	PeerPort int    `json:"peer_port"`
+}
+
+// SplitAddress returns the host and the port of a TCP address, or zero values.
+func SplitAddress(address string) (host string, port int) {
+	host, digits, _ := net.SplitHostPort(address)
+	port, _ = strconv.Atoi(digits)
+	return host, port
 }
 
 // Consumer is a consumer of a Connection.
 type Consumer struct {
-	Tag      string `json:"consumer_tag"`
-	Ack      bool   `json:"ack_required"`
-	Prefetch int    `json:"prefetch_count"`
-	Channel  string `json:"-"` // of its queue
-	Number   uint16 `json:"-"` // of its AMQP channel
+	Tag       string `json:"consumer_tag"`
+	Ack       bool   `json:"ack_required"`
+	Prefetch  int    `json:"prefetch_count"`
+	Exclusive bool   `json:"exclusive"`
+	Arguments any    `json:"arguments"`
+	Channel   string `json:"-"` // of its queue
+	Number    uint16 `json:"-"` // of its AMQP channel
 }
 
 // visibleConnections returns the user's own connections, or all with the right read on all channels.
@@ -37,7 +61,13 @@ func (c *call) visibleConnections() []Connection {
 	return slices.DeleteFunc(c.Connections(), func(k Connection) bool { return !c.selects(k.VHost) || !all && k.User != c.identity.User })
 }
 
-func (c *call) connections() (any, error) { return c.list(objects(c.visibleConnections()), "name") }
+func (c *call) connections() (any, error) {
+	var items []object
+	for _, k := range c.visibleConnections() {
+		items = append(items, with(k, object{"node": c.Node, "type": "network", "protocol": "AMQP 0-9-1"}))
+	}
+	return c.list(items, "name")
+}
 
 func (c *call) closeConnection() (any, error) {
 	for _, k := range c.Connections() {
@@ -49,22 +79,26 @@ func (c *call) closeConnection() (any, error) {
 	return nil, missing(c.name)
 }
 
-func (c *call) consumers() (any, error) {
-	var items []object
+func (c *call) consumers() (any, error) { return c.list(c.consumersOf(""), "consumer_tag") }
+
+// consumersOf describes the consumers of a channel, or all for "".
+func (c *call) consumersOf(channel string) []object {
+	items := []object{}
 	for _, k := range c.Connections() {
 		for _, one := range k.Consumers {
-			if !c.selects(k.VHost) || !c.sees(k.VHost, one.Channel) {
+			if !c.selects(k.VHost) || !c.sees(k.VHost, one.Channel) || channel != "" && channel != one.Channel {
 				continue
 			}
 			items = append(items, with(one, object{
 				"queue": object{"name": rabbitmq.AddressOf(k.VHost, one.Channel, false).Name, "vhost": k.VHost},
 				"channel_details": object{
 					"name": fmt.Sprintf("%s (%d)", k.Name, one.Number), "number": one.Number, "connection_name": k.Name, "user": k.User, "node": c.Node,
+					"peer_host": k.PeerHost, "peer_port": k.PeerPort,
 				},
 			}))
 		}
 	}
-	return c.list(items, "consumer_tag")
+	return items
 }
 
 func (c *call) overview() (any, error) {
@@ -83,11 +117,31 @@ func (c *call) overview() (any, error) {
 	}
 	return object{
 		"product_name": "Leat", "product_version": c.Version, "rabbitmq_version": c.Compatible, "management_version": c.Compatible,
-		"cluster_name": "leat", "node": c.Node, "rates_mode": "basic", "message_stats": sum.rates(), "queue_totals": sum.into(object{}),
+		"exchange_types": exchangeTypes(), "listeners": c.listeners(),
+		"cluster_name": clusterName, "node": c.Node, "rates_mode": "basic", "message_stats": sum.rates(), "queue_totals": sum.into(object{}),
 		"object_totals": object{
 			"queues": len(queues), "exchanges": len(allExchanges(d)), "consumers": sum.consumers, "connections": len(connections), "channels": channels,
 		},
 	}, err
+}
+
+const clusterName = "leat"
+
+func (*call) cluster() (any, error) { return object{"name": clusterName}, nil }
+
+func exchangeTypes() (types []object) {
+	for _, name := range []string{commands.Direct, commands.Fanout, commands.Headers, commands.Topic, "x-delayed-message"} {
+		types = append(types, object{"name": name, "description": name + " exchange", "enabled": true})
+	}
+	return types
+}
+
+func (c *call) listeners() []object {
+	host, port := SplitAddress(c.Listener())
+	if port == 0 {
+		return []object{}
+	}
+	return []object{{"node": c.Node, "protocol": "amqp", "ip_address": host, "port": port}}
 }
 
 func (c *call) whoami() (any, error) {
@@ -100,14 +154,15 @@ func (c *call) whoami() (any, error) {
 
 // health responds with the readiness of the broker, or with the state of its listener.
 func (c *call) health() (any, error) {
-	reason := ""
-	switch _, port, _ := net.SplitHostPort(c.Listener()); c.path("check") {
+	reason, passed := "", object{"status": "ok"}
+	switch _, port := SplitAddress(c.Listener()); c.path("check") {
+	case "node-is-quorum-critical", "node-is-mirror-sync-critical": // no queue depends on one broker
 	case "port-listener":
-		if port == "" || port != c.name {
+		if passed["port"] = port; port == 0 || strconv.Itoa(port) != c.name {
 			reason = "no AMQP listener on this port"
 		}
 	case "protocol-listener":
-		if port == "" || !slices.Contains([]string{"amqp", "amqp091", "amqp0-9-1"}, c.name) {
+		if passed["protocol"] = c.name; port == 0 || !slices.Contains([]string{"amqp", "amqp091", "amqp0-9-1"}, c.name) {
 			reason = "no listener for this protocol"
 		}
 	case "", "alarms", "local-alarms", "virtual-hosts", "is-in-service", "ready-to-serve-clients":
@@ -126,5 +181,5 @@ func (c *call) health() (any, error) {
 		c.status = http.StatusServiceUnavailable
 		return object{"status": "failed", "reason": reason}, nil
 	}
-	return object{"status": "ok"}, nil
+	return passed, nil
 }

@@ -56,6 +56,7 @@ type route struct {
 
 var routes = []route{
 	{"GET", "overview", access.SignedIn, (*call).overview},
+	{"GET", "cluster-name", access.SignedIn, (*call).cluster},
 	{"GET", "whoami", access.SignedIn, (*call).whoami},
 	{"GET", "health/checks/{check} health/checks/{check}/{name} healthchecks/node aliveness-test/{vhost}", access.SignedIn, (*call).health},
 	{"GET", "connections connections/{name} vhosts/{vhost}/connections", access.SignedIn, (*call).connections},
@@ -150,8 +151,11 @@ func (c *call) failure(err error) object {
 	}
 	c.w.Header().Set("Content-Type", api.ContentProblem)
 	name := string(problem.Code)
-	if c.status == http.StatusNotFound {
+	switch c.status {
+	case http.StatusNotFound:
 		name = "Object Not Found"
+	case http.StatusUnauthorized: // some tools send their password only after a challenge
+		c.w.Header().Set("WWW-Authenticate", `Basic realm="Leat"`)
 	}
 	return with(problem, object{"error": name, "reason": problem.Detail})
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"maps"
 	"time"
 
 	"leat/commands"
@@ -34,9 +35,11 @@ func (n *counts) rates() object {
 
 type queue struct {
 	rabbitmq.Resource
-	counts    counts
-	Exclusive bool   `json:"exclusive"`
-	Policy    string `json:"policy,omitempty"`
+	counts     counts
+	channel    string
+	Exclusive  bool           `json:"exclusive"`
+	Policy     string         `json:"policy,omitempty"`
+	Definition map[string]any `json:"effective_policy_definition"`
 }
 
 func (c *call) queues() (any, error) {
@@ -46,9 +49,11 @@ func (c *call) queues() (any, error) {
 	}
 	var items []object
 	for _, q := range list {
-		items = append(items, with(q, q.counts.into(object{
-			"node": c.Node, "state": "running", "consumers": q.counts.consumers, "message_stats": q.counts.rates(),
-		})))
+		item := q.counts.into(object{"node": c.Node, "state": "running", "consumers": q.counts.consumers, "message_stats": q.counts.rates()})
+		if c.name != "" {
+			item["consumer_details"] = c.consumersOf(q.channel)
+		}
+		items = append(items, with(q, item))
 	}
 	return c.list(items, "name")
 }
@@ -73,7 +78,9 @@ func (c *call) readQueues(name string) (list []queue, err error) {
 		}
 		s := spec.ChannelSpec{Kind: ch.Kind, AMQP: &a.AMQPSpec}
 		q := queue{Resource: rabbitmq.ResourceOf(cmp.Or(c.vhost, vhost), ch.Name, s), counts: rates[ch.Name], Exclusive: a.Exclusive}
-		q.Policy = c.Access.VHost(a.VHost).Translate(rabbitmq.DeclarationOf(vhost, ch.Name, s)).Policy
+		governed := c.Access.VHost(a.VHost).Translate(rabbitmq.DeclarationOf(vhost, ch.Name, s))
+		q.channel, q.Policy, q.Definition = ch.Name, governed.Policy, map[string]any{}
+		maps.Copy(q.Definition, governed.Definition)
 		q.counts.add(counts{ready: ch.Ready + int64(ch.Stream.End-ch.Stream.First), unacked: ch.InFlight, consumers: *cmp.Or(ch.Consumers, new(int64))})
 		list = append(list, q)
 	}

@@ -14,6 +14,8 @@ class AMQPSpec(TypedDict):
     fallback: NotRequired[str]
     """channel of the dead-letter or alternate exchange; it is connected when an AMQP client declares it"""
     internal: NotRequired[bool]
+    policyArguments: NotRequired[Any]
+    """arguments that a RabbitMQ policy replaces with values that no setting expresses, such as a length of 0"""
     vhost: NotRequired[str]
     """the only virtual host in which AMQP clients find the channel; default: each one whose prefix its name has"""
 
@@ -860,7 +862,7 @@ class Match(TypedDict):
     mode: NotRequired[Literal["all", "any"]]
     """headers: whether a message needs all of the headers, the default, or any one"""
     pattern: NotRequired[str]
-    """exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words; all: the key of an AMQP fanout binding, which routing ignores"""
+    """exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words; all, headers: the key of an AMQP binding, which routing ignores"""
     type: NotRequired[Literal["all", "exact", "topic", "headers", "unmatched"]]
     """unmatched: messages that match no other link of the source; default: the type that the exchange fixes; all for links of queues and streams"""
 

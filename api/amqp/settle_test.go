@@ -1,0 +1,15 @@
+package amqp //nolint:testpackage // a lease lasts too long to wait for its end
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestUncommittedAcksKeepTheirLeases(t *testing.T) {
+	t.Parallel()
+	ch, from := newChannel(nil, 1), &source{}
+	ch.beginTransaction()
+	require.NoError(t, ch.settle(ch.hand(delivered{from: from}, false), false, acked))
+	require.Len(t, ch.taken(from), 1)
+}
