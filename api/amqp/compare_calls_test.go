@@ -17,6 +17,9 @@ func (ch *channel) do(c call) (reply string, err error) {
 		_, err = ch.QueueDeclarePassive(c.Queue, false, false, false, false, nil)
 	case "queue.delete":
 		count, err = ch.QueueDelete(c.Queue, c.is("ifUnused"), c.is("ifEmpty"), false)
+		if c.Queue == streamQueue { // see look
+			count = 0
+		}
 	case "queue.purge":
 		count, err = ch.QueuePurge(c.Queue, false)
 	case "queue.bind":
@@ -43,7 +46,9 @@ func (ch *channel) do(c call) (reply string, err error) {
 		err = ch.Cancel("consumer", false)
 		ch.turnTo("")
 	case "basic.qos":
-		err = ch.Qos(c.Count, 0, c.is("global"))
+		if err = ch.Qos(c.Count, 0, c.is("global")); !c.is("global") {
+			ch.prefetch = c.Count
+		}
 	case "basic.recover":
 		last := ch.lastTag()
 		err = ch.Recover(true) //nolint:staticcheck // old clients call it
@@ -70,8 +75,10 @@ func (ch *channel) check(exchange string) error {
 
 func (ch *channel) publish(c call) (string, error) {
 	confirmation, err := ch.PublishWithDeferredConfirm(c.Exchange, c.Key, c.is("mandatory"), false, rabbit.Publishing{
-		Body: []byte(c.Body), Headers: table(c.Headers), Priority: c.Priority, Expiration: c.Expires,
+		Body: []byte(expand(c.Body)), Headers: table(c.Headers), Priority: c.Priority, Expiration: c.Expires,
 		DeliveryMode: c.Mode, ContentType: c.Text, CorrelationId: c.Text,
+		ContentEncoding: expand(c.Properties["encoding"]), ReplyTo: expand(c.Properties["replyTo"]), MessageId: expand(c.Properties["id"]),
+		Type: expand(c.Properties["type"]), AppId: expand(c.Properties["app"]), UserId: c.Properties["user"], Timestamp: timeOf(c.Properties["time"]),
 	})
 	if err != nil {
 		return "", err
@@ -91,7 +98,7 @@ func (ch *channel) get(c call) (string, error) {
 	if err != nil || !ok {
 		return "empty", err
 	}
-	return fmt.Sprintf("%s, %d more", ch.got(message, c.is("noAck")), message.MessageCount), nil
+	return fmt.Sprintf("%s, %d more", ch.got(message, c), message.MessageCount), nil
 }
 
 func (ch *channel) consume(c call) error {
@@ -102,17 +109,20 @@ func (ch *channel) consume(c call) error {
 	ch.turnTo(c.Queue)
 	go func() {
 		for message := range messages {
-			ch.see("%s", ch.got(message, c.is("noAck")))
+			ch.see("%s", ch.got(message, c))
 		}
 	}()
 	return nil
 }
 
-func (ch *channel) got(m rabbit.Delivery, noAck bool) string {
+func (ch *channel) got(m rabbit.Delivery, c call) string {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	if !noAck {
-		ch.unacked = append(ch.unacked, m.DeliveryTag)
+	if !c.is("noAck") {
+		ch.unacked, ch.from[m.DeliveryTag] = append(ch.unacked, m.DeliveryTag), c.Queue
+	}
+	if c.Queue == streamQueue { // RabbitMQ converts these messages to AMQP 1.0 and back, which changes properties
+		return fmt.Sprintf("message %d: %s to %q with %q at %v", m.DeliveryTag, values(string(m.Body)), m.Exchange, m.RoutingKey, m.Headers["x-stream-offset"])
 	}
 	again := ""
 	if m.Redelivered {
@@ -124,7 +134,11 @@ func (ch *channel) got(m rabbit.Delivery, noAck bool) string {
 	if m.Expiration != "" {
 		again += " for " + m.Expiration + " ms"
 	}
-	return fmt.Sprintf("message %d%s: %q to %q with %q, priority %d, %s", m.DeliveryTag, again, m.Body, m.Exchange, m.RoutingKey, m.Priority, values(m.Headers))
+	if m.ContentEncoding+m.ReplyTo+m.MessageId+m.Type+m.AppId+m.UserId != "" || !m.Timestamp.IsZero() {
+		again += " " + values([]any{m.ContentEncoding, m.ReplyTo, m.MessageId, m.Type, m.AppId, m.UserId, m.Timestamp})
+	}
+	return fmt.Sprintf("message %d%s: %s to %q with %q, priority %d, %s",
+		m.DeliveryTag, again, values(string(m.Body)), m.Exchange, m.RoutingKey, m.Priority, values(m.Headers))
 }
 
 func (ch *channel) settle(c call) (err error) {
@@ -171,22 +185,4 @@ func (ch *channel) forget(which func(tag uint64) bool) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	ch.unacked = slices.DeleteFunc(ch.unacked, which)
-}
-
-// table gives all numbers the same type, which they would lose in JSON.
-func table(from rabbit.Table) rabbit.Table {
-	if from == nil {
-		return nil
-	}
-	to := rabbit.Table{}
-	for key, value := range from {
-		switch number := value.(type) {
-		case int:
-			value = int64(number)
-		case float64:
-			value = int64(number)
-		}
-		to[key] = value
-	}
-	return to
 }

@@ -1,8 +1,13 @@
 package amqp_test
 
 import (
+	"bytes"
+	"encoding/json"
 	"fmt"
+	"io"
 	"maps"
+	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -13,60 +18,114 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The names that calls use. connect removes what has them.
-var (
-	queues    = []string{"plain", "dead", "keyed", "urgent", "short", "full", "brief", "mine", "while", "single", "zero", "bounce", "blank"}
-	exchanges = []string{"direct", "fanout", "topic", "headers", "spare"}
-)
-
-// A player makes calls on four channels of two connections. After an error it opens again what the broker closed.
-type player struct {
-	t           testing.TB
-	url         string
-	connections [2]*rabbit.Connection
-	channels    [4]*channel
-	monitor     *rabbit.Channel   // of the first connection
-	state       map[string]string // of the queues that exist, before the last call
-	latest      map[string]string // after it
+// A site is two virtual hosts of a broker.
+type site struct {
+	amqp, http string // URLs
+	vhosts     [2]string
 }
+
+// A player makes calls on three connections with two channels each. The last connection is in the second virtual host.
+// After an error it opens again what the broker closed.
+type player struct {
+	site
+	t           testing.TB
+	connections [3]*rabbit.Connection
+	channels    [6]*channel
+	monitors    [2]*rabbit.Channel // by virtual host
+	state       map[place]string   // of the queues that exist, before the last call
+	latest      map[place]string   // after it
+	quorum      map[place]bool
+}
+
+// A place is a queue in one of the virtual hosts.
+type place struct {
+	vhost int
+	queue string
+}
+
+func (p place) String() string { return p.queue + []string{"", " of the second vhost"}[p.vhost] }
+
+func vhostOf(channel int) int { return channel / 4 }
 
 // transactional is the channel with transactions. The others have confirms.
 const transactional = 3
 
 type channel struct {
 	*rabbit.Channel
-	closed  chan *rabbit.Error
-	unacked []uint64 // delivery tags
-	undo    []uint64 // those that were settled since the last transaction
-	open    bool     // the transaction has messages
+	closed   chan *rabbit.Error
+	unacked  []uint64 // delivery tags
+	undo     []uint64 // those that were settled since the last transaction
+	open     bool     // the transaction has messages
+	prefetch int      // of the next consumer
 
 	mu    sync.Mutex
-	queue string   // that the channel consumes
-	seen  []string // since the last call
+	queue string            // that the channel consumes
+	from  map[uint64]string // queues by delivery tag
+	seen  []string          // since the last call
 	shown int
 }
 
-func connect(t testing.TB, url string) *player {
+// connect removes everything that calls may have left.
+func connect(t testing.TB, s site) *player {
 	t.Helper()
-	c := &player{t: t, url: url, state: map[string]string{}}
+	c := &player{t: t, site: s, state: map[place]string{}, quorum: map[place]bool{}}
 	for i := range c.channels {
 		c.channels[i] = &channel{}
 	}
-	c.open(0)
-	c.open(1)
-	for _, name := range queues {
-		require.Eventually(t, func() bool { // exclusive queues end a moment after their connection
-			_, err := c.channels[0].QueueDelete(name, false, false, false)
-			if err != nil {
-				c.openChannel(0)
-			}
-			return err == nil
-		}, patience, 10*time.Millisecond, name)
+	for vhost := range s.vhosts {
+		require.Equal(t, "ok", c.manage(vhost, call{Do: "vhost.put", Type: "classic"}))
+		for _, name := range policies {
+			c.manage(vhost, call{Do: "policy.delete", Policy: name})
+		}
 	}
-	for _, name := range exchanges {
-		require.NoError(t, c.channels[0].ExchangeDelete(name, false, false))
+	for i := range c.connections {
+		c.open(i)
+	}
+	for _, i := range []int{0, 4} {
+		for _, name := range queues {
+			require.Eventually(t, func() bool { // exclusive queues end a moment after their connection
+				_, err := c.channels[i].QueueDelete(name, false, false, false)
+				if err != nil {
+					c.openChannel(i)
+				}
+				return err == nil
+			}, patience, time.Millisecond, name)
+		}
+		for _, name := range exchanges {
+			if !strings.HasPrefix(name, "amq.") {
+				require.NoError(t, c.channels[i].ExchangeDelete(name, false, false))
+			}
+		}
 	}
 	return c
+}
+
+// manage makes a call to the management API.
+func (c *player) manage(vhost int, call call) string {
+	method, path := http.MethodPut, "/api/policies/"+url.PathEscape(c.vhosts[vhost])+"/"+call.Policy
+	body := rabbit.Table{"pattern": call.Key, "apply-to": call.Type, "priority": call.Count, "definition": table(call.Arguments)}
+	switch call.Do {
+	case "vhost.put":
+		path, body = "/api/vhosts/"+url.PathEscape(c.vhosts[vhost]), rabbit.Table{"default_queue_type": call.Type}
+	case "policy.delete":
+		method = http.MethodDelete
+	}
+	text, err := json.Marshal(body)
+	require.NoError(c.t, err)
+	request, err := http.NewRequestWithContext(c.t.Context(), method, c.http+path+"?force=true", bytes.NewReader(text))
+	require.NoError(c.t, err)
+	request.SetBasicAuth("guest", "guest")
+	request.Header.Set("Content-Type", "application/json")
+	response, err := http.DefaultClient.Do(request)
+	require.NoError(c.t, err)
+	defer response.Body.Close()
+	text, err = io.ReadAll(response.Body)
+	require.NoError(c.t, err)
+	require.Less(c.t, response.StatusCode, http.StatusInternalServerError, "%s", text)
+	if response.StatusCode < http.StatusMultipleChoices {
+		return "ok"
+	}
+	return "refused: " + strings.TrimSpace(string(text))
 }
 
 func (c *player) close() {
@@ -78,18 +137,18 @@ func (c *player) close() {
 // open makes a connection and its channels.
 func (c *player) open(connection int) {
 	var err error
-	c.connections[connection], err = rabbit.Dial(c.url)
+	c.connections[connection], err = rabbit.DialConfig(c.amqp, rabbit.Config{Vhost: c.vhosts[vhostOf(2*connection)], Heartbeat: time.Minute})
 	require.NoError(c.t, err)
 	c.openChannel(2 * connection)
 	c.openChannel(2*connection + 1)
-	if connection == 0 {
-		c.openMonitor()
+	if connection != 1 {
+		c.openMonitor(vhostOf(2 * connection))
 	}
 }
 
-func (c *player) openMonitor() {
+func (c *player) openMonitor(vhost int) {
 	var err error
-	c.monitor, err = c.connections[0].Channel()
+	c.monitors[vhost], err = c.connections[2*vhost].Channel()
 	require.NoError(c.t, err)
 }
 
@@ -102,12 +161,15 @@ func (c *player) openChannel(i int) {
 		require.NoError(c.t, opened.Confirm(false))
 	}
 	ch := c.channels[i]
+	ch.mu.Lock()
+	ch.from, ch.prefetch = map[uint64]string{}, 0
 	ch.Channel, ch.closed, ch.unacked, ch.undo, ch.open = opened, opened.NotifyClose(make(chan *rabbit.Error, 1)), nil, nil, false
+	ch.mu.Unlock()
 	ch.turnTo("")
 	returned, cancelled := opened.NotifyReturn(make(chan rabbit.Return)), opened.NotifyCancel(make(chan string))
 	go func() {
 		for r := range returned {
-			ch.see("returned %d %q to %q with %q", r.ReplyCode, r.Body, r.Exchange, r.RoutingKey)
+			ch.see("returned %d %s to %q with %q", r.ReplyCode, values(string(r.Body)), r.Exchange, r.RoutingKey)
 		}
 	}()
 	go func() {
@@ -138,10 +200,14 @@ func (ch *channel) see(format string, arguments ...any) {
 
 // do makes a call and returns the reply.
 func (c *player) do(call call) string {
+	if strings.HasPrefix(call.Do, "policy.") || call.Do == "vhost.put" {
+		return c.manage(vhostOf(call.Channel), call)
+	}
 	ch := c.channels[call.Channel]
 	reply, err := ch.do(call)
 	if err == nil && call.Do == "queue.declare" {
-		c.state[call.Queue] += "" // so that sees looks at it
+		c.state[call.place()] += "" // so that sees looks at it
+		c.quorum[call.place()] = call.is(quorum)
 	}
 	if call.Do == "connection.close" {
 		_ = c.connections[call.Channel/2].Close()
@@ -158,7 +224,7 @@ func (c *player) do(call call) string {
 			if closed != nil {
 				reply += fmt.Sprintf(" %d: %s", closed.Code, closed.Reason)
 			}
-		case <-time.After(5 * time.Second):
+		case <-time.After(patience):
 			return "error " + err.Error()
 		}
 	}
@@ -179,13 +245,9 @@ func (c *player) probe(connection int) error {
 	return err
 }
 
-// sees returns the reply, what each channel got, and if it looks at the queues, how they have changed.
-func (c *player) sees(reply string, look bool) answer {
-	seen := answer{reply}
-	state := c.state
-	if look {
-		state = c.look()
-	}
+// sees returns the reply, what each channel got, and how some of the queues have changed.
+func (c *player) sees(reply string, some func(place) bool) answer {
+	seen, state := answer{reply}, c.look(some)
 	c.latest = state
 	for i, ch := range c.channels {
 		ch.mu.Lock()
@@ -195,7 +257,7 @@ func (c *player) sees(reply string, look bool) answer {
 		ch.shown = len(ch.seen)
 		ch.mu.Unlock()
 	}
-	for _, name := range slices.Sorted(maps.Keys(state)) {
+	for _, name := range slices.SortedFunc(maps.Keys(state), func(a, b place) int { return strings.Compare(a.String(), b.String()) }) {
 		if state[name] != c.state[name] {
 			seen = append(seen, fmt.Sprintf("queue %s: %s", name, state[name]))
 		}
@@ -211,56 +273,32 @@ func (c *player) forget() {
 		ch.mu.Unlock()
 	}
 	c.state = c.latest
-	maps.DeleteFunc(c.state, func(_, state string) bool { return state == gone })
+	maps.DeleteFunc(c.state, func(_ place, state string) bool { return state == gone })
 }
 
 const gone = "does not exist"
 
-func (c *player) look() map[string]string {
-	state := map[string]string{}
+func (c *player) look(some func(place) bool) map[place]string {
+	state := maps.Clone(c.state)
 	for name := range c.state {
-		queue, err := c.monitor.QueueDeclarePassive(name, false, false, false, false, nil)
+		if !some(name) {
+			continue
+		}
+		queue, err := c.monitors[name.vhost].QueueDeclarePassive(name.queue, false, false, false, false, nil)
 		state[name] = fmt.Sprintf("%d messages, %d consumers", queue.Messages, queue.Consumers)
+		if c.quorum[name] && c.holds(name) { // RabbitMQ counts whoever has a message as a consumer
+			state[name] = fmt.Sprintf("%d messages", queue.Messages)
+		}
+		if name.queue == streamQueue { // RabbitMQ's figures are delayed statistics
+			state[name] = "exists"
+		}
 		if err != nil {
 			state[name] = code(err)
 			if state[name] == "404" {
 				state[name] = gone
 			}
-			c.openMonitor()
+			c.openMonitor(name.vhost)
 		}
 	}
 	return state
-}
-
-// values prints a table. Whole numbers other than int64 have their type, and times are left out. So are the headers that
-// only RabbitMQ 3.13 has. Before 3.13, RabbitMQ turns the order of all deaths but the newest round with each new one.
-func values(v any) string {
-	switch v := v.(type) {
-	case rabbit.Table:
-		var fields []string
-		for _, key := range slices.Sorted(maps.Keys(v)) {
-			if strings.HasPrefix(key, "x-last-death-") {
-				continue
-			}
-			if deaths, ok := v[key].([]any); ok && key == "x-death" {
-				slices.SortFunc(deaths[1:], func(a, b any) int { return strings.Compare(values(a), values(b)) })
-			}
-			fields = append(fields, key+": "+values(v[key]))
-		}
-		return "{" + strings.Join(fields, ", ") + "}"
-	case []any:
-		var items []string
-		for _, item := range v {
-			items = append(items, values(item))
-		}
-		return "[" + strings.Join(items, ", ") + "]"
-	case time.Time:
-		return "time"
-	case string:
-		return fmt.Sprintf("%q", v)
-	case int64, bool, float64, nil:
-		return fmt.Sprint(v)
-	default:
-		return fmt.Sprintf("%T(%v)", v, v)
-	}
 }

@@ -18,24 +18,28 @@ import (
 
 // A call is what a client asks the broker for.
 type call struct {
-	Do        string       `json:"do"`
-	Channel   int          `json:"channel"` // 0 and 1 are on one connection, 2 and 3 on another
-	Queue     string       `json:"queue,omitempty"`
-	Exchange  string       `json:"exchange,omitempty"`
-	Source    string       `json:"source,omitempty"` // of a binding between exchanges
-	Type      string       `json:"type,omitempty"`
-	Key       string       `json:"key,omitempty"`
-	With      string       `json:"with,omitempty"` // flags, as in "durable,exclusive"
-	Arguments rabbit.Table `json:"arguments,omitempty"`
-	Tag       int          `json:"tag,omitempty"` // place of the delivery among those that are not settled, from 1; 0: all
-	Count     int          `json:"count,omitempty"`
-	Body      string       `json:"body,omitempty"`
-	Headers   rabbit.Table `json:"headers,omitempty"`
-	Priority  uint8        `json:"priority,omitempty"`
-	Expires   string       `json:"expires,omitempty"` // milliseconds
-	Mode      uint8        `json:"mode,omitempty"`    // delivery mode
-	Text      string       `json:"text,omitempty"`    // content type and correlation id
+	Do         string            `json:"do"`
+	Channel    int               `json:"channel"` // see player
+	Queue      string            `json:"queue,omitempty"`
+	Exchange   string            `json:"exchange,omitempty"`
+	Source     string            `json:"source,omitempty"` // of a binding between exchanges
+	Policy     string            `json:"policy,omitempty"`
+	Type       string            `json:"type,omitempty"` // also apply-to, and the default queue type
+	Key        string            `json:"key,omitempty"`  // also the pattern of a policy
+	With       string            `json:"with,omitempty"` // flags, as in "durable,exclusive"
+	Arguments  rabbit.Table      `json:"arguments,omitempty"`
+	Tag        int               `json:"tag,omitempty"`   // place of the delivery among those that are not settled, from 1; 0: all
+	Count      int               `json:"count,omitempty"` // prefetch, or the priority of a policy
+	Body       string            `json:"body,omitempty"`
+	Headers    rabbit.Table      `json:"headers,omitempty"`
+	Priority   uint8             `json:"priority,omitempty"`
+	Expires    string            `json:"expires,omitempty"`    // milliseconds
+	Mode       uint8             `json:"mode,omitempty"`       // delivery mode
+	Text       string            `json:"text,omitempty"`       // content type and correlation id
+	Properties map[string]string `json:"properties,omitempty"` // the others
 }
+
+func (c call) place() place { return place{vhostOf(c.Channel), c.Queue} }
 
 // same compares answers. The reasons of errors may have other words.
 func (a answer) same(b answer) bool {
@@ -54,25 +58,14 @@ type answered struct {
 	answer
 }
 
-// learn makes a call to RabbitMQ, and waits until nothing changes any more.
-func (c *player) learn(call call) answered {
-	reply := c.do(call)
-	seen := c.sees(reply, true)
-	for before := answer(nil); before == nil || !before.same(seen); {
-		<-time.After(5 * time.Millisecond)
-		before, seen = seen, c.sees(reply, true)
-	}
-	c.forget()
-	return answered{call, seen}
-}
-
-// repeat makes a call to Leat, and waits for the known answer. It returns another answer than that one, or nil. Unless it is
-// thorough, it looks at the queues only when one of them has to change, because that takes most of the time.
-func (c *player) repeat(known answered, thorough bool) answer {
+// repeat makes a call to Leat, and waits for the known answer, which update may complete meanwhile. It returns another answer,
+// or nil. Unless it is thorough, it looks only at the queues that have to change, because that takes most of the time.
+func (c *player) repeat(known *answered, thorough bool, update func()) answer {
 	reply := c.do(known.call)
-	look := thorough || slices.ContainsFunc(known.answer, func(line string) bool { return strings.HasPrefix(line, "queue ") })
-	for deadline := time.Now().Add(5 * time.Second); ; <-time.After(2 * time.Millisecond) {
-		got := c.sees(reply, look)
+	for deadline, pause := time.Now().Add(patience/2), time.Millisecond; ; pause = min(3*pause, 500*time.Millisecond) {
+		got := c.sees(reply, func(at place) bool {
+			return thorough || slices.ContainsFunc(known.answer, func(line string) bool { return strings.HasPrefix(line, "queue "+at.String()+":") })
+		})
 		if known.same(got) {
 			c.forget()
 			return nil
@@ -80,18 +73,37 @@ func (c *player) repeat(known answered, thorough bool) answer {
 		if !known.answer[:1].same(got[:1]) || time.Now().After(deadline) {
 			return got
 		}
+		<-time.After(pause)
+		update()
 	}
 }
 
+// A pair has the same virtual hosts in RabbitMQ and in Leat.
+type pair struct{ rabbitmq, leat site }
+
+func pairOf(b broker, vhost, second string) pair {
+	vhosts := [2]string{vhost, second}
+	return pair{site{*rabbitmq, *rabbitmqHTTP, vhosts}, site{"amqp://guest:guest@" + b.address, b.URL(), vhosts}}
+}
+
 // compare makes calls to RabbitMQ and to Leat until there is none, or until Leat gives another answer.
-func compare(t testing.TB, leat string, next func(*player) *call) (known []answered, other answer) {
+func (p pair) compare(t testing.TB, next func(*player) *call) (known []answered, other answer) {
 	t.Helper()
-	theirs, ours := connect(t, *rabbitmq), connect(t, leat)
+	theirs, ours := connect(t, p.rabbitmq), connect(t, p.leat)
 	defer theirs.close()
 	defer ours.close()
-	for call := next(theirs); call != nil && other == nil; call = next(theirs) {
-		known = append(known, theirs.learn(*call))
-		other = ours.repeat(known[len(known)-1], true)
+	for call := next(theirs); call != nil; call = next(theirs) {
+		reply, thorough := theirs.do(*call), len(known)%10 == 9 || *update
+		if *update { // a recording must have each effect at its cause
+			<-time.After(300 * time.Millisecond)
+		}
+		some := func(at place) bool { return thorough || at.vhost == vhostOf(call.Channel) }
+		last := answered{*call, theirs.sees(reply, some)}
+		other = ours.repeat(&last, thorough, func() { last.answer = theirs.sees(reply, some) })
+		theirs.forget()
+		if known = append(known, last); other != nil {
+			break
+		}
 	}
 	return known, other
 }
@@ -139,7 +151,7 @@ func text(known []answered) string {
 	return b.String()
 }
 
-// Leat answers as RabbitMQ did when the calls were recorded.
+// Leat answers as RabbitMQ did when the calls were recorded. To record again: -rabbitmq=URL -update -parallel=1.
 func TestLikeRabbitMQ(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("testdata/rabbitmq/*.txt")
@@ -148,15 +160,15 @@ func TestLikeRabbitMQ(t *testing.T) {
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			t.Parallel()
-			leat, known := "amqp://guest:guest@"+start(t).address, read(t, file)
+			both, known := pairOf(start(t), "/", "x"), read(t, file)
 			if *rabbitmq != "" && *update {
-				known, _ = compare(t, leat, each(known))
+				known, _ = both.compare(t, each(known))
 				require.NoError(t, os.WriteFile(file, []byte(text(known)), 0o644))
 			}
-			ours := connect(t, leat)
+			ours := connect(t, both.leat)
 			defer ours.close()
 			for i := range known {
-				if other := ours.repeat(known[i], i == len(known)-1); other != nil {
+				if other := ours.repeat(&known[i], i == len(known)-1, func() {}); other != nil {
 					t.Fatalf("after these calls\n%sLeat answers call %d\n%s", text(known[max(0, i-15):i+1]), i+1, text([]answered{{known[i].call, other}}))
 				}
 			}
