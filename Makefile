@@ -104,8 +104,12 @@ release: ## build the archives and client packages in bin/release; CLIENTS=no om
 
 .PHONY: amqp
 amqp: postgres ## make random calls to a RabbitMQ and to Leat, and compare the answers: make amqp CALLS=5000 SEED=7
-	.ci/rabbitmq sh -c 'go test -vet=off -count=1 -timeout=0 -v -run "^TestRandomCallsLikeRabbitMQ$$" ./api/amqp \
-		-rabbitmq="$$AMQP_URL" -rabbitmq.calls=$(CALLS) -rabbitmq.seed=$(SEED)'
+	.ci/rabbitmq sh -c 'go test -vet=off -count=1 -timeout=0 -parallel=6 -v -run "^TestRandomCallsLikeRabbitMQ$$" ./api/amqp \
+		-rabbitmq="$$AMQP_URL" -rabbitmq.http="$$RABBITMQ_HTTP" -rabbitmq.calls=$(CALLS) -rabbitmq.seed=$(SEED)'
+
+.PHONY: shovel
+shovel: build postgres ## move a queue from a RabbitMQ to Leat with the commands of the manual; needs pika
+	.ci/rabbitmq sh -c '.ci/restartable /usr/bin/python3 api/amqp/testdata/clients/shovel_move.py "$$AMQP_URL"'
 
 .PHONY: torture
 torture: postgres ## load brokers, break everything at random, check every answer: make torture TIME=1h SEED=7
