@@ -25,6 +25,9 @@ const (
 	FrameNack    = "nack"
 	FrameExtend  = "extend"
 	FrameRelease = "release"
+
+	FrameWorking  = "working"  // from a push consumer
+	FrameHandover = "handover" // from a member of a group
 )
 
 // MaxClientFrame is the greatest size of a client's frame in bytes. It is the same as for an HTTP
@@ -93,6 +96,7 @@ type ConsumingFrame struct {
 	Prefetch int      `json:"prefetch" doc:"how many deliveries may be outstanding"`
 	Lease    Duration `json:"lease"`
 	Consumer string   `json:"consumer"`
+	Working  bool     `json:"working,omitzero" doc:"true: the broker accepts WorkingFrames"`
 }
 
 // DeliveriesFrame carries deliveries of a queue.
@@ -136,6 +140,22 @@ type CommitFrame struct {
 	Lease  domain.Lease    `json:"lease,omitzero" doc:"lease of the message, in a group; the commit is refused if another member has the partition now"`
 	Offset domain.Offset   `json:"offset" doc:"offset of a message, or next-1; this message and all that were delivered before it by the same lease are processed"`
 	Epoch  domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the commit is refused if the stream has another epoch now"`
+}
+
+// HandoverFrame comes from a member of a group that subscribed with handover=true, when no handler works on a
+// partition that it has lost. Only then does the next member get the partition.
+type HandoverFrame struct {
+	Type   string         `json:"type" enum:"handover"`
+	Lease  domain.Lease   `json:"lease" doc:"a lease that the last AssignedFrame no longer had"`
+	Offset *domain.Offset `json:"offset,omitempty" doc:"offset to commit first"`
+}
+
+// WorkingFrame comes from a push consumer before it calls a handler, and has no response. If the connection
+// breaks, the messages in handlers count a failed attempt.
+type WorkingFrame struct {
+	Type     string   `json:"type" enum:"working"`
+	Started  []string `json:"started,omitempty" nullable:"false" doc:"receipts of messages that a handler has from now on"`
+	Finished []string `json:"finished,omitempty" nullable:"false" doc:"receipts of messages whose handler has returned; a settlement says the same"`
 }
 
 // SettleFrame comes from a push consumer, and is an ack or a release.

@@ -24,6 +24,9 @@ type Message struct {
 	ExpectedVersion *int64 `json:"expectedVersion,omitempty" minimum:"0" doc:"versioned streams: the version that the routing key must have before this message, 0 for a new key; otherwise the response is version_conflict"`
 }
 
+// PreferNoWait is the Prefer header of a publish that does not wait for open transactions.
+const PreferNoWait = "wait=0"
+
 // PublishRequest is the body of a publish.
 type PublishRequest struct {
 	Messages []Message `json:"messages" nullable:"false" minItems:"1" maxItems:"10000"`

@@ -28,6 +28,9 @@ type Delivery struct {
 	Attempt     int       `json:"attempt" doc:"1 for the first delivery"`
 	PublishedAt time.Time `json:"publishedAt"`
 	LeaseUntil  time.Time `json:"leaseUntil"`
+
+	Suspect bool `json:"suspect,omitzero" doc:"push consumers: a consumer was lost while it had this message, so send a WorkingFrame before handling it"`
+	Alone   bool `json:"alone,omitzero" doc:"push consumers: a consumer was lost while it handled this message. Handle it alone, so that another crash counts only for its cause"`
 }
 
 // PollResult is the answer to a poll.

@@ -23,6 +23,7 @@ declare
     merged  boolean;
     room    bigint := 0;
     refused integer[]; -- messages that this queue refuses separately
+    stopped text[];    -- keys of single messages that found this queue full: smaller ones must not overtake them
     request record;
     status  smallint;
     n       integer;
@@ -34,9 +35,11 @@ begin
     foreach queue in array targets loop
         continue when queue.limit_messages + queue.limit_bytes = 0;
         merged := false; -- another transaction may hold the queue: then all its messages are busy
+        stopped := null;
         for request in
-            select array_agg(a.n) as ns, count(*) as messages, sum(octet_length(payloads[a.n])) as bytes
-            from (select ns[unnest(array_positions(channels, queue.id))] as n) a
+            select array_agg(a.n) as ns, count(*) as messages, sum(octet_length(payloads[a.n])) as bytes,
+                case when count(*) = 1 and queue.limit_bytes > 0 and queue.amqp is null and not separately then min(a.key) end as key
+            from (select ns[i] as n, keys[i] as key from unnest(array_positions(channels, queue.id)) i) a
             where coalesce(statuses[a.n], 0) = 0
             group by requests[a.n]
             order by requests[a.n]
@@ -56,6 +59,8 @@ begin
                 status := 3;
             elsif not oversized and (request.messages > nullif(queue.limit_messages, 0) or request.bytes > nullif(queue.limit_bytes, 0)) then
                 status := 7;
+            elsif request.key = any (stopped) then
+                status := 6;
             elsif queue.overflow = 'reject' and 0 < greatest(
                 leat_core.excess(size.messages + request.messages - room, queue.limit_messages, queue.amqp, 'x-max-length'),
                 leat_core.excess(leat_core.bytes_beyond(room, size.messages + request.messages, size.bytes + request.bytes),
@@ -65,6 +70,7 @@ begin
                     leat_core.excess(request.bytes / request.messages, queue.limit_bytes, queue.amqp, 'x-max-length-bytes')) end)
             then
                 status := 6;
+                stopped := stopped || request.key;
             else
                 size.messages := size.messages + request.messages;
                 size.bytes := size.bytes + request.bytes;

@@ -30,6 +30,8 @@ type membership struct {
 	generation eventstore.Position // of the point
 	joined     eventstore.Position // the member's number; a later member has a greater number
 
+	handover bool // the subscriber says when it has finished with a lost partition
+
 	changes chan struct{}
 
 	mu     sync.Mutex
@@ -37,6 +39,8 @@ type membership struct {
 	paused bool          // the point is paused
 	leases map[int]lease // by partition
 	reads  map[int]lease // the leases with which the subscription reads
+	// draining has the lost leases, by partition, on whose messages the subscriber may still work.
+	draining map[int]eventstore.Position
 	// passed returns the offset to which the cursor of a partition may move without a
 	// commit, or 0.
 	passed func(partition int, of eventstore.Position) eventstore.Offset
@@ -94,6 +98,7 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 		points: p, stream: r.Stream, point: r.Point, member: r.Member, actor: r.Actor,
 		channel: j.Channel, epoch: j.Epoch, partitions: j.Partitions, resumed: !j.Created, first: j.First, end: j.End,
 		generation: j.Generation, joined: j.Joined, changes: make(chan struct{}, 1),
+		handover: r.Handover, draining: map[int]eventstore.Position{},
 	}
 	err = p.look(ctx, []*membership{m}, nil)
 	p.mu.Lock()
@@ -130,6 +135,11 @@ func readable(leases map[int]lease) map[int]lease {
 // of other partitions, so other members may now get these.
 func (m *membership) reading(held map[int]lease) {
 	m.mu.Lock()
+	for partition, l := range m.reads {
+		if m.handover && held[partition].id != l.id {
+			m.draining[partition] = l.id
+		}
+	}
 	m.reads = held
 	m.mu.Unlock()
 	if len(m.stopped()) > 0 {
@@ -143,11 +153,26 @@ func (m *membership) stopped() (partitions []int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for partition, l := range m.leases {
-		if l.wanted && m.reads[partition].id != l.id {
+		if l.wanted && m.reads[partition].id == 0 && m.draining[partition] == 0 {
 			partitions = append(partitions, partition)
 		}
 	}
 	return partitions
+}
+
+// handOver ends the draining of a lost lease, after a last commit. If that fails, the next member gets the
+// messages again.
+func (m *membership) handOver(ctx context.Context, by eventstore.Lease, last *eventstore.Offset) (err error) {
+	if last != nil {
+		err = m.commit(ctx, by.Partition, by.Generation, eventstore.StreamPosition{Epoch: m.epoch, Offset: *last})
+	}
+	m.mu.Lock()
+	if m.draining[by.Partition] == by.Generation {
+		delete(m.draining, by.Partition)
+	}
+	m.mu.Unlock()
+	m.points.poke()
+	return err
 }
 
 // follow sets the function that moves the cursors of partitions without messages.

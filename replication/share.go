@@ -40,6 +40,9 @@ func (s *Subscription) join(ctx context.Context) error {
 	s.subscribed.Point, s.subscribed.Member, s.subscribed.Resumed = m.point, m.member, m.resumed
 	s.subscribed.Leases = s.leases()
 	s.subscribed.Partitions = partitionsOf(s.subscribed.Leases)
+	if s.request.Handover && s.grouped() {
+		s.subscribed.HandOver = m.handOver
+	}
 	return nil
 }
 

@@ -27,7 +27,7 @@ var consumeDoc = operation{
 	frames: []reflect.Type{
 		reflect.TypeFor[api.ConsumingFrame](), reflect.TypeFor[api.DeliveriesFrame](), reflect.TypeFor[api.SettledFrame](),
 		reflect.TypeFor[api.HeartbeatFrame](), reflect.TypeFor[api.ErrorFrame](),
-		reflect.TypeFor[api.SettleFrame](), reflect.TypeFor[api.NackFrame](), reflect.TypeFor[api.ExtendFrame](),
+		reflect.TypeFor[api.SettleFrame](), reflect.TypeFor[api.NackFrame](), reflect.TypeFor[api.ExtendFrame](), reflect.TypeFor[api.WorkingFrame](),
 	},
 }
 
@@ -36,10 +36,11 @@ var consumeAbout = "Every frame is a JSON object in a text message. The broker f
 	"DeliveriesFrames with messages, as many as prefetch allows, and a HeartbeatFrame after 15 s without messages. " +
 	"A SettledFrame answers each settlement, and has its id. An ErrorFrame with an id says that the settlement with this id was refused, " +
 	"or has to be repeated. An ErrorFrame without an id and without close says that the broker cannot deliver at the moment; " +
-	"it continues by itself. The client sends SettleFrame (ack, release), NackFrame and ExtendFrame, and may send HeartbeatFrame. " +
+	"it continues by itself. The client sends SettleFrame (ack, release), NackFrame and ExtendFrame, and may send WorkingFrame and HeartbeatFrame. " +
 	"Its frames have at most 1 MiB. The broker answers settlements of one type in order.\n\n" +
 	"A delivery is outstanding until it is settled or its lease ends. When the connection ends, the broker releases all outstanding " +
-	"deliveries at once: other consumers get the messages, and the attempt does not count. Consumers of a queue at one broker get " +
+	"deliveries at once: other consumers get the messages, and the attempt does not count. Those that a WorkingFrame has started " +
+	"are the exception: they fail with the error class ConsumerLost, or keep their leases if the broker has ended the connection. Consumers of a queue at one broker get " +
 	"equal shares of the messages.\n\n" +
 	"If the broker refuses the request, it sends an ErrorFrame and closes the connection. Only a page of a forbidden origin gets " +
 	"the status 403 instead.\n\n" + closeCodes()

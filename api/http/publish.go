@@ -23,7 +23,9 @@ var publishDoc = operation{
 	query: append([]parameter{
 		query[bool]("partial", "store the valid messages even if others are rejected, and return a result for each; default false"),
 	}, rawQuery...),
-	headers: rawHeaders,
+	headers: append([]parameter{
+		header[string]("Prefer", "wait=0: do not wait for an open transaction that holds a routing key or the stream; its messages get busy"),
+	}, rawHeaders...),
 	bodies: []body{
 		{jsonType, reflect.TypeFor[api.PublishRequest](), false},
 		{ndjsonType, nil, false},
@@ -78,6 +80,7 @@ func (s *server) publish(c *call) error {
 	}
 	result, err := s.Messages.Publish(c.ctx(), commands.PublishRequest{
 		Channel: c.name(), Actor: c.actor, Messages: p.messages, Partial: partial, ExpectedVersions: expectedVersions(p.versions).given(),
+		Impatient: c.r.Header.Get("Prefer") == api.PreferNoWait,
 	})
 	if err != nil {
 		return p.reindex(err)

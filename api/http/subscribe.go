@@ -26,6 +26,7 @@ var subscribeDoc = operation{
 		query[string]("member", "name of the subscriber that reads with the point; a new subscriber with the same name takes over; default: a random name"),
 		query[string]("key", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words; default: all messages"),
 		query[int]("window", "WebSocket only: how many messages may be sent and not acknowledged, 1 to 1000000; default: no limit"),
+		query[bool]("handover", "WebSocket only: whether a member of a group keeps each partition that it loses until it sends a HandoverFrame"),
 		ticketParameter,
 	},
 	headers: []parameter{header[string]("Last-Event-ID", "not for WebSockets: id of the event after which to continue, instead of from and epoch; browsers send it")},
@@ -37,7 +38,7 @@ var subscribeDoc = operation{
 	frames: []reflect.Type{
 		reflect.TypeFor[api.SubscribedFrame](), reflect.TypeFor[api.MessagesFrame](), reflect.TypeFor[api.HeartbeatFrame](),
 		reflect.TypeFor[api.CommittedFrame](), reflect.TypeFor[api.AssignedFrame](), reflect.TypeFor[api.ErrorFrame](),
-		reflect.TypeFor[api.AckFrame](), reflect.TypeFor[api.CommitFrame](),
+		reflect.TypeFor[api.AckFrame](), reflect.TypeFor[api.CommitFrame](), reflect.TypeFor[api.HandoverFrame](),
 	},
 }
 
@@ -94,6 +95,9 @@ func (s *server) subscribe(c *call) error {
 	}
 	if request.Window > 0 {
 		return invalid("window", "is only for WebSockets, where clients acknowledge messages")
+	}
+	if request.Handover {
+		return invalid("handover", "is only for WebSockets, where clients send frames")
 	}
 	if id := c.r.Header.Get("Last-Event-ID"); id != "" {
 		last, err := eventstore.ParseStreamPosition(id)
@@ -159,6 +163,7 @@ func subscribeRequest(c *call) (eventstore.SubscribeRequest, error) {
 		Pattern:    q.filter("key"),
 		Window:     int(q.upTo("window", maxWindow)),
 		Actor:      c.actor,
+		Handover:   q.flag("handover", false),
 	}
 	if _, err := eventstore.ParsePattern(request.Pattern); err != nil {
 		q.refuse("key", err)

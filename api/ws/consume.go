@@ -1,6 +1,7 @@
 package ws
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"sync/atomic"
@@ -39,6 +40,7 @@ type consumer struct {
 	*commands.Consumer
 	acks, nacks, extends, releases *settler
 	cut                            context.CancelFunc // cancels the settlements
+	working                        working
 }
 
 func newConsumer(ctx context.Context, opened *commands.Consumer) *consumer {
@@ -48,13 +50,14 @@ func newConsumer(ctx context.Context, opened *commands.Consumer) *consumer {
 	return &consumer{Consumer: opened, acks: line(64), nacks: line(1), extends: line(1), releases: line(1), cut: cut}
 }
 
-// close waits for the running settlements, at most for settleWithin, and releases the other
-// messages.
-func (c *consumer) close() {
+// close waits for the running settlements, at most for settleWithin. It deals with the messages in
+// handlers, and releases the others.
+func (c *consumer) close(s *session, cause error) {
 	patience := time.AfterFunc(settleWithin, c.cut)
 	for _, line := range []*settler{c.acks, c.nacks, c.extends, c.releases} {
 		line.finish()
 	}
+	c.abandon(c.nacks.context, s, cause)
 	patience.Stop()
 	c.cut()
 	c.Close()
@@ -64,13 +67,13 @@ func (c *consumer) close() {
 // the remaining messages are released.
 const settleWithin = 5 * time.Second
 
-func (h *pusher) run(ctx context.Context, s *session) error {
+func (h *pusher) run(ctx context.Context, s *session) (err error) {
 	opened, err := h.queues.Consume(ctx, h.request)
 	if err != nil {
 		return err
 	}
 	c := newConsumer(ctx, opened)
-	defer c.close()
+	defer func() { c.close(s, cmp.Or(context.Cause(ctx), err)) }()
 	h.begun.Store(c)
 	if err := s.send(ctx, h.consuming(c)); err != nil {
 		return err
@@ -83,7 +86,7 @@ func (h *pusher) run(ctx context.Context, s *session) error {
 		case len(deliveries) == 0:
 			err = s.send(ctx, api.HeartbeatFrame{Type: api.FrameHeartbeat})
 		default:
-			err = sendDeliveries(ctx, s, deliveries)
+			err = c.sendDeliveries(ctx, s, deliveries)
 		}
 		if err != nil {
 			return err
@@ -98,7 +101,7 @@ func (h *pusher) consuming(c *consumer) api.ConsumingFrame {
 	}
 	return api.ConsumingFrame{
 		Type: api.FrameConsuming, Queue: h.request.Queue, Mode: mode, Prefetch: h.request.Prefetch,
-		Lease: api.Duration(c.Lease()), Consumer: h.request.Consumer,
+		Lease: api.Duration(c.Lease()), Consumer: h.request.Consumer, Working: true,
 	}
 }
 
@@ -112,15 +115,17 @@ func (h *pusher) trouble(ctx context.Context, s *session, err error) error {
 }
 
 // sendDeliveries sends deliveries in frames of limited size.
-func sendDeliveries(ctx context.Context, s *session, deliveries []commands.Delivery) error {
+func (c *consumer) sendDeliveries(ctx context.Context, s *session, deliveries []commands.Delivery) error {
 	for len(deliveries) > 0 {
 		n, size := 0, 0
 		for n < len(deliveries) && (n == 0 || size+len(deliveries[n].Payload) <= maxFrame) {
 			size += len(deliveries[n].Payload) + deliveryOverhead
 			n++
 		}
+		list := wire.Deliveries(deliveries[:n])
+		s.server.suspects.mark(list, c.MaxDeliveries())
 		buffer := wire.TakeBuffer()
-		frame, err := api.Append(*buffer, &api.DeliveriesFrame{Type: api.FrameDeliveries, Deliveries: wire.Deliveries(deliveries[:n])})
+		frame, err := api.Append(*buffer, &api.DeliveriesFrame{Type: api.FrameDeliveries, Deliveries: list})
 		if err == nil {
 			*buffer = frame
 			err = s.sendMessages(ctx, frame, n)
@@ -152,6 +157,7 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 		if err := decode(data, &f); err != nil {
 			return err
 		}
+		c.working.finish(f.Receipts)
 		return c.acks.add(ctx, s, settling{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
 			result, err := c.Ack(ctx, f.Receipts)
 			return wire.Settled(result), err
@@ -161,6 +167,7 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 		if err := decode(data, &f); err != nil {
 			return err
 		}
+		c.working.finish(f.Receipts)
 		return c.releases.add(ctx, s, settling{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
 			result, err := c.Release(ctx, f.Receipts)
 			return wire.Settled(result), err
@@ -169,8 +176,10 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 		return c.nack(ctx, s, data)
 	case api.FrameExtend:
 		return c.extend(ctx, s, data)
+	case api.FrameWorking:
+		return c.working.hear(data)
 	default:
-		return unknownType(kind, api.FrameAck, api.FrameNack, api.FrameExtend, api.FrameRelease, api.FrameHeartbeat)
+		return unknownType(kind, api.FrameAck, api.FrameNack, api.FrameExtend, api.FrameRelease, api.FrameWorking, api.FrameHeartbeat)
 	}
 }
 
@@ -186,6 +195,7 @@ func (c *consumer) nack(ctx context.Context, s *session, data []byte) error {
 		Reason:        f.Reason,
 		ErrorClass:    f.ErrorClass,
 	}
+	c.working.finish(f.Receipts)
 	return c.nacks.add(ctx, s, settling{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
 		result, err := c.Nack(ctx, request)
 		return wire.Settled(result), err

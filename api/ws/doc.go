@@ -11,7 +11,9 @@
 //     affect the others (TestCommits).
 //   - When the connection of a push consumer ends, the broker first completes the settlements
 //     that it has received. Then it releases the remaining messages at once
-//     (TestFS3DisconnectReleases, TestFS3KilledConsumer, TestAcksBeforeTheEnd).
+//     (TestFS3DisconnectReleases, TestFS3KilledConsumer, TestAcksBeforeTheEnd). Messages that
+//     the client reported in handlers count an attempt instead, or keep their leases if the
+//     broker ends the connection (TestLostConsumer, TestShutdownSparesHandlers).
 //   - An idle connection stays open and needs about 30 KB (TestIdleSubscribersAreCheap). The
 //     server notices a dead connection (TestPings, TestF35HalfOpen).
 //
@@ -48,6 +50,6 @@
 //
 // examples/page.html is an example for browsers.
 //
-// Reading order: server.go, session.go, subscribe.go, commit.go, consume.go, settle.go,
-// accept.go.
+// Reading order: server.go, session.go, subscribe.go, commit.go, handover.go, consume.go,
+// settle.go, working.go, suspects.go, accept.go.
 package ws

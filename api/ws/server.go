@@ -30,6 +30,7 @@ type Config struct {
 type Server struct {
 	config   Config
 	refusals *refusals.Log
+	suspects suspects
 
 	mu       sync.Mutex
 	sessions map[*session]struct{}

@@ -26,6 +26,7 @@ type subscriber struct {
 	request eventstore.SubscribeRequest
 	begun   atomic.Pointer[begun] // nil until the session sends the subscribed frame
 	commits committer
+	leaving atomic.Int32 // running handovers
 }
 
 // begun is a subscription with the epoch of its offsets.
@@ -141,8 +142,10 @@ func (h *subscriber) receive(ctx context.Context, s *session, kind string, frame
 			return err
 		}
 		return h.commit(ctx, s, commit.Lease, offset, commit.Epoch)
+	case api.FrameHandover:
+		return h.handOver(ctx, s, frame)
 	default:
-		return unknownType(kind, api.FrameAck, api.FrameCommit, api.FrameHeartbeat)
+		return unknownType(kind, api.FrameAck, api.FrameCommit, api.FrameHandover, api.FrameHeartbeat)
 	}
 }
 

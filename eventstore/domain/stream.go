@@ -1,6 +1,7 @@
 package domain
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"math"
@@ -159,10 +160,17 @@ type SubscribeRequest struct {
 	// Window is how many messages may be delivered and not acknowledged. 0 means no limit.
 	Window int
 	Actor  string // name of the subscriber, for the log
+	// Handover keeps a partition that a member of a group loses from the next member, until the
+	// subscriber calls Subscribed.HandOver or leaves.
+	Handover bool
 }
 
 // Subscribed says where a subscription has begun.
 type Subscribed struct {
+	// HandOver commits last, unless it is nil, and gives up a lost partition. It is nil without
+	// SubscribeRequest.Handover or without a group.
+	HandOver func(ctx context.Context, by Lease, last *Offset) error
+
 	Stream string
 	Next   StreamPosition // position of the first message that may come
 	First  Offset         // first offset in the stream

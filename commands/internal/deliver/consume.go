@@ -45,6 +45,7 @@ type Consumer struct {
 	request ConsumeRequest
 	lease   time.Duration
 	expires bool // the queue has a TTL
+	tries   int  // the queue's maxDeliveries at the beginning
 	leave   func()
 	through eventstore.Connection // as it was at the beginning
 	changed chan struct{}         // holds one signal that the room has changed
@@ -65,7 +66,7 @@ type Consumer struct {
 
 const consumeSQL = `-- commands.consume
 select c.id, c.mode = 'fifo', c.key_concurrency > 0, c.limit_messages + c.limit_bytes > 0, c.message_ttl > '0', c.kind,
-    extract(epoch from c.lease)::float8
+    extract(epoch from c.lease)::float8, c.max_deliveries
 from leat.channels c
 where c.name = $1 and c.deleted_at is null`
 
@@ -115,7 +116,7 @@ func (c *Consumer) find(ctx context.Context) error {
 		kind    string
 		seconds float64
 	)
-	err := stmt.QueryRow(ctx, c.broker.env.Pool, consumeSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.KeysBounded, &ch.Limited, &c.expires, &kind, &seconds)
+	err := stmt.QueryRow(ctx, c.broker.env.Pool, consumeSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.KeysBounded, &ch.Limited, &c.expires, &kind, &seconds, &c.tries)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return core.ChannelNotFound(name)
@@ -131,6 +132,16 @@ func (c *Consumer) find(ctx context.Context) error {
 // Lease returns how long a delivery belongs to the consumer. If the request had no lease,
 // this is the lease that the queue had when the consumer began.
 func (c *Consumer) Lease() time.Duration { return c.lease }
+
+// MaxDeliveries returns the setting that the queue had when the consumer began.
+func (c *Consumer) MaxDeliveries() int { return c.tries }
+
+// Outstanding returns the deliveries that the consumer has not settled.
+func (c *Consumer) Outstanding() []eventstore.Receipt {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.outstanding.all()
+}
 
 // FIFO reports whether the queue keeps the order of each routing key.
 func (c *Consumer) FIFO() bool { return c.channel.FIFO }

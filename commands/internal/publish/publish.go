@@ -31,6 +31,8 @@ type PublishRequest struct {
 	// AMQP applies RabbitMQ's rules: priorities go up to 255, headers may fill a frame, and a channel ignores a priority or
 	// TTL that it cannot have. With Partial, a full queue refuses only its own copy: the outcome has both Err and RoutedTo.
 	AMQP bool
+	// Impatient waits only a moment for other transactions, so that a locked key does not delay the response for the others.
+	Impatient bool
 }
 
 // Published is the outcome of one message.
@@ -76,7 +78,11 @@ func (b *Broker) Publish(ctx context.Context, req PublishRequest) (PublishResult
 	}
 	ctx, end := p.trace(ctx, b.env.Traces)
 	refund := b.refund(p, req.Actor)
-	result, err := b.publish(ctx, p)
+	wait := b.wait
+	if req.Impatient {
+		wait = min(wait, briefWait)
+	}
+	result, err := b.publish(ctx, p, wait)
 	refund(err)
 	end(err)
 	b.env.Metrics.Received.Add(float64(p.stored))
@@ -187,10 +193,13 @@ func (b *Broker) checkBatch(req PublishRequest) error {
 // Delays between two tries while another transaction holds a key, a stream or a dedupId.
 var heldBackoff = supervise.Backoff{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 
+// briefWait outlasts the commits of other publishers, but not a transaction that stays open.
+const briefWait = 100 * time.Millisecond
+
 // publish sends the pending messages until each of them has an outcome.
-func (b *Broker) publish(ctx context.Context, p *submission) (PublishResult, error) {
+func (b *Broker) publish(ctx context.Context, p *submission, wait time.Duration) (PublishResult, error) {
 	var (
-		deadline  = time.Now().Add(b.wait)
+		deadline  = time.Now().Add(wait)
 		delay     = heldBackoff.Min
 		refreshed = false
 		held      = false

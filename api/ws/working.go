@@ -1,0 +1,94 @@
+package ws
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/coder/websocket"
+
+	"leat/api"
+	"leat/commands"
+	"leat/eventstore"
+)
+
+const (
+	// maxWorking bounds the messages that a consumer reports in handlers: the greatest prefetch.
+	maxWorking = 65_535
+	// failAtOnce bounds the receipts of one nack.
+	failAtOnce = 1000
+
+	lostClass  = "ConsumerLost"
+	lostReason = "the consumer crashed or lost its connection while it handled the message"
+)
+
+// working has the messages that are in a consumer's handlers, as far as it has reported them.
+type working struct {
+	mu       sync.Mutex
+	receipts map[string]eventstore.Receipt // nil before the first report
+}
+
+// hear takes a WorkingFrame.
+func (w *working) hear(data []byte) error {
+	var f api.WorkingFrame
+	if err := decode(data, &f); err != nil {
+		return err
+	}
+	w.finish(f.Finished)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.receipts == nil {
+		w.receipts = map[string]eventstore.Receipt{}
+	}
+	if len(w.receipts)+len(f.Started) > maxWorking {
+		return invalid("started", "would make more than %d messages in handlers", maxWorking)
+	}
+	for _, text := range f.Started {
+		receipt, err := eventstore.ParseReceipt(text)
+		if err != nil {
+			return err
+		}
+		w.receipts[text] = receipt
+	}
+	return nil
+}
+
+func (w *working) finish(receipts []string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.receipts) == 0 {
+		return
+	}
+	for _, text := range receipts {
+		delete(w.receipts, text)
+	}
+}
+
+// abandon deals with the messages in handlers at the end of a connection. If the client is gone, they have failed.
+// If the broker has ended the connection, the handlers may be alive. Then the messages keep their leases, which
+// the client can extend and settle on its next connection.
+func (c *consumer) abandon(ctx context.Context, s *session, cause error) {
+	c.working.mu.Lock()
+	busy := maps.Clone(c.working.receipts)
+	c.working.mu.Unlock()
+	gone := errors.Is(cause, errGone)
+	if gone && busy != nil && websocket.CloseStatus(cause) == -1 {
+		s.server.suspects.add(c.Outstanding(), false)
+	}
+	for _, receipt := range busy {
+		c.Free(receipt) // so that Close does not release it
+	}
+	if !gone {
+		return
+	}
+	s.server.suspects.add(slices.Collect(maps.Values(busy)), true)
+	for receipts := range slices.Chunk(slices.Collect(maps.Keys(busy)), failAtOnce) {
+		nack := commands.NackRequest{SettleRequest: commands.SettleRequest{Receipts: receipts}, Reason: lostReason, ErrorClass: lostClass}
+		if _, err := c.Nack(ctx, nack); err != nil {
+			s.server.config.Logger.Warn("fail the messages of a lost consumer: they fail when their leases end", "path", s.path, "error", err)
+			return
+		}
+	}
+}

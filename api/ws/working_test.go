@@ -1,0 +1,63 @@
+package ws_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/api/ws"
+	"leat/commands"
+	"leat/eventstore"
+	"leat/migrations/dbtest"
+)
+
+// work reports messages in handlers, and waits until the broker has read that.
+func (p *puller) work(started, finished []api.Delivery) {
+	p.t.Helper()
+	p.send(fmt.Sprintf(`{"type":"working","started":%s,"finished":%s}`, receipts(started), receipts(finished)))
+	p.settle("extend", "", started...)
+}
+
+// Only the message in a handler counts an attempt. Its last attempt runs alone.
+func TestLostConsumer(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, dbtest.New(t), ws.Config{})
+	retry := commands.RetryPatch{BaseDelay: new(time.Millisecond)}
+	f.declare("q", commands.FIFO, commands.PolicyPatch{Lease: new(time.Hour), MaxDeliveries: new(2), Retry: retry})
+	f.publish("q", "done", "poison", "prefetched")
+	p := f.consume("/q")
+	first := p.take(3)
+	p.work(first[:1], nil)
+	p.work(first[1:2], first[:1])
+	_ = p.conn.CloseNow()
+
+	p = f.consume("/q")
+	var got []string
+	for len(got) < 3 {
+		for _, d := range p.expect(api.FrameDeliveries).Deliveries {
+			got = append(got, fmt.Sprint(string(d.Bytes()), " ", d.Attempt, d.Suspect, d.Alone))
+			p.settle("ack", "", d)
+		}
+	}
+	require.Equal(t, []string{"done 1 true false", "poison 2 true true", "prefetched 1 true false"}, got)
+}
+
+// A broker that stops leaves a message to its running handler, which settles it at another broker.
+func TestShutdownSparesHandlers(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.New(t)
+	a, b := newFarm(t, pool, ws.Config{}), newFarm(t, pool, ws.Config{})
+	a.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+	a.publish("q", "running", "prefetched")
+	p := a.consume("/q")
+	running := p.take(2)[:1]
+	p.work(running, nil)
+	other := b.consume("/q")
+	a.stop()
+	p.closed(api.CloseGoingAway, eventstore.ShuttingDown)
+	require.Equal(t, []string{"prefetched"}, payloads(other.take(1)))
+	require.Equal(t, 1, other.settle("ack", "", running...).Settled)
+}
