@@ -15,6 +15,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -53,6 +54,7 @@ type Client struct {
 	http    *http.Client
 	asOf    string
 	maxAge  time.Duration
+	replies *sync.Map // the reply queues that this client has declared
 }
 
 // errNotURL does not quote the URL, which may have a password.
@@ -78,7 +80,7 @@ func New(baseURL string, options Options) (*Client, error) {
 	if options.HTTP == nil {
 		options.HTTP = &http.Client{Transport: transport(options, socket)}
 	}
-	return &Client{base: base, options: options, http: options.HTTP}, nil
+	return &Client{base: base, options: options, http: options.HTTP, replies: &sync.Map{}}, nil
 }
 
 // transport returns Go's default transport with more idle connections. The default keeps

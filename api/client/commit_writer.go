@@ -102,6 +102,7 @@ func (p *commitWriter) write(last bool) (frame any, wait time.Duration) {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
 	wait = longTime
+	p.frames = p.s.appendHandovers(p.frames)
 	if len(p.frames) == 0 {
 		wait = p.commit(last)
 	}

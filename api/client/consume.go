@@ -97,7 +97,8 @@ var ErrRelease = errors.New("release")
 // after the queue was deleted.
 //
 // A message comes again if its settlement did not reach the server. If the lease of a
-// message is lost, the context of its handler ends.
+// message is lost, the context of its handler ends. If the process dies or the connection
+// breaks, the messages in handlers count a failed attempt.
 func (c *Client) Consume(ctx context.Context, queue string, config ConsumeConfig,
 	handle func(context.Context, api.Delivery) error,
 ) error {

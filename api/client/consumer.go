@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 	"time"
 
@@ -20,12 +21,20 @@ type consumer struct {
 	// changed gets a token when there are new settlements.
 	changed chan struct{}
 	idle    chan struct{} // closed after all handlers have ended
+	// stage is shared by running handlers, but a message that has to be handled alone has it to itself.
+	stage sync.RWMutex
+	// reporting keeps WorkingFrames in order. It comes before mu.
+	reporting sync.Mutex
 
 	mu       sync.Mutex
 	sessions int
 	fifo     bool             // the queue keeps the order of each routing key
 	held     map[string]*held // by receipt
 	outbox   []settlement     // settlements that the client has not sent yet
+	reports  reports
+	// failedKeys are the FIFO keys that failed in the latest delivery, more of which may come in later frames.
+	failedKeys map[string]bool
+	delivery   string
 }
 
 // held is a message that the consumer has taken and not settled.
@@ -33,6 +42,7 @@ type held struct {
 	delivery api.Delivery
 	session  int
 	lost     bool // another consumer may have the message
+	reported bool // the server knows that a handler has the message
 	renewed  time.Time
 	cancel   context.CancelCauseFunc // cancels the handler's context; nil before the handler runs
 }
@@ -55,17 +65,20 @@ func (s settlement) receipts() []string {
 }
 
 func newConsumer(queue string, config ConsumeConfig, handle func(context.Context, []api.Delivery) error) *consumer {
-	return &consumer{
+	k := &consumer{
 		queue: queue, config: config, handle: handle, lanes: newLanes[*held](),
 		changed: make(chan struct{}, 1), idle: make(chan struct{}), held: map[string]*held{},
+		failedKeys: map[string]bool{},
 	}
+	k.lanes.alone = func(h *held) bool { return h.delivery.Alone }
+	return k
 }
 
 // work starts the handlers. It calls stop when a handler returns ErrStop.
 func (k *consumer) work(ctx context.Context, stop context.CancelCauseFunc) *sync.WaitGroup {
 	var workers sync.WaitGroup
 	for range k.config.Concurrency {
-		workers.Go(func() {
+		keepRunning(&workers, func() {
 			for {
 				batch := k.lanes.next(k.config.MaxBatch)
 				if len(batch) == 0 {
@@ -98,29 +111,44 @@ func (k *consumer) call(ctx context.Context, batch []*held) error {
 			k.lanes.finish(key)
 		}
 	}()
-	batch, deliveries := k.open(batch, cancel)
+	stage := k.stage.RLocker()
+	if batch[0].delivery.Alone {
+		stage = &k.stage
+	}
+	stage.Lock()
+	defer stage.Unlock()
+	batch, deliveries, due := k.open(batch, cancel)
 	if len(batch) == 0 {
 		return nil
 	}
-	err := safely(func() error { return k.handle(mine, deliveries) })
+	if due {
+		k.report(batch)
+	}
+	err := errExited
+	defer func() { k.conclude(batch, err, ctx.Err() != nil) }()
+	err = safely(func() error { return k.handle(mine, deliveries) })
+	return err
+}
+
+// conclude settles a batch with the result of its handler.
+func (k *consumer) conclude(batch []*held, err error, ending bool) {
 	if failure, ok := errors.AsType[*panicError](err); ok {
-		k.config.Logger.Error("handler panicked", "queue", k.queue, "message", deliveries[0].MessageID,
+		k.config.Logger.Error("handler panicked", "queue", k.queue, "message", batch[0].delivery.MessageID,
 			"panic", failure.value, "stack", string(failure.stack))
 	}
 	each, separate := errors.AsType[BatchError](err)
 	for i, h := range batch {
 		if separate && i < len(each) {
-			k.settle(h, each[i], ctx.Err() != nil)
+			k.settle(h, each[i], ending)
 		} else {
-			k.settle(h, err, ctx.Err() != nil)
+			k.settle(h, err, ending)
 		}
 	}
-	return err
 }
 
-// open returns the messages of a batch that the consumer still has. If the lease of one is
-// lost, cancel is called.
-func (k *consumer) open(batch []*held, cancel context.CancelCauseFunc) (ours []*held, deliveries []api.Delivery) {
+// open returns the messages of a batch that the consumer still has, and whether a report is due. If the lease
+// of one is lost, cancel is called.
+func (k *consumer) open(batch []*held, cancel context.CancelCauseFunc) (ours []*held, deliveries []api.Delivery, due bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, h := range batch {
@@ -132,7 +160,7 @@ func (k *consumer) open(batch []*held, cancel context.CancelCauseFunc) (ours []*
 		ours = append(ours, h)
 		deliveries = append(deliveries, h.delivery)
 	}
-	return ours, deliveries
+	return ours, deliveries, k.reportDue(ours)
 }
 
 // settle adds the handler's result to the outbox. If a handler fails after the consumer
@@ -141,6 +169,7 @@ func (k *consumer) settle(h *held, err error, ending bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	h.cancel = nil
+	k.reports.finish(h)
 	s := settlement{held: []*held{h}}
 	switch {
 	case err == nil || errors.Is(err, ErrStop): // also for a lost lease, because only the server knows whether the ack is too late
@@ -159,6 +188,9 @@ func (k *consumer) settle(h *held, err error, ending bool) {
 	k.outbox = append(k.outbox, s)
 	if k.fifo {
 		k.giveBack(h.delivery.RoutingKey)
+		if deliveryOf(h) == k.delivery {
+			k.failedKeys[h.delivery.RoutingKey] = true
+		}
 	}
 	signal(k.changed)
 }
@@ -179,26 +211,42 @@ func (k *consumer) forget(h *held) {
 	}
 }
 
-// begin starts a new connection. The server has released the messages of the previous
-// connection. Acks that the client could not send may still be in time.
-func (k *consumer) begin(fifo bool) int {
+// begin starts a new connection. Acks that the client could not send may still be in time, and
+// so may extensions for the messages that the previous connection has spared.
+func (k *consumer) begin(sock *socket, frame *api.ConsumingFrame) int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.sessions++
-	k.fifo = fifo
+	k.fifo = frame.Mode == ordered
+	clear(k.failedKeys)
+	if frame.Working {
+		k.reports.sock, k.reports.credit, k.reports.finished = sock, reportBurst, nil
+	}
+	for _, h := range k.held {
+		if !h.lost {
+			h.session, h.renewed, h.reported = k.sessions, time.Time{}, false
+			k.watch()
+		}
+	}
 	return k.sessions
 }
 
-// end handles the end of a connection.
-func (k *consumer) end() {
+// end handles the end of a connection. The server releases its messages. But if the server has announced
+// the end, it spares those that it knows to be in handlers, until their leases end.
+func (k *consumer) end(announced bool, lease time.Duration) {
 	waiting := k.lanes.drop(func(*held) bool { return true })
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	k.reports.sock = nil
 	for _, h := range waiting {
 		k.forget(h)
 	}
 	for _, h := range k.held {
-		k.lose(h)
+		if announced && h.reported {
+			k.spare(h, lease)
+		} else {
+			k.lose(h)
+		}
 	}
 	kept := k.outbox[:0]
 	for _, s := range k.outbox {
@@ -211,6 +259,18 @@ func (k *consumer) end() {
 		}
 	}
 	k.outbox = kept
+}
+
+// spare keeps a message until its lease ends, unless a new connection takes it over. It needs the mu.
+func (k *consumer) spare(h *held, lease time.Duration) {
+	session := h.session
+	time.AfterFunc(time.Until(h.renewed.Add(lease)), func() {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		if h.session == session {
+			k.lose(h)
+		}
+	})
 }
 
 // lose tells the handler that the lease of its message is lost. It needs the mu.
@@ -229,8 +289,22 @@ func (k *consumer) accept(deliveries []api.Delivery, session int) {
 	for i := range deliveries {
 		h := &held{delivery: deliveries[i], session: session, renewed: now}
 		k.held[h.delivery.Receipt] = h
+		if k.fifo && deliveryOf(h) != k.delivery {
+			k.delivery = deliveryOf(h)
+			clear(k.failedKeys)
+		}
+		if k.failedKeys[h.delivery.RoutingKey] {
+			k.outbox = append(k.outbox, settlement{held: []*held{h}, back: true})
+			signal(k.changed)
+			continue
+		}
 		k.lanes.push(h.delivery.RoutingKey, k.fifo, h)
 	}
+}
+
+func deliveryOf(h *held) string {
+	delivery, _, _ := strings.Cut(h.delivery.Receipt, ":")
+	return delivery
 }
 
 // stale returns the receipts of messages whose leases were renewed longer than age ago.

@@ -24,8 +24,8 @@ func (k *consumer) session(running context.Context, sock *socket) (began bool, e
 	if err != nil {
 		return false, err
 	}
-	session := k.begin(frame.Mode == ordered)
-	defer k.end()
+	session := k.begin(sock, &frame)
+	defer func() { k.end(sock.said != nil, time.Duration(frame.Lease)) }()
 	if k.config.OnConsuming != nil {
 		k.config.OnConsuming(frame)
 	}

@@ -28,6 +28,9 @@
 //     all earlier messages were handled (TestF33CommitsContiguousPrefix). In a group, this
 //     holds for each routing key, also when members join and leave (TestG7GroupOfClients).
 //
+//   - The Go, Python and TypeScript clients share docs/reference/client-contract.md, and one table
+//     of scenarios tests it (python/tests/test_contract.py).
+//
 //   - CopyEvents writes complete lines of the log. With Follow, it continues after a lost
 //     connection with the next event (TestCopyEvents).
 //
@@ -54,7 +57,7 @@
 // The subscription knows the handled messages, and the commitWriter of each connection reports
 // them to the server. A new connection begins after the received messages, and drops messages
 // that come again. Consume works in the same way, with a consumer and a settlementWriter. But
-// here the server releases all messages of a lost connection, so the client cancels the
+// here the server takes back all messages of a lost connection, so the client cancels the
 // contexts of their handlers.
 //
 // # Failure handling
@@ -71,7 +74,7 @@
 // (Window and Prefetch).
 //
 // Reading order: client.go, then the file of any resource; publisher.go, publisher_all.go,
-// publisher_batches.go; subscribe.go, socket.go, subscription.go, subscription_session.go,
-// commit_writer.go, order.go, lanes.go, messages_frame.go; consume.go, consumer.go,
-// consumer_session.go, settlement_writer.go, nack.go.
+// publisher_keys.go, publisher_batches.go; subscribe.go, socket.go, subscription.go, subscription_session.go,
+// commit_writer.go, handover.go, order.go, lanes.go, messages_frame.go; consume.go, consumer.go,
+// consumer_session.go, settlement_writer.go, reports.go, nack.go.
 package client

@@ -1,6 +1,9 @@
 package client
 
-import "sync"
+import (
+	"slices"
+	"sync"
+)
 
 // lanes distributes items to workers. Items with the same key are processed in order, one
 // after another.
@@ -10,6 +13,7 @@ type lanes[T any] struct {
 	ready  []lane[T]
 	behind map[string][]T // waiting items by key; a key exists while one of its items is ready or in process
 	closed bool
+	alone  func(T) bool // reports whether an item needs a batch of its own; may be nil
 }
 
 type lane[T any] struct {
@@ -52,11 +56,22 @@ func (l *lanes[T]) next(most int) (items []T) {
 	}
 	for len(l.ready) > 0 && len(items) < most {
 		first := l.ready[0]
+		if l.alone != nil && l.alone(first.item) {
+			most = 1
+			if len(items) > 0 {
+				break
+			}
+		}
 		l.ready[0] = lane[T]{}
 		l.ready = l.ready[1:]
 		items = append(items, first.item)
 		if behind := l.behind[first.key]; first.keyed && len(behind) > 0 {
 			n := min(len(behind), most-len(items))
+			if l.alone != nil {
+				if i := slices.IndexFunc(behind[:n], l.alone); i >= 0 {
+					n = i
+				}
+			}
 			items = append(items, behind[:n]...)
 			l.behind[first.key] = behind[n:]
 		}

@@ -1,7 +1,10 @@
 package client
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
+	"strings"
 	"time"
 
 	"leat/api"
@@ -83,16 +86,21 @@ const maxReason = 16 << 10
 
 // nackOf returns the frame for a handler's error.
 func nackOf(err error) api.NackFrame {
-	frame := api.NackFrame{Type: api.FrameNack, Action: "retry", Reason: shortReason(err.Error())}
+	frame := api.NackFrame{Type: api.FrameNack, Action: "retry", Reason: reasonOf(err)}
 	if nack, ok := errors.AsType[*NackError](err); ok {
-		frame.Action, frame.Delay, frame.ErrorClass = nack.action(), (*api.Duration)(nack.Delay), nack.Class
+		frame.Action, frame.Delay, frame.ErrorClass = nack.action(), (*api.Duration)(nack.Delay), strings.ToValidUTF8(nack.Class, "\uFFFD")
 	} else if _, ok := errors.AsType[*panicError](err); ok {
 		frame.ErrorClass = "panic"
 	}
 	return frame
 }
 
+// reasonOf returns the text of an error, or else its type.
+func reasonOf(err error) string {
+	return cmp.Or(shortReason(err.Error()), fmt.Sprintf("%T", err))
+}
+
 // shortReason cuts a reason that is too long for a request.
 func shortReason(text string) string {
-	return text[:min(len(text), maxReason)]
+	return strings.ToValidUTF8(text[:min(len(text), maxReason)], "\uFFFD")
 }

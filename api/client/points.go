@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"leat/api"
+	"leat/eventstore/domain"
 )
 
 // Points returns the replication points of a stream, ordered by name.
@@ -26,6 +27,16 @@ func (c *Client) DeclarePoint(ctx context.Context, stream, point string, spec ap
 // all partitions, whichever members read them. Subscriptions commit by themselves.
 func (c *Client) CommitPoint(ctx context.Context, stream, point string, commit api.PointCommit) (api.Point, error) {
 	return call[api.Point](ctx, c, request{method: http.MethodPost, path: pointPath(stream, point, "commit"), body: commit})
+}
+
+// Commit records that a message of a subscription was processed, with all earlier ones of its partition.
+// It is for subscriptions with NoCommit. Repeating it, or committing an earlier message, changes nothing.
+func (c *Client) Commit(ctx context.Context, stream, point string, m Message) error {
+	_, err := c.CommitPoint(ctx, stream, point, api.PointCommit{Epoch: m.Epoch, Offset: &m.Offset, Lease: m.Lease})
+	if refusedWith(err, domain.CommitBehind) {
+		return nil
+	}
+	return err
 }
 
 // ResetPoint moves a replication point to any position. Its subscribers continue there.

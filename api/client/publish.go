@@ -39,7 +39,11 @@ type Batch struct {
 // as long as the context has a deadline that leaves time for it. Without a deadline, it returns the
 // refusal at once.
 func (c *Client) PublishBatch(ctx context.Context, channel string, batch Batch) (api.PublishResult, error) {
-	r := request{method: http.MethodPost, path: []string{"v1", "channels", channel, "messages"}}
+	return c.publishBatch(ctx, channel, batch, nil)
+}
+
+func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, headers http.Header) (api.PublishResult, error) {
+	r := request{method: http.MethodPost, path: []string{"v1", "channels", channel, "messages"}, headers: headers}
 	if batch.Lines != nil {
 		r.raw, r.contentType = batch.Lines, "application/x-ndjson"
 	} else {
@@ -57,6 +61,12 @@ func (c *Client) PublishBatch(ctx context.Context, channel string, batch Batch) 
 		}
 		supervise.Sleep(ctx, max(problem.RetryAfter, firstWait))
 	}
+}
+
+// refusedWith reports whether an error is a refusal with this code.
+func refusedWith(err error, code domain.Code) bool {
+	problem, ok := errors.AsType[*api.Problem](err)
+	return ok && problem.Code == code
 }
 
 // slower reports whether the server wants the client to publish more slowly.

@@ -74,6 +74,9 @@ func (e *UnansweredError) Unwrap() error { return e.Err }
 // Publisher puts the messages of many callers into few requests. New messages gather while
 // a request is running, and the next request contains all of them. So a single message has
 // no delay, and batches grow with the load.
+//
+// The messages of a routing key are stored in the order of the calls. While a key waits for a full
+// queue or an open transaction, the other keys go on.
 type Publisher struct {
 	client   *Client
 	channel  string
@@ -89,6 +92,9 @@ type Publisher struct {
 	bytes   int // size of the queue
 	running int
 	closed  bool
+	flying  map[string]*flight // the keys that are in a request
+	paused  map[string]bool    // the keys that wait for their next attempt
+	pause   time.Duration      // the last of their pauses; 0 after one of them has got on
 }
 
 // publication is a message that has no result yet.
@@ -96,10 +102,12 @@ type publication struct {
 	message api.Message
 	weight  int64     // its part of PendingBytes
 	until   time.Time // no attempt begins later
+	ordered bool      // it must not travel beside other requests with its key
 
 	// The publisher's mu protects these fields until done is closed.
 	state  publicationState
 	unsure bool // an earlier attempt may have stored the message
+	paused bool // its key had to pause for it
 	done   chan struct{}
 	result api.Published
 	err    error
@@ -117,6 +125,7 @@ const (
 func NewPublisher(c *Client, channel string, config PublisherConfig) *Publisher {
 	config = config.withDefaults()
 	p := &Publisher{client: c, channel: channel, config: config, room: semaphore.NewWeighted(int64(config.PendingBytes))}
+	p.flying, p.paused = map[string]*flight{}, map[string]bool{}
 	ctx, stop := context.WithCancel(context.Background())
 	p.stop = stop
 	p.launch = func() { p.requests.Go(func() { p.sendBatches(ctx) }) }
@@ -139,17 +148,37 @@ func NewPublisher(c *Client, channel string, config PublisherConfig) *Publisher 
 // If the context ends before the message was sent, the publisher does not send it. If the
 // context ends later, the error is an *UnansweredError.
 func (p *Publisher) Publish(ctx context.Context, m api.Message) (api.Published, error) {
-	if err := sendable(&m); err != nil {
+	// Calls that block have no order among each other, so those without a key may use all Flights.
+	mine, err := p.submit(ctx, m, m.RoutingKey != "")
+	if err != nil {
 		return api.Published{}, err
 	}
-	mine := &publication{message: m, done: make(chan struct{}), until: time.Now().Add(p.config.RetryFor)}
+	return p.await(ctx, mine)
+}
+
+// PublishAsync does the same as Publish, but returns as soon as the message has its place in the order.
+// wait returns the result, and has to be called for the end of ctx to withdraw the message.
+func (p *Publisher) PublishAsync(ctx context.Context, m api.Message) (wait func() (api.Published, error)) {
+	mine, err := p.submit(ctx, m, true)
+	if err != nil {
+		return func() (api.Published, error) { return api.Published{}, err }
+	}
+	return sync.OnceValues(func() (api.Published, error) { return p.await(ctx, mine) })
+}
+
+func (p *Publisher) submit(ctx context.Context, m api.Message, ordered bool) (*publication, error) {
+	if err := sendable(&m); err != nil {
+		return nil, err
+	}
+	mine := &publication{message: m, ordered: ordered, done: make(chan struct{}), until: time.Now().Add(p.config.RetryFor)}
 	mine.weight = min(int64(sizeOf(&m)+publicationOverhead), int64(p.config.PendingBytes))
 	if err := p.room.Acquire(ctx, mine.weight); err != nil {
-		return api.Published{}, fmt.Errorf("publish: nothing was sent: %w", err)
+		return nil, fmt.Errorf("publish: nothing was sent: %w", err)
 	}
-	if err := p.enqueue(mine); err != nil {
-		return api.Published{}, err
-	}
+	return mine, p.enqueue(mine)
+}
+
+func (p *Publisher) await(ctx context.Context, mine *publication) (api.Published, error) {
 	select {
 	case <-mine.done:
 	case <-ctx.Done():
@@ -196,7 +225,8 @@ func (p *Publisher) enqueue(mine *publication) error {
 	p.queue = append(p.queue, mine)
 	p.bytes += sizeOf(&mine.message)
 	full := len(p.queue) >= p.config.BatchMessages || p.bytes >= p.config.BatchBytes
-	if p.running == 0 || (full && p.running < p.config.Flights) {
+	free := !p.paused[mine.message.RoutingKey] && (!mine.ordered || p.flying[mine.message.RoutingKey] == nil)
+	if free && (p.running == 0 || (full && p.running < p.config.Flights)) {
 		p.running++
 		p.launch()
 	}
@@ -237,6 +267,9 @@ func (m *publication) ended() bool {
 // end gives the result to the caller. It needs the publisher's mu.
 func (p *Publisher) end(m *publication, result api.Published, err error) {
 	p.room.Release(m.weight)
+	if m.paused {
+		p.pause = 0
+	}
 	if m.state == withdrawn {
 		return
 	}

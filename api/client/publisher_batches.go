@@ -13,53 +13,22 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// sendBatches sends batches until the queue is empty.
-func (p *Publisher) sendBatches(ctx context.Context) {
-	for {
-		batch := p.take()
-		if len(batch) == 0 {
-			return
-		}
-		p.deliver(ctx, batch)
-	}
-}
-
-// take removes the next batch from the queue. Without a batch, the goroutine ends.
-func (p *Publisher) take() []*publication {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	n, bytes := 0, 0
-	for n < len(p.queue) && n < p.config.BatchMessages {
-		size := sizeOf(&p.queue[n].message)
-		if n > 0 && bytes+size > p.config.BatchBytes {
-			break
-		}
-		n, bytes = n+1, bytes+size
-	}
-	if n == 0 {
-		p.running--
-		return nil
-	}
-	batch := make([]*publication, n)
-	copy(batch, p.queue)
-	clear(p.queue[:n])
-	p.queue = p.queue[n:]
-	p.bytes -= bytes
-	return batch
-}
-
-// deliver sends a batch until each of its messages has a result.
-func (p *Publisher) deliver(ctx context.Context, batch []*publication) {
+// deliver sends a batch until each of its messages has a result, or waits for a pause of its key.
+func (p *Publisher) deliver(ctx context.Context, f *flight, batch []*publication, partial bool) {
 	var wait backoff
 	for {
-		if batch = p.begin(ctx, batch); len(batch) == 0 {
+		if batch = p.begin(ctx, f, batch); len(batch) == 0 {
 			return
 		}
-		err := p.send(ctx, batch, false)
+		err := p.send(ctx, f, batch, partial)
 		if err == nil {
 			return
 		}
 		if batch = p.failed(batch, err); len(batch) == 0 {
+			return
+		}
+		if concernsKey(err) {
+			f.postpone(batch)
 			return
 		}
 		after := wait.next()
@@ -71,8 +40,8 @@ func (p *Publisher) deliver(ctx context.Context, batch []*publication) {
 }
 
 // begin marks the messages of a batch as sent. It removes messages whose callers have given
-// up.
-func (p *Publisher) begin(ctx context.Context, batch []*publication) []*publication {
+// up, and those that would overtake a postponed one.
+func (p *Publisher) begin(ctx context.Context, f *flight, batch []*publication) []*publication {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	ready := make([]*publication, 0, len(batch))
@@ -83,6 +52,8 @@ func (p *Publisher) begin(ctx context.Context, batch []*publication) []*publicat
 			p.end(m, api.Published{}, &UnansweredError{ErrClosed})
 		case ctx.Err() != nil:
 			p.end(m, api.Published{}, ErrClosed)
+		case f.blocked[m.message.RoutingKey]:
+			f.postponed = append(f.postponed, m)
 		default:
 			m.state = sent
 			ready = append(ready, m)
@@ -94,59 +65,54 @@ func (p *Publisher) begin(ctx context.Context, batch []*publication) []*publicat
 // send makes one request, and gives their results to the callers. After an error, no caller
 // has a result. If the server refuses a batch, it has stored no message of it. Then send
 // repeats the request with partial, so that each message succeeds or fails separately.
-func (p *Publisher) send(ctx context.Context, batch []*publication, partial bool) error {
+func (p *Publisher) send(ctx context.Context, f *flight, batch []*publication, partial bool) error {
 	request := Batch{Messages: make([]api.Message, len(batch)), Partial: partial}
 	for i, m := range batch {
 		request.Messages[i] = m.message
 	}
-	result, err := p.client.PublishBatch(ctx, p.channel, request)
+	var headers http.Header
+	if p.config.RetryFor > 0 { // the publisher does the waiting, key by key
+		headers = http.Header{"Prefer": {api.PreferNoWait}}
+	}
+	result, err := p.client.publishBatch(ctx, p.channel, request, headers)
 	if err == nil && len(result.Messages) != len(batch) {
 		err = fmt.Errorf("publish %d messages: %d results", len(batch), len(result.Messages))
 	}
 	switch {
 	case err == nil:
-		if waiting := p.answer(batch, result.Messages); len(waiting) > 0 {
-			return p.sendLater(ctx, waiting)
-		}
+		p.answer(f, batch, result.Messages)
 		return nil
 	case len(batch) == 1 || !separable(err):
 		return err
 	case !partial:
-		return p.send(ctx, batch, true)
-	case isFull(err):
-		return err // there is room for none of the messages
+		return p.send(ctx, f, batch, true)
+	case concernsKey(err):
+		return err // none of the messages can be stored now
 	default:
-		return p.halve(ctx, batch)
+		p.halve(ctx, f, batch)
+		return nil
 	}
 }
 
-// sendLater sends the messages of a batch for which the queue had no room.
-func (p *Publisher) sendLater(ctx context.Context, batch []*publication) error {
-	full := api.NewProblem(domain.QueueFull, "The queue is full.")
-	if batch = p.failed(batch, full); len(batch) > 0 {
-		supervise.Sleep(ctx, domain.RetryFull)
-		p.deliver(ctx, batch)
-	}
-	return nil
-}
-
-func isFull(err error) bool {
-	problem, ok := errors.AsType[*api.Problem](err)
-	return ok && problem.Code == domain.QueueFull
+// concernsKey reports whether a temporary refusal may spare messages with other keys.
+func concernsKey(err error) bool {
+	return refusedWith(err, domain.QueueFull) || refusedWith(err, domain.Busy)
 }
 
 // halve sends the halves of a batch separately. This is necessary if the server refuses the
 // batch as a whole, even with partial.
-func (p *Publisher) halve(ctx context.Context, batch []*publication) error {
-	for _, half := range [][]*publication{batch[:len(batch)/2], batch[len(batch)/2:]} {
-		err := p.send(ctx, half, true)
-		if err == nil {
-			continue
+func (p *Publisher) halve(ctx context.Context, f *flight, batch []*publication) {
+	p.mu.Lock()
+	for _, m := range batch {
+		if m.state == withdrawn {
+			p.room.Release(m.weight)
+		} else {
+			m.state = waiting
 		}
-		// Only this half needs another attempt.
-		p.deliver(ctx, p.failed(half, err))
 	}
-	return nil
+	p.mu.Unlock()
+	p.deliver(ctx, f, batch[:len(batch)/2], true)
+	p.deliver(ctx, f, batch[len(batch)/2:], true)
 }
 
 // separable reports whether one message may be the reason for the refusal of a whole
@@ -156,8 +122,8 @@ func separable(err error) bool {
 	if !ok {
 		return false
 	}
-	if problem.Code == domain.QueueFull {
-		return true // there may be room for some of the messages
+	if concernsKey(err) {
+		return true
 	}
 	switch problem.Status {
 	case http.StatusBadRequest, http.StatusConflict, http.StatusRequestEntityTooLarge, http.StatusUnprocessableEntity:
@@ -167,25 +133,24 @@ func separable(err error) bool {
 	}
 }
 
-// answer gives the results to the callers. It returns the messages for which the queue had no room.
-func (p *Publisher) answer(batch []*publication, results []api.Published) (waiting []*publication) {
+// answer gives the results to the callers, and postpones the messages that were refused for now.
+func (p *Publisher) answer(f *flight, batch []*publication, results []api.Published) {
 	p.mu.Lock()
-	defer p.mu.Unlock()
 	for i, m := range batch {
-		if e := results[i].Error; e != nil && e.Code == domain.QueueFull {
-			waiting = append(waiting, m)
-		} else {
-			p.end(m, results[i], itemError(e))
+		if results[i].Error == nil {
+			p.end(m, results[i], nil)
 		}
 	}
-	return waiting
+	p.mu.Unlock()
+	for i := range batch {
+		if e := results[i].Error; e != nil {
+			f.postpone(p.failed(batch[i:i+1], itemError(e)))
+		}
+	}
 }
 
 // itemError returns the refusal of one message in a batch.
 func itemError(item *api.ProblemItem) error {
-	if item == nil {
-		return nil
-	}
 	problem := api.NewProblem(item.Code, item.Detail)
 	problem.Errors = []api.ProblemItem{{Field: item.Field, Code: item.Code, Detail: item.Detail}}
 	return problem

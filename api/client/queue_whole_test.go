@@ -119,14 +119,19 @@ func TestConsumeWhole(t *testing.T) {
 		if n%10 == 7 {
 			want = 2
 		}
-		if want != attempt {
-			history, err := direct.History(ctx, w.ids[n])
-			require.NoError(t, err)
-			for _, event := range history {
-				t.Log(event.At, event.Kind, event.Actor, string(event.Data))
+		if want == attempt {
+			continue
+		}
+		history, err := direct.History(ctx, w.ids[n])
+		require.NoError(t, err)
+		retried := 0
+		for _, event := range history {
+			if event.Kind == string(eventstore.MessageRetried) {
+				retried++
+				require.Regexp(t, "ConsumerLost|not yet", string(event.Data))
 			}
 		}
-		require.Equal(t, want, attempt, "%d: a lost connection counts no attempt", n)
+		require.Equal(t, retried+1, attempt, "%d: only a failure counts an attempt, or a loss while it is handled", n)
 	}
 	history, err := direct.History(ctx, long)
 	require.NoError(t, err)

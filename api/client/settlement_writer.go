@@ -55,6 +55,10 @@ func (c *settlementWriter) run(running context.Context) {
 		deadline <-chan time.Time
 		last     bool
 	)
+	if !c.extend() { // messages of the previous connection
+		c.sock.drop()
+		return
+	}
 	for {
 		if !c.write() {
 			c.sock.drop() // the reader returns the error
@@ -206,6 +210,9 @@ func (c *settlementWriter) refused(id int64, problem *api.Problem) {
 	switch code := problem.Code; {
 	case code.Temporary(), code == domain.ShuttingDown, code == domain.Internal:
 		c.notBefore = time.Now().Add(settleAgain)
+		c.k.outbox = append(c.k.outbox, s)
+	case s.nack != nil && (s.nack.Action != "retry" || s.nack.Delay != nil): // the handler's decision is invalid
+		s.nack = &api.NackFrame{Type: api.FrameNack, Action: "retry", Reason: s.nack.Reason + " (" + problem.Error() + ")", ErrorClass: s.nack.ErrorClass}
 		c.k.outbox = append(c.k.outbox, s)
 	default:
 		c.k.config.Logger.Warn("the server refused a settlement: the messages come again",

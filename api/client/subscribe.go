@@ -34,8 +34,8 @@ type SubscribeConfig struct {
 	// Member is the name of this subscription at the point. A new subscription with the
 	// same name replaces the old one. Default: a random name.
 	Member string
-	// NoCommit switches commits off. By default, the client commits handled messages as
-	// soon as the previous commit is done.
+	// NoCommit leaves commits to the caller of Client.Commit. By default, the client commits
+	// handled messages as soon as the previous commit is done.
 	NoCommit bool
 	// With CommitEvery, the client commits after this number of messages. With
 	// CommitInterval, it commits after this time. It always commits at the end. Default: 0,
@@ -72,6 +72,11 @@ type SubscribeConfig struct {
 	OnSubscribed func(api.SubscribedFrame)
 	OnAssigned   func(partitions []int)
 	OnLost       func(err error, retryIn time.Duration)
+
+	// ReportFailures applies the failure policy of the point to errors of the handler: it gets the
+	// message again, until the point parks it or stops. Only the latter ends the subscription. This
+	// needs a point without partitions, commits, and a Concurrency of 1.
+	ReportFailures bool
 }
 
 func (c SubscribeConfig) withDefaults() SubscribeConfig {
@@ -135,12 +140,18 @@ func (c *Client) SubscribeBatches(ctx context.Context, stream string, config Sub
 }
 
 func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeConfig, handle batchHandler) error {
+	if config.ReportFailures && (config.Point == "" || config.Partitions > 1 || config.NoCommit || config.Concurrency > 1) {
+		return errNoFailurePolicy
+	}
 	s := newSubscription(c, stream, config.withDefaults(), handle)
 	// Handlers may continue for a while after ctx has ended.
 	working, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer cancel(nil)
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+	if config.ReportFailures {
+		s.handle = failurePolicy{c, stream, config.Point, handle, running.Done()}.batch
+	}
 	workers := s.work(working, stop)
 	ended := context.AfterFunc(running, func() {
 		s.close()
@@ -149,10 +160,14 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	})
 	defer ended()
 
-	err := c.hold(running, line{
+	l := line{
 		request: s.request, failFast: s.config.FailFast, silence: s.config.Silence, lost: s.config.OnLost,
 		session: func(sock *socket) (bool, error) { return s.session(running, sock) },
-	})
+	}
+	err := c.hold(running, l)
+	if refusedWith(err, domain.UnknownField) && s.withoutHandover() {
+		err = c.hold(running, l)
+	}
 	if err != nil {
 		// Another subscriber may already process these messages.
 		cancel(err)
@@ -182,6 +197,9 @@ func (s *subscription) request() request {
 	setNumber(query, "partitions", int64(s.config.Partitions))
 	set(query, "member", s.member)
 	set(query, "key", s.config.Key)
+	if s.handover {
+		query.Set("handover", "true")
+	}
 	setNumber(query, "window", int64(s.config.Window))
 	return request{method: http.MethodGet, path: []string{"v1", "streams", s.stream, "subscribe"}, query: query}
 }

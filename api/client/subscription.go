@@ -5,9 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"maps"
-	"runtime/debug"
-	"slices"
 	"sync"
 	"time"
 
@@ -38,6 +35,10 @@ type subscription struct {
 	group    bool
 	member   string
 	leases   []domain.Lease // of a group's member
+	// handover says that the server waits for a HandoverFrame for each lost lease. handovers has
+	// these leases, with the offset that they reach when their running handlers have returned.
+	handover  bool
+	handovers offsets
 
 	// entries are the received messages in the order of their arrival. The first entry has
 	// the number first. The entries from number taken on wait for a handler.
@@ -76,6 +77,7 @@ func newSubscription(c *Client, stream string, config SubscribeConfig, handle ba
 	s := &subscription{
 		client: c, stream: stream, config: config, handle: handle, member: config.Member,
 		changed: make(chan struct{}, 1), idle: make(chan struct{}), done: map[domain.Lease]domain.Offset{},
+		handover: config.Point != "", handovers: offsets{},
 	}
 	if s.member == "" && config.Point != "" {
 		s.member = rand.Text()
@@ -108,6 +110,7 @@ func (s *subscription) begin(frame *api.SubscribedFrame) error {
 	s.moved = false
 	s.member = frame.Member
 	s.leases = frame.Leases
+	clear(s.handovers)
 	s.order = newOrder(s.config.Key != "", s.group, frame.Next)
 	if s.group || moved {
 		// Other members have the received messages now, or they come again, or the reset
@@ -230,26 +233,6 @@ func signal(tokens chan struct{}) {
 // markEvery is how often a member of a group commits offsets that its pattern omits.
 const markEvery = time.Second
 
-// assign updates the partitions of a group's member. It removes the waiting messages of
-// lost partitions, because another member gets them.
-func (s *subscription) assign(leases []domain.Lease) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.leases = leases
-	s.order.assign(leases)
-	s.forget(func(e *entry) bool { return !slices.Contains(leases, e.message.Lease) })
-	maps.DeleteFunc(s.done, func(by domain.Lease, _ domain.Offset) bool { return !slices.Contains(leases, by) })
-}
-
-// partitionsOf returns the partition numbers of the leases.
-func partitionsOf(leases []domain.Lease) []int {
-	partitions := make([]int, len(leases))
-	for i, by := range leases {
-		partitions[i] = by.Partition
-	}
-	return partitions
-}
-
 // work starts the handlers. It calls stop when a handler returns an error.
 func (s *subscription) work(ctx context.Context, stop context.CancelCauseFunc) *sync.WaitGroup {
 	var workers sync.WaitGroup
@@ -260,9 +243,7 @@ func (s *subscription) work(ctx context.Context, stop context.CancelCauseFunc) *
 				if len(batch) == 0 {
 					return
 				}
-				if err := s.call(ctx, number, batch); err != nil {
-					stop(err)
-				}
+				s.call(ctx, number, batch, stop)
 			}
 		})
 	}
@@ -313,9 +294,19 @@ func (s *subscription) take() (number int, batch []Message) {
 	return number, batch
 }
 
-// call runs the handler for a batch of successive entries.
-func (s *subscription) call(ctx context.Context, number int, batch []Message) error {
-	err := safely(func() error { return s.handle(ctx, batch) })
+// call runs the handler for a batch of successive entries. It calls stop after an error.
+func (s *subscription) call(ctx context.Context, number int, batch []Message, stop context.CancelCauseFunc) {
+	err := errExited
+	defer func() {
+		if s.conclude(ctx, number, batch, err); err != nil {
+			stop(err)
+		}
+	}()
+	err = safely(func() error { return s.handle(ctx, batch) })
+}
+
+// conclude notes the result of a handler.
+func (s *subscription) conclude(ctx context.Context, number int, batch []Message, err error) {
 	handled := err == nil || errors.Is(err, ErrStop)
 	s.mu.Lock()
 	if handled {
@@ -323,6 +314,9 @@ func (s *subscription) call(ctx context.Context, number int, batch []Message) er
 			s.entries[number-s.first+i].done = true
 		}
 		s.advance()
+		if len(s.handovers) > 0 {
+			signal(s.changed)
+		}
 	} else if s.err == nil && (ctx.Err() == nil || !errors.Is(err, context.Canceled)) {
 		s.err = fmt.Errorf("handle offset %d: %w", batch[0].Offset, err)
 	}
@@ -333,25 +327,6 @@ func (s *subscription) call(ctx context.Context, number int, batch []Message) er
 	if s.lanes != nil && handled {
 		s.lanes.finish(batch[0].RoutingKey)
 	}
-	return err
-}
-
-// panicError is a handler's panic.
-type panicError struct {
-	value any
-	stack []byte
-}
-
-func (e *panicError) Error() string { return fmt.Sprintf("panic: %v", e.value) }
-
-// safely returns a panic as an error.
-func safely(do func() error) (err error) {
-	defer func() {
-		if value := recover(); value != nil {
-			err = &panicError{value, debug.Stack()}
-		}
-	}()
-	return do()
 }
 
 // close ends the delivery to handlers.

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"leat/api/client/inbox"
 )
 
 // InboxConfig configures an inbox.
@@ -29,27 +29,24 @@ type InboxConfig struct {
 // Inbox makes the effects of each message in a PostgreSQL database happen exactly once. It
 // stores the message's id in the same transaction as the effects.
 type Inbox struct {
-	pool     *pgxpool.Pool
-	table    string // quoted
-	consumer string
-	id       func(*message.Message) (string, error)
+	pool  *pgxpool.Pool
+	inbox *inbox.Inbox
+	id    func(*message.Message) (string, error)
 }
 
 // NewInbox returns an inbox for the database with the effects. Create creates its table.
 func NewInbox(pool *pgxpool.Pool, config InboxConfig) (*Inbox, error) {
-	switch {
-	case pool == nil:
+	if pool == nil {
 		return nil, errors.New("new inbox: there is no pool")
-	case config.Consumer == "":
-		return nil, errors.New("new inbox: the consumer has no name")
-	case config.Table == "":
-		config.Table = "leat_inbox"
+	}
+	ids, err := inbox.New(config.Consumer, config.Table)
+	if err != nil {
+		return nil, err
 	}
 	if config.ID == nil {
 		config.ID = idOf
 	}
-	table := pgx.Identifier(strings.Split(config.Table, ".")).Sanitize()
-	return &Inbox{pool: pool, table: table, consumer: config.Consumer, id: config.ID}, nil
+	return &Inbox{pool: pool, inbox: ids, id: config.ID}, nil
 }
 
 func idOf(msg *message.Message) (string, error) {
@@ -64,17 +61,7 @@ func idOf(msg *message.Message) (string, error) {
 
 // Create creates the table if it does not exist.
 func (b *Inbox) Create(ctx context.Context) error {
-	_, err := b.pool.Exec(ctx, `-- pubsub.create_inbox
-		create table if not exists `+b.table+` (
-			consumer text not null,
-			message text not null,
-			at timestamptz not null default clock_timestamp(),
-			primary key (consumer, message)
-		)`)
-	if err != nil {
-		return fmt.Errorf("create inbox %s: %w", b.table, err)
-	}
-	return nil
+	return b.inbox.Create(ctx, b.pool)
 }
 
 // Handler returns a handler for Watermill's router. It calls handle with a transaction,
@@ -99,25 +86,14 @@ func (b *Inbox) Handler(handle func(msg *message.Message, tx pgx.Tx) error) mess
 func (b *Inbox) EnterTx(ctx context.Context, tx pgx.Tx, msg *message.Message) (first bool, err error) {
 	id, err := b.id(msg)
 	if err != nil {
-		return false, fmt.Errorf("enter inbox %s: %w", b.table, err)
+		return false, fmt.Errorf("enter inbox: %w", err)
 	}
-	tag, err := tx.Exec(ctx, `-- pubsub.enter_inbox
-		insert into `+b.table+` (consumer, message) values ($1, $2) on conflict do nothing`, b.consumer, id)
-	if err != nil {
-		return false, fmt.Errorf("enter inbox %s: %w", b.table, err)
-	}
-	return tag.RowsAffected() == 1, nil
+	return b.inbox.Enter(ctx, tx, id)
 }
 
 // Prune deletes the ids of messages that this consumer processed longer than age ago, and
 // returns their number. Such a message would be processed again if it came again. So age
 // must be longer than the longest time between two deliveries of a message.
 func (b *Inbox) Prune(ctx context.Context, age time.Duration) (int64, error) {
-	tag, err := b.pool.Exec(ctx, `-- pubsub.prune_inbox
-		delete from `+b.table+` where consumer = $1 and at < clock_timestamp() - $2::interval`, b.consumer,
-		pgtype.Interval{Microseconds: age.Microseconds(), Valid: true})
-	if err != nil {
-		return 0, fmt.Errorf("prune inbox %s: %w", b.table, err)
-	}
-	return tag.RowsAffected(), nil
+	return b.inbox.Prune(ctx, b.pool, age)
 }

@@ -1,0 +1,46 @@
+package client
+
+import (
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"sync"
+)
+
+// panicError is a handler's panic.
+type panicError struct {
+	value any
+	stack []byte
+}
+
+func (e *panicError) Error() string { return fmt.Sprintf("panic: %v", e.value) }
+
+// errExited is the result of a handler that did not return.
+var errExited = errors.New("the handler called runtime.Goexit")
+
+// safely returns a panic as an error. That includes a panic of the error itself, such as a nil pointer.
+func safely(do func() error) (err error) {
+	defer func() {
+		if value := recover(); value != nil {
+			err = &panicError{value, debug.Stack()}
+		}
+	}()
+	if err = do(); err != nil {
+		_, _ = err.Error(), errors.Is(err, errExited)
+	}
+	return err
+}
+
+// keepRunning runs a loop in a goroutine, and in a new one if a handler ends that goroutine.
+func keepRunning(workers *sync.WaitGroup, loop func()) {
+	workers.Go(func() {
+		returned := false
+		defer func() {
+			if !returned {
+				keepRunning(workers, loop)
+			}
+		}()
+		loop()
+		returned = true
+	})
+}

@@ -1,0 +1,86 @@
+package client
+
+import (
+	"maps"
+	"slices"
+
+	"leat/api"
+	"leat/eventstore/domain"
+)
+
+// assign updates the partitions of a group's member. It removes the waiting messages of
+// lost partitions, because another member gets them.
+func (s *subscription) assign(leases []domain.Lease) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	before, dropped := s.leases, offsets{}
+	s.leases = leases
+	s.order.assign(leases)
+	s.forget(func(e *entry) bool {
+		by := e.message.Lease
+		if slices.Contains(leases, by) {
+			return false
+		}
+		if first, ok := dropped[by]; !ok || e.message.Offset < first {
+			dropped[by] = e.message.Offset
+		}
+		return true
+	})
+	for _, by := range before {
+		if !s.handover || slices.Contains(leases, by) {
+			continue
+		}
+		next, ok := dropped[by]
+		if !ok {
+			next = s.reach(by)
+		}
+		s.handovers[by] = next
+		signal(s.changed)
+	}
+	maps.DeleteFunc(s.done, func(by domain.Lease, _ domain.Offset) bool { return !slices.Contains(leases, by) })
+}
+
+// reach returns the offset after the last message that handlers have got by a lease. It needs the mu.
+func (s *subscription) reach(by domain.Lease) domain.Offset {
+	for _, e := range slices.Backward(s.entries) {
+		if !e.mark && e.message.Lease == by {
+			return e.next
+		}
+	}
+	return s.done[by]
+}
+
+// appendHandovers adds a frame for each lost partition on which no handler works. It needs the mu.
+func (s *subscription) appendHandovers(frames []any) []any {
+	for by, next := range s.handovers {
+		if slices.ContainsFunc(s.entries, func(e entry) bool {
+			return !e.done && e.message.Lease.Partition == by.Partition && e.message.Lease.Generation <= by.Generation
+		}) {
+			continue
+		}
+		frame := api.HandoverFrame{Type: api.FrameHandover, Lease: by}
+		if s.commits() && next > 0 {
+			frame.Offset = new(next - 1)
+		}
+		frames = append(frames, frame)
+		delete(s.handovers, by)
+	}
+	return frames
+}
+
+// withoutHandover adapts to a server of an earlier release. It reports whether this changes the request.
+func (s *subscription) withoutHandover() (changed bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	changed, s.handover = s.handover, false
+	return changed
+}
+
+// partitionsOf returns the partition numbers of the leases.
+func partitionsOf(leases []domain.Lease) []int {
+	partitions := make([]int, len(leases))
+	for i, by := range leases {
+		partitions[i] = by.Partition
+	}
+	return partitions
+}

@@ -1,0 +1,143 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"runtime"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/api"
+	"leat/api/client"
+	"leat/api/client/inbox"
+)
+
+func (j *job) consume(ctx context.Context) error {
+	config := client.ConsumeConfig{Concurrency: j.Concurrency, MaxBatch: j.Batch, Grace: time.Millisecond}
+	if j.Batch == 0 {
+		return j.leat.Consume(ctx, j.Channel, config, j.handle)
+	}
+	return j.leat.ConsumeBatches(ctx, j.Channel, config, func(ctx context.Context, batch []api.Delivery) error {
+		say("batch", fields{"size": len(batch)})
+		var results client.BatchError
+		for _, d := range batch {
+			results = append(results, j.handle(ctx, d))
+		}
+		return results
+	})
+}
+
+func (j *job) subscribe(ctx context.Context) error {
+	config := client.SubscribeConfig{
+		Point: j.Point, From: "earliest", Partitions: j.Partitions, Concurrency: j.Concurrency, MaxBatch: j.Batch,
+		NoCommit: j.Manual, ReportFailures: j.Report,
+	}
+	handle := func(ctx context.Context, m client.Message) error {
+		if orderOf(m.Content).Do == "commit" {
+			if err := j.leat.Commit(ctx, j.Channel, j.Point, m); err != nil {
+				return err
+			}
+		}
+		return j.handle(ctx, api.Delivery{MessageID: m.MessageID, RoutingKey: m.RoutingKey, Content: m.Content})
+	}
+	if j.Batch == 0 {
+		return j.leat.Subscribe(ctx, j.Channel, config, handle)
+	}
+	return j.leat.SubscribeBatches(ctx, j.Channel, config, func(ctx context.Context, batch []client.Message) error {
+		say("batch", fields{"size": len(batch)})
+		for _, m := range batch {
+			if err := handle(ctx, m); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// order is what the headers of a message ask of its handler.
+type order struct {
+	Do, Until string
+	Odd       int
+}
+
+func orderOf(content api.Content) (o order) {
+	_ = json.Unmarshal(content.Headers, &o)
+	return o
+}
+
+func (j *job) handle(ctx context.Context, d api.Delivery) error {
+	var value any
+	if err := client.Decode(d.Content, &value); err != nil {
+		return err
+	}
+	say("begin", fields{"id": d.MessageID, "key": d.RoutingKey, "attempt": d.Attempt})
+	o := orderOf(d.Content)
+	for _, err := os.Stat(o.Until); o.Until != "" && err != nil; _, err = os.Stat(o.Until) {
+		time.Sleep(10 * time.Millisecond)
+	}
+	if err := j.obey(ctx, d, o); err != nil {
+		return err
+	}
+	_, binary := value.([]byte)
+	text, err := json.Marshal(value)
+	say("end", fields{"id": d.MessageID, "key": d.RoutingKey, "raw": d.Bytes(), "binary": binary, "json": string(text)})
+	return err
+}
+
+func (j *job) obey(ctx context.Context, d api.Delivery, o order) error {
+	switch o.Do {
+	case "throw":
+		return client.WithClass("NoSuchOrder", errors.New("no order 7"))
+	case "odd":
+		return odd[o.Odd%len(odd)]()
+	case "crash":
+		os.Exit(137)
+	case "slow":
+		time.Sleep(300 * time.Millisecond)
+	case "reply":
+		return j.leat.Reply(ctx, d, api.Message{Payload: []byte("[" + string(d.Payload) + "]")})
+	case "inbox":
+		return j.once(ctx, d)
+	}
+	return nil
+}
+
+var odd = []func() error{
+	func() error { panic(struct{}{}) },
+	func() error { runtime.Goexit(); return nil },
+	func() error { return (*client.NackError)(nil) },
+	func() error { return errors.New("") },
+	func() error { return errors.New("\xff\x00") },
+	func() error { return &client.NackError{Action: "later"} },
+	func() error { return client.RetryAfter(-time.Second, errors.New("yesterday")) },
+}
+
+// once fails in the effect at the first attempt, and after it at the second.
+func (j *job) once(ctx context.Context, d api.Delivery) error {
+	conn, err := pgx.Connect(ctx, j.Database)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	box, err := inbox.New(j.Channel, "public.leat_inbox")
+	if err != nil {
+		return err
+	}
+	if err := box.Create(ctx, conn); err != nil {
+		return err
+	}
+	first, err := box.Once(ctx, conn, d.MessageID.String(), func(tx pgx.Tx) error {
+		_, err := tx.Exec(ctx, "insert into public.effects values ($1, $2)", j.Channel, d.Attempt)
+		if err == nil && d.Attempt == 1 {
+			return errors.New("in the effect")
+		}
+		return err
+	})
+	if first {
+		return errors.New("after the effect")
+	}
+	return err
+}

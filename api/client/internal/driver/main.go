@@ -1,0 +1,166 @@
+// Command driver runs one job of the contract's scenarios with the Go client. python/tests/test_contract.py
+// describes the jobs.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"math/big"
+	"os"
+	"os/signal"
+	"sync"
+	"syscall"
+	"time"
+
+	"leat/api"
+	"leat/api/client"
+)
+
+type job struct {
+	Do, URL, Database, Channel, Point string
+	Concurrency, Batch, Partitions    int
+	Manual, Report                    bool
+	Timeout                           float64
+	Messages                          []struct {
+		Key, Kind, Value, ContentType string
+		Bytes                         []byte
+	}
+
+	leat *client.Client
+}
+
+type fields = map[string]any
+
+func main() {
+	if err := run(); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run() (err error) {
+	var j job
+	if err := json.Unmarshal([]byte(os.Args[1]), &j); err != nil {
+		return err
+	}
+	if j.leat, err = client.New(j.URL, client.Options{}); err != nil {
+		return err
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	jobs := map[string]func(context.Context) error{
+		"consume": j.consume, "subscribe": j.subscribe, "publish": j.publish, "request": j.request, "ledger": j.ledger,
+	}
+	return jobs[j.Do](ctx)
+}
+
+var saying sync.Mutex
+
+func say(event string, more fields) {
+	saying.Lock()
+	defer saying.Unlock()
+	more["event"], more["at"] = event, float64(time.Now().UnixMicro())/1e6
+	_ = json.NewEncoder(os.Stdout).Encode(more)
+}
+
+func code(err error) string {
+	if problem, ok := errors.AsType[*api.Problem](err); ok {
+		return string(problem.Code)
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return "timeout"
+	}
+	return fmt.Sprint(err)
+}
+
+func (j *job) publish(ctx context.Context) error {
+	publisher := client.NewPublisher(j.leat, j.Channel, client.PublisherConfig{})
+	var calls sync.WaitGroup
+	for n, given := range j.Messages {
+		integer, _ := new(big.Int).SetString(given.Value, 10)
+		values := fields{
+			"text": given.Value, "bytes": given.Bytes, "integer": integer, "json": json.RawMessage(given.Value), "unsendable": func() {},
+		}
+		m, err := client.Encode(values[given.Kind], given.ContentType)
+		if err != nil {
+			say("refused", fields{"n": n})
+			continue
+		}
+		m.RoutingKey = given.Key
+		wait := publisher.PublishAsync(ctx, m)
+		calls.Go(func() {
+			_, err := wait()
+			say(map[bool]string{true: "stored", false: "refused"}[err == nil], fields{"n": n})
+		})
+	}
+	calls.Wait()
+	return publisher.Close(ctx)
+}
+
+func (j *job) request(ctx context.Context) error {
+	var calls sync.WaitGroup
+	for n, given := range j.Messages {
+		calls.Go(func() {
+			m := api.Message{Payload: []byte(given.Value), Headers: []byte(`{"do":"reply"}`)}
+			reply, err := j.leat.Request(ctx, j.Channel, m, client.RequestConfig{Timeout: time.Duration(j.Timeout * float64(time.Second))})
+			if err != nil {
+				say("failed", fields{"n": n, "code": code(err)})
+				return
+			}
+			say("reply", fields{"n": n, "value": reply.Payload})
+		})
+	}
+	calls.Wait()
+	return nil
+}
+
+func (j *job) ledger(ctx context.Context) error {
+	opening := api.Message{Payload: []byte("1000")}
+	if _, err := j.leat.Append(ctx, j.Channel, "ann", 0, opening); err != nil {
+		return err
+	}
+	_, conflict := j.leat.Append(ctx, j.Channel, "ann", 0, opening)
+	failures := make([]error, 4)
+	var calls sync.WaitGroup
+	for n := range failures {
+		calls.Go(func() { _, failures[n] = j.leat.Update(ctx, j.Channel, "ann", withdraw) })
+	}
+	calls.Wait()
+	history, err := j.leat.Load(ctx, j.Channel, "ann")
+	if err := errors.Join(append(failures, err)...); err != nil {
+		return err
+	}
+	_, behind := j.leat.WaitForPoint(ctx, j.Channel, j.Point, 0, 10*time.Millisecond)
+	transaction := api.Transaction{
+		Commit:  []api.TransactionCommit{{Stream: j.Channel, Point: j.Point, PointCommit: api.PointCommit{Offset: &history.Messages[0].Offset}}},
+		Publish: []api.TransactionPublish{{Channel: j.Channel + ".out", PublishRequest: api.PublishRequest{Messages: []api.Message{opening}}}},
+	}
+	var duplicates []bool
+	for range 2 {
+		result, err := j.leat.Transact(ctx, transaction)
+		if err != nil {
+			return err
+		}
+		duplicates = append(duplicates, result.Duplicate)
+	}
+	point, err := j.leat.WaitForPoint(ctx, j.Channel, j.Point, 0, time.Second)
+	say("ledger", fields{"seen": []any{code(conflict), history.Version, code(behind), duplicates, point.Next}})
+	return err
+}
+
+func withdraw(history api.KeyPage) ([]api.Message, error) {
+	balance := 0
+	for _, m := range history.Messages {
+		var amount int
+		if err := client.Decode(m.Content, &amount); err != nil {
+			return nil, err
+		}
+		balance += amount
+	}
+	if balance < 400 {
+		return nil, nil
+	}
+	return []api.Message{{Payload: []byte("-400")}}, nil
+}

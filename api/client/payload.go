@@ -1,0 +1,105 @@
+package client
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"unicode/utf8"
+
+	jsonv2 "github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+	jsonv1 "github.com/go-json-experiment/json/v1"
+
+	"leat/api"
+	"leat/eventstore/wire"
+)
+
+// textHeader marks a payload that was a string, although its content type is not JSON.
+const textHeader = "leat-text"
+
+// Encode returns a message with a value as its payload. A []byte is stored as it is, and so is a string if the
+// content type is not JSON. Anything else becomes JSON, as with encoding/json. An empty content type is the default.
+func Encode(value any, contentType string) (api.Message, error) {
+	m := api.Message{ContentType: contentType}
+	if data, ok := value.([]byte); ok {
+		m.PayloadBase64 = append([]byte{}, data...) // nil would be no payload
+		return m, nil
+	}
+	if text, ok := value.(string); ok && !api.IsJSON(contentType) {
+		if !utf8.ValidString(text) {
+			return api.Message{}, errors.New("encode payload: the text is not UTF-8")
+		}
+		m.PayloadBase64, m.Headers = append([]byte{}, text...), []byte(`{"`+textHeader+`":true}`)
+		return m, nil
+	}
+	data, err := jsonv2.Marshal(value, jsonv1.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false), jsontext.EscapeForHTML(false))
+	if err != nil {
+		return api.Message{}, fmt.Errorf("encode payload: %w", err)
+	}
+	m.Payload = data
+	return m, nil
+}
+
+// Decode is the reverse of Encode. A *[]byte gets the raw payload. A *any gets a JSON value with json.Number for
+// its numbers, a string, or bytes. Returned by a handler, the error has the class PayloadError.
+func Decode(content api.Content, into any) error {
+	raw := content.Bytes()
+	text := bytes.TrimPrefix(raw, []byte("\uFEFF"))
+	isJSON := api.IsJSON(content.ContentType)
+	switch target := into.(type) {
+	case *[]byte:
+		*target = raw
+		return nil
+	case *string:
+		if !isJSON && utf8.Valid(raw) {
+			*target = string(raw)
+			return nil
+		}
+	case *any:
+		if !isJSON || !wire.Valid(text) {
+			if *target = raw; headerOf(content, textHeader) != nil && utf8.Valid(raw) {
+				*target = string(raw)
+			}
+			return nil
+		}
+	}
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()
+	err := decoder.Decode(into)
+	if _, end := decoder.Token(); err == nil && !errors.Is(end, io.EOF) {
+		err = errors.New("more follows after the JSON value")
+	}
+	if err != nil {
+		return WithClass("PayloadError", fmt.Errorf("decode payload: %w", err))
+	}
+	return nil
+}
+
+// headerOf returns a header of a message, or nil.
+func headerOf(content api.Content, name string) (value any) {
+	var headers map[string]json.RawMessage
+	if json.Unmarshal(content.Headers, &headers) != nil || json.Unmarshal(headers[name], &value) != nil {
+		return nil
+	}
+	return value
+}
+
+// withHeaders returns a JSON object of headers with some more.
+func withHeaders(given json.RawMessage, more map[string]string) (json.RawMessage, error) {
+	var own map[string]json.RawMessage
+	if len(given) > 0 {
+		if err := json.Unmarshal(given, &own); err != nil {
+			return nil, fmt.Errorf("headers are not a JSON object: %w", err)
+		}
+	}
+	all := map[string]any{}
+	for name, value := range own {
+		all[name] = value
+	}
+	for name, value := range more {
+		all[name] = value
+	}
+	return json.Marshal(all)
+}

@@ -1,0 +1,111 @@
+package client
+
+import (
+	"context"
+	"slices"
+
+	"leat/eventstore/domain"
+	"leat/eventstore/supervise"
+)
+
+// flight is a batch on its way. Until it ends, no other batch has its ordered keys.
+type flight struct {
+	batch     []*publication
+	postponed []*publication  // they return to the queue at the end
+	blocked   map[string]bool // their keys
+}
+
+// postpone keeps messages for an attempt after a pause, during which other keys go on.
+func (f *flight) postpone(batch []*publication) {
+	for _, m := range batch {
+		if f.blocked == nil {
+			f.blocked = map[string]bool{}
+		}
+		f.blocked[m.message.RoutingKey] = true
+		f.postponed = append(f.postponed, m)
+	}
+}
+
+// sendBatches sends batches until the queue has nothing to send.
+func (p *Publisher) sendBatches(ctx context.Context) {
+	for f := p.take(); f != nil; f = p.take() {
+		p.deliver(ctx, f, f.batch, false)
+		p.land(ctx, f)
+	}
+}
+
+// take removes the next batch from the queue, without keys that are paused or in another flight.
+// Without a batch, the goroutine ends.
+func (p *Publisher) take() *flight {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	f := &flight{}
+	var (
+		skipped []*publication
+		bytes   int
+		seen    int
+	)
+	for ; seen < len(p.queue) && len(f.batch) < p.config.BatchMessages; seen++ {
+		m := p.queue[seen]
+		key, size := m.message.RoutingKey, sizeOf(&m.message)
+		if other := p.flying[key]; p.paused[key] || (m.ordered && other != nil && other != f) {
+			skipped = append(skipped, m)
+			continue
+		}
+		if len(f.batch) > 0 && bytes+size > p.config.BatchBytes {
+			break
+		}
+		if m.ordered {
+			p.flying[key] = f
+		}
+		f.batch, bytes = append(f.batch, m), bytes+size
+	}
+	if len(f.batch) == 0 {
+		p.running--
+		return nil
+	}
+	clear(p.queue[:seen])
+	p.queue = p.queue[len(f.batch):]
+	copy(p.queue, skipped)
+	p.bytes -= bytes
+	return f
+}
+
+// land ends a flight, and pauses the keys of its postponed messages.
+func (p *Publisher) land(ctx context.Context, f *flight) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, m := range f.batch {
+		if m.ordered {
+			delete(p.flying, m.message.RoutingKey)
+		}
+	}
+	back := slices.DeleteFunc(f.postponed, func(m *publication) bool { return m.state == withdrawn })
+	if len(back) == 0 {
+		return
+	}
+	if len(p.paused) == 0 {
+		p.pause = supervise.Backoff{Min: firstWait, Max: domain.RetryFull}.Next(p.pause)
+		pause := supervise.Jitter(p.pause)
+		p.requests.Go(func() {
+			supervise.Sleep(ctx, pause)
+			p.resume()
+		})
+	}
+	for _, m := range back {
+		m.paused, p.paused[m.message.RoutingKey] = true, true
+		p.bytes += sizeOf(&m.message)
+	}
+	p.queue = append(back, p.queue...)
+}
+
+// resume ends the pause of all keys.
+func (p *Publisher) resume() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	clear(p.paused)
+	if p.running == 0 {
+		p.running++
+		p.launch()
+	}
+}

@@ -1,0 +1,91 @@
+package client
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"leat/api"
+)
+
+const (
+	// reportBurst is how many handler calls in quick succession are reported.
+	reportBurst = 100
+	// reportEvery is how often a busy consumer earns another report, and reports its running handlers.
+	reportEvery = 100 * time.Millisecond
+)
+
+// reports tells the server which messages are in handlers, so that a crash counts only for those. A frame
+// before each handler would halve the throughput of fast ones, so a busy consumer omits most of them. If such
+// a message crashes it, the server marks its next delivery as Suspect, and that one is reported.
+//
+// The consumer's mu protects the fields.
+type reports struct {
+	sock     *socket // nil without a connection, or if the server takes no reports
+	credit   int
+	finished []string // reported receipts whose handlers have returned; their settlements may still wait
+	watching bool
+}
+
+// finish notes that the handler of a message has returned.
+func (r *reports) finish(h *held) {
+	if h.reported {
+		h.reported = false
+		r.finished = append(r.finished, h.delivery.Receipt)
+	}
+}
+
+// reportDue decides whether a report has to precede the handler of a batch. It needs the mu.
+func (k *consumer) reportDue(batch []*held) bool {
+	if k.reports.sock == nil {
+		return false
+	}
+	k.watch()
+	return k.reports.credit > 0 || len(k.reports.finished) > 0 || slices.ContainsFunc(batch, suspect)
+}
+
+func suspect(h *held) bool { return h.delivery.Suspect || h.delivery.Attempt > 1 }
+
+// report precedes a handler. Without credit, it only clears the messages that are finished.
+func (k *consumer) report(batch []*held) {
+	k.sendReport(func() []*held {
+		if k.reports.credit == 0 && !slices.ContainsFunc(batch, suspect) {
+			return nil
+		}
+		k.reports.credit = max(k.reports.credit-1, 0)
+		return batch
+	})
+}
+
+// watch reports the handlers that are running a moment later. It needs the mu.
+func (k *consumer) watch() {
+	if k.reports.watching {
+		return
+	}
+	k.reports.watching = true
+	time.AfterFunc(reportEvery, func() {
+		k.sendReport(func() []*held {
+			k.reports.watching, k.reports.credit = false, min(k.reports.credit+1, reportBurst)
+			return slices.Collect(maps.Values(k.held))
+		})
+	})
+}
+
+// sendReport writes a WorkingFrame for those candidates that are in handlers. It calls candidates with the mu.
+func (k *consumer) sendReport(candidates func() []*held) {
+	k.reporting.Lock()
+	defer k.reporting.Unlock()
+	k.mu.Lock()
+	sock, frame := k.reports.sock, api.WorkingFrame{Type: api.FrameWorking, Finished: k.reports.finished}
+	k.reports.finished = nil
+	for _, h := range candidates() {
+		if sock != nil && h.cancel != nil && !h.reported && !h.lost {
+			h.reported = true
+			frame.Started = append(frame.Started, h.delivery.Receipt)
+		}
+	}
+	k.mu.Unlock()
+	if sock != nil && len(frame.Started)+len(frame.Finished) > 0 {
+		_ = sock.write(frame) // the reader notices a broken connection
+	}
+}
