@@ -1,20 +1,46 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import ssl
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Literal, Self
+from typing import Any, Literal, Self, TypedDict, Unpack
 
 from leat._consumer import Consumer
-from leat._message import Handler, dumps, duration, moment
+from leat._errors import Error
+from leat._message import BatchHandler, Handler, Message, dumps, duration, moment
+from leat._payload import encode
 from leat._publisher import Publisher
-from leat._reader import readers
+from leat._reader import Work, readers
+from leat._requests import CORRELATION, REPLY_TO, REPLY_TTL, await_reply, persist
 from leat._subscription import Subscription
 from leat._versions import EventStore
 from leat.types import Channel, PolicyPatch, Published
+
+
+class ConsumeOptions(TypedDict, total=False):
+    """See AsyncClient.consume."""
+
+    prefetch: int | None
+    lease: float | None
+    keys: Sequence[str]
+    exclusive: bool
+    single: bool
+    priority: int
+
+
+class SubscribeOptions(TypedDict, total=False):
+    """See AsyncClient.subscribe."""
+
+    point: str | None
+    start: str | int | datetime
+    epoch: int | None
+    key: str | None
+    partitions: int | None
+    member: str | None
+    auto_commit: bool
+    report_failures: bool
 
 
 class AsyncClient(EventStore):
@@ -36,6 +62,7 @@ class AsyncClient(EventStore):
         """
         super().__init__(url, token, name, ssl)
         self._publishers: dict[str, Publisher] = {}
+        self._reply_queues: set[str] = set()
 
     async def __aenter__(self) -> Self:
         return self
@@ -92,7 +119,7 @@ class AsyncClient(EventStore):
         Calls at the same time share a request. If the broker cannot be reached or answers nothing, the client tries
         again for a minute, and the message is still stored only once.
 
-        :param payload: a JSON value, or bytes.
+        :param payload: a JSON value, or bytes. A str with a content type other than JSON is stored as that text.
         :param key: the routing key.
         :param delay: seconds before which the message is not delivered; deliver_at is a time instead.
         :param ttl: seconds after which the message expires; expires_at is a time instead.
@@ -103,8 +130,6 @@ class AsyncClient(EventStore):
             dedup_id = uuid.uuid4().hex
         message = {
             "routingKey": key,
-            "headers": headers,
-            "contentType": content_type,
             "priority": priority,
             "delay": duration(delay),
             "deliverAt": moment(deliver_at),
@@ -113,14 +138,71 @@ class AsyncClient(EventStore):
             "dedupId": dedup_id,
         }
         message = {field: value for field, value in message.items() if value}
-        if isinstance(payload, bytes | bytearray | memoryview):
-            message["payloadBase64"] = base64.b64encode(payload).decode()
-        else:
-            message["payload"] = payload
-        line = dumps(message).encode()
+        line = dumps(message | encode(payload, content_type, headers)).encode()
         if channel not in self._publishers:
             self._publishers[channel] = Publisher(self, channel, on_idle=self._publishers.pop)
-        return await self._publishers[channel].publish(line, repeatable=dedup_id != "")
+        return await self._publishers[channel].publish(line, key or "", repeatable=dedup_id != "")
+
+    async def request(
+        self,
+        channel: str,
+        payload: Any,
+        *,
+        timeout: float = 30,
+        reply_to: str | None = None,
+        key: str = "",
+        headers: Mapping[str, Any] | None = None,
+        content_type: str | None = None,
+    ) -> Message:
+        """Publishes a message, and returns the reply of its consumer.
+
+        :param timeout: seconds after which it raises the Error timeout. If no consumer has the request, it expires.
+        :param reply_to: the queue for the reply, which any number of requesters can share. The client declares it.
+            Default: the channel's name with the suffix .replies
+        """
+        if not timeout > 0:
+            raise ValueError("timeout must be greater than 0")
+        queue, correlation = reply_to or f"{channel}.replies", uuid.uuid4().hex
+        headers = {**(headers or {}), REPLY_TO: queue, CORRELATION: correlation}
+        try:
+            async with asyncio.timeout(timeout):
+                await self._declare_replies(queue)
+                await self.publish(channel, payload, key=key, headers=headers, content_type=content_type, ttl=timeout)
+                return await await_reply(self, queue, correlation)
+        except TimeoutError:
+            raise Error("timeout", f"no reply came from {channel} within {timeout} s", uncertain=True) from None
+        except Error:
+            self._reply_queues.discard(queue)  # it may have been deleted
+            raise
+
+    async def _declare_replies(self, queue: str) -> None:
+        if queue not in self._reply_queues:
+            try:
+                await persist(lambda: self.declare(queue))
+            except Error as error:
+                if error.code != "forbidden":  # such a user may use a queue that exists
+                    raise
+            self._reply_queues.add(queue)
+
+    async def reply(
+        self,
+        request: Message,
+        payload: Any,
+        *,
+        headers: Mapping[str, Any] | None = None,
+        content_type: str | None = None,
+    ) -> None:
+        """Responds to a message that request has published. Only the first reply is stored."""
+        queue, id = request.headers.get(REPLY_TO), request.headers.get(CORRELATION)
+        if not (queue and id and isinstance(queue, str) and isinstance(id, str)):
+            raise ValueError(f"the message is not a request: it lacks the header {REPLY_TO} or {CORRELATION}")
+        try:
+            await self.publish(
+                queue, payload, key=id, dedup_id=id, ttl=REPLY_TTL, headers=headers, content_type=content_type
+            )
+        except Error as error:
+            if error.code != "dedup_conflict":
+                raise
 
     async def consume(
         self,
@@ -141,8 +223,8 @@ class AsyncClient(EventStore):
         a Nack decides otherwise. Stop ends consume. The lease is extended as long as handle runs.
 
         After a lost connection, the client connects again. The queue has given the messages to other consumers by then,
-        so an async handle is cancelled. At a cancellation, Ctrl-C or SIGTERM, running handlers have 10 seconds to
-        finish, and the queue gets the other messages back.
+        so an async handle is cancelled. At a cancellation, Ctrl-C or SIGTERM, it waits for the running handlers, and
+        cancels async ones after 10 seconds. The queue gets the other messages back.
 
         :param handle: an async function, or a plain one, which runs in a thread.
         :param concurrency: messages that are handled at the same time. In a FIFO queue, those with the same routing key
@@ -154,16 +236,44 @@ class AsyncClient(EventStore):
         :param single: get messages only when all single consumers that came earlier have left.
         :param priority: consumers with a higher one get messages first.
         """
+        await self._consume(queue, Work(handle, concurrency), prefetch, lease, keys, exclusive, single, priority)
+
+    async def consume_batches(
+        self,
+        queue: str,
+        handle: BatchHandler,
+        *,
+        max_batch: int = 100,
+        concurrency: int = 1,
+        **options: Unpack[ConsumeOptions],
+    ) -> None:
+        """Does the same as consume, but handle gets a list of the available messages, those of a FIFO key in order.
+
+        What it raises holds for all of them, unless it is a BatchError.
+        """
+        await self._consume(queue, Work(handle, concurrency, max_batch), **options)
+
+    async def _consume(
+        self,
+        queue: str,
+        work: Work,
+        prefetch: int | None = None,
+        lease: float | None = None,
+        keys: Sequence[str] = (),
+        exclusive: bool = False,
+        single: bool = False,
+        priority: int = 0,
+    ) -> None:
         parameters = {
             "name": queue,
-            "prefetch": prefetch or max(20, 2 * concurrency),
+            "prefetch": prefetch or min(max(20, 2 * work.concurrency * (work.max_batch or 1)), 65_535),
             "lease": duration(lease),
-            "routingKeys": list(keys),
+            "routingKeys": [keys] if isinstance(keys, str) and keys else list(keys),
             "exclusive": exclusive or None,
             "single": single or None,
             "priority": priority or None,
         }
-        await Consumer(self, handle, concurrency, parameters).run()
+        await Consumer(self, work, parameters).run()
 
     async def subscribe(
         self,
@@ -177,12 +287,14 @@ class AsyncClient(EventStore):
         concurrency: int = 1,
         partitions: int | None = None,
         member: str | None = None,
+        auto_commit: bool = True,
+        report_failures: bool = False,
     ) -> None:
         """Calls handle for each message of a stream, in order, and once for each while the program runs.
 
         It connects again after a lost connection, and continues where it was. An exception of handle ends it, and is
-        raised; Stop ends it without one. At a cancellation, Ctrl-C or SIGTERM, running handlers have 10 seconds to
-        finish.
+        raised; Stop ends it without one. At a cancellation, Ctrl-C or SIGTERM, it waits for the running handlers, and
+        cancels async ones after 10 seconds.
 
         :param handle: an async function, or a plain one, which runs in a thread.
         :param point: the replication point that keeps the place of this program. It moves after handle has returned.
@@ -195,7 +307,38 @@ class AsyncClient(EventStore):
         :param partitions: more than 1 makes this subscription a member of a group, whose members share the stream by
             routing key.
         :param member: the name of this subscription at the point. Default: a random one.
+        :param auto_commit: False leaves it to commit to move the point.
+        :param report_failures: apply the failure policy of the point to exceptions: handle gets the message again,
+            until the point parks it or stops. Only the latter ends the subscription.
         """
+        work = Work(handle, concurrency)
+        await self._subscribe(stream, work, point, start, epoch, key, partitions, member, auto_commit, report_failures)
+
+    async def subscribe_batches(
+        self,
+        stream: str,
+        handle: BatchHandler,
+        *,
+        max_batch: int = 100,
+        concurrency: int = 1,
+        **options: Unpack[SubscribeOptions],
+    ) -> None:
+        """Does the same as subscribe, but handle gets a list of the available messages."""
+        await self._subscribe(stream, Work(handle, concurrency, max_batch), **options)
+
+    async def _subscribe(
+        self,
+        stream: str,
+        work: Work,
+        point: str | None = None,
+        start: str | int | datetime = "latest",
+        epoch: int | None = None,
+        key: str | None = None,
+        partitions: int | None = None,
+        member: str | None = None,
+        auto_commit: bool = True,
+        report_failures: bool = False,
+    ) -> None:
         parameters = {
             "name": stream,
             "point": point,
@@ -205,4 +348,4 @@ class AsyncClient(EventStore):
             "partitions": partitions,
             "member": member,
         }
-        await Subscription(self, handle, concurrency, parameters).run()
+        await Subscription(self, work, parameters, auto_commit, report_failures).run()

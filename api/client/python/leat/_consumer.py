@@ -4,13 +4,14 @@ import asyncio
 import logging
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import aiohttp
 
-from leat._errors import Error, Nack, refusal
-from leat._message import Handler, Message, duration
-from leat._reader import Item, Reader
+from leat._errors import BatchError, Error, Nack, Stop, reason, refusal
+from leat._message import dumps, duration, read
+from leat._reader import Item, Reader, Work
 from leat._transport import Transport
 from leat.types import ConsumingFrame, DeliveriesFrame
 
@@ -25,13 +26,25 @@ MOST_RECEIPTS = 500
 class Consumer(Reader):
     """Reads a queue, and settles its messages."""
 
-    def __init__(self, client: Transport, handle: Handler, concurrency: int, parameters: Mapping[str, Any]) -> None:
-        super().__init__(client, "/v1/queues/{name}/consume", handle, concurrency, parameters)
+    listed = "deliveries"
+
+    def __init__(self, client: Transport, work: Work, parameters: Mapping[str, Any]) -> None:
+        super().__init__(client, "/v1/queues/{name}/consume", work, parameters)
+        self.working = False
+        """whether the broker wants to know which messages are in handlers"""
+        self.finished: list[str] = []
+        """receipts whose handlers have returned since it was last told"""
+        self.spared: list[str] = []
+        """receipts of running handlers that the previous connection has left to this one"""
+        self.expiry: asyncio.TimerHandle | None = None
         self.fifo = False
         self.held: dict[str, Item] = {}
         """by receipt: the messages that this connection has, and has not settled"""
         self.settlements: dict[str, Mapping[str, Any]] = {}
         """by receipt: frames that the broker has not answered"""
+        self.delivery = ""
+        self.failed_keys: set[str] = set()
+        """FIFO keys that failed in the latest delivery, more of which may come in later frames"""
         self.frames = 0
         self.extend_every = 10.0
         self.extend_at = 0.0
@@ -39,23 +52,34 @@ class Consumer(Reader):
     def begin(self, frame: ConsumingFrame) -> None:
         self.fifo = frame["mode"] == "fifo"
         self.extend_every = seconds(frame["lease"]) / 3  # so there are two more chances
+        self.working, self.finished = frame.get("working", False), []
         self._wait_to_extend()
+        if self.expiry:
+            self.expiry.cancel()
+            self.expiry = None
 
     def _wait_to_extend(self) -> None:
         self.extend_at = self.loop.time() + self.extend_every
         self.loop.call_at(self.extend_at, self.changed.set)
 
     def lose(self, error: Error) -> None:
-        """The broker has released all messages of the connection. Only an ack may still be in time."""
-        self._take_back(list(self.held))
+        """The broker has taken back all messages of the connection. Only an ack may still be in time.
+
+        But if it has announced the end, those in handlers keep their leases, which the next connection extends.
+        """
+        if self.expiry:
+            return  # there was no connection since the last loss
+        announced = self.working and error.problem is not None
+        self.spared = [receipt for receipt, item in self.held.items() if announced and item in self.running]
+        self._take_back(list(self.held.keys() - set(self.spared)))
         self.settlements = {receipt: how for receipt, how in self.settlements.items() if how is ACK}
+        self.expiry = self.loop.call_at(self.extend_at + 2 * self.extend_every, self._take_back, self.spared)
 
     def _take_back(self, receipts: list[str]) -> None:
         """Takes messages from their handlers, because another consumer may have them."""
         lost = {item for receipt in receipts if (item := self.held.pop(receipt, None))}
         self.drop(lambda item: item in lost)
-        if not self.threads:
-            self.cancel(lost & self.running.keys())
+        self.cancel(lost & self.running.keys())
 
     def hear(self, frame: Any) -> None:
         match frame["type"]:
@@ -66,29 +90,64 @@ class Consumer(Reader):
 
     def _accept(self, frame: DeliveriesFrame) -> None:
         for fields in frame["deliveries"]:
-            item = Item(Message.of(fields), fields["routingKey"] if self.fifo else None)
+            message, undecodable = read(fields)
+            # After a lost lease, a message may come again while its handler is still running.
+            item = Item(message, message.key if self.fifo else str(message.id), undecodable, fields.get("alone", False))
             self.held[fields["receipt"]] = item
-            self.push(item)
+            if (delivery := fields["receipt"].partition(":")[0]) != self.delivery:
+                self.delivery, self.failed_keys = delivery, set()
+            if message.key in self.failed_keys:
+                self.settlements[fields["receipt"]] = RELEASE
+                self.changed.set()
+            else:
+                self.push(item)
         self.start()
 
-    def finish(self, item: Item, error: BaseException | None) -> None:
+    async def handle(self, batch: list[Item]) -> BaseException | None:
+        await self._tell_working([item.message.fields["receipt"] for item in batch])
+        return await super().handle(batch)
+
+    async def _tell_working(self, started: list[str]) -> None:
+        """Lets the broker count an attempt for these messages only, should the process die."""
+        if self.working and self.socket:
+            frame, self.finished = {"type": "working", "started": started, "finished": self.finished}, []
+            with suppress(OSError, aiohttp.ClientError):  # the listener notices a broken connection
+                await self.socket.send_str(dumps(frame))
+
+    def finish(self, batch: list[Item], error: BaseException | None) -> None:
+        results = error.results if isinstance(error, BatchError) else ()
+        for i, item in enumerate(batch):
+            self._finish(item, results[i] if i < len(results) else error)
+
+    def _finish(self, item: Item, error: BaseException | None) -> None:
         receipt = item.message.fields["receipt"]
-        if error is None:
+        if self.working:
+            self.finished.append(receipt)
+        if isinstance(error, Stop):
+            self.stop()
+        if error is None or isinstance(error, Stop):
             self.settlements[receipt] = ACK  # even if the lease was lost: only the broker knows whether it is too late
             return
         if self.held.get(receipt) is not item:
             return  # another consumer may have the message
-        if self.stopped.done() and not isinstance(error, Exception):
-            return  # the end of the connection releases it
-        if not isinstance(error, Nack):
-            log.warning("%s: message %d was not handled", self.name(), item.message.id, exc_info=error)
-        self.settlements[receipt] = settlement(error)
+        if item.cancelled:
+            self.settlements[receipt] = RELEASE
+        else:
+            if not isinstance(error, Nack):
+                log.warning("%s: message %d was not handled", self.name(), item.message.id, exc_info=error)
+            self.settlements[receipt] = settlement(error)
         if self.fifo:  # later messages of the routing key must not overtake it
+            if receipt.partition(":")[0] == self.delivery:
+                self.failed_keys.add(item.message.key)
             for later in self.drop(lambda other: other.lane == item.lane):
                 self.settlements[later.message.fields["receipt"]] = RELEASE
 
     async def report(self, socket: aiohttp.ClientWebSocketResponse) -> bool:
-        if self.settlements:
+        if spared := [receipt for receipt in self.spared if receipt in self.held and receipt not in self.settlements]:
+            await self._tell_working(spared)
+            await self._extend(socket, spared)
+            self.spared = []
+        elif self.settlements:
             how = next(iter(self.settlements.values()))
             await self._settle(socket, how, [receipt for receipt, other in self.settlements.items() if other == how])
         elif self.loop.time() >= self.extend_at:
@@ -107,6 +166,9 @@ class Consumer(Reader):
             error = refusal(answer["problem"])
             if error.retryable or error.uncertain:
                 await asyncio.sleep(0.25)
+                return
+            if how.get("action", "retry") != "retry" or "delay" in how:  # the Nack is invalid, but it is a failure
+                self.settlements.update(dict.fromkeys(receipts, failure(how["reason"] + f" ({error})", "Nack")))
                 return
             log.warning("%s: not settled, so the messages come again: %s", self.name(), error)
         else:
@@ -129,22 +191,25 @@ class Consumer(Reader):
 def settlement(error: BaseException) -> Mapping[str, Any]:
     """Returns the frame that settles a message whose handler has failed."""
     if not isinstance(error, Nack):
-        return {"type": "nack", "reason": reason(error), "errorClass": type(error).__name__}
+        return failure(reason(error), type(error).__name__)
     if error.action == "release":
         return RELEASE
+    if error.action not in ("retry", "deadLetter", "discard") or not (
+        error.delay is None or isinstance(error.delay, int | float) and abs(error.delay) < 1e9
+    ):
+        return failure(f"{reason(error)} (the action or delay of the Nack is invalid)", "Nack")
     frame = {
         "type": "nack",
         "action": error.action,
-        "reason": reason(error),
-        "errorClass": error.error_class,
+        "reason": reason(error) or "Nack",
+        "errorClass": reason(Exception(error.error_class or "")),
         "delay": duration(error.delay),
     }
     return {field: value for field, value in frame.items() if value}
 
 
-def reason(error: BaseException) -> str:
-    """Returns the text of an exception, without what the broker would refuse."""
-    return str(error)[:4096].replace("\0", "\ufffd").encode(errors="replace").decode()
+def failure(text: str, error_class: str) -> Mapping[str, Any]:
+    return {"type": "nack", "reason": text or error_class, "errorClass": error_class}
 
 
 def seconds(duration: str) -> float:

@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Literal
 
@@ -15,7 +15,7 @@ class Error(Exception):
     """The broker refused a call, or could not be reached."""
 
     code: str
-    """for programs. The client itself adds unreachable, connection_lost and unexpected_answer to those of the broker"""
+    """for programs. The client itself adds unreachable, connection_lost, unexpected_answer and timeout"""
     detail: str
     """for people"""
     field: str | None = None
@@ -94,3 +94,20 @@ class Nack(Exception):
         self.action = action
         self.delay = delay
         self.error_class = error_class
+
+
+class BatchError(Exception):
+    """A batch handler of a queue raises it to decide about each message separately."""
+
+    def __init__(self, results: Sequence[BaseException | None]) -> None:
+        """:param results: for each message None to ack it, or what a handler of single messages would raise."""
+        super().__init__(results)
+        self.results = results
+
+
+def reason(error: BaseException) -> str:
+    """Returns the text of any exception, without what the broker would refuse."""
+    try:
+        return str(error)[:4096].replace("\0", "\ufffd").encode(errors="replace").decode()
+    except Exception:
+        return ""

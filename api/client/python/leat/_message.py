@@ -1,12 +1,14 @@
 from __future__ import annotations
 
 import base64
-import json
 import random
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
+
+from leat._payload import Embedded, PayloadError, decode
+from leat._payload import dumps as dumps
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,7 +16,7 @@ class Message:
     """A message that a handler gets."""
 
     payload: Any
-    """the JSON value; bytes, if the message is not JSON"""
+    """the JSON value; a str, if one was published with another content type; otherwise bytes"""
     key: str
     """the routing key"""
     headers: dict[str, Any]
@@ -27,24 +29,41 @@ class Message:
     """in a stream: the offset is valid as long as the stream has this epoch"""
     fields: Any
     """all that the broker says: a types.Delivery or a types.StreamMessage"""
+    raw: bytes = field(default=b"", repr=False, compare=False)
+    """the payload, byte for byte"""
 
     @staticmethod
     def of(fields: Any, epoch: int = 0) -> Message:
-        return Message(
-            payload=base64.b64decode(fields["payloadBase64"]) if "payloadBase64" in fields else fields.get("payload"),
-            key=fields["routingKey"],
-            headers=fields.get("headers") or {},
-            id=fields["messageId"],
-            attempt=fields.get("attempt", 0),
-            offset=fields.get("offset", 0),
-            epoch=epoch,
-            fields=fields,
-        )
+        """Makes a message of what the broker says. Raises PayloadError."""
+        message, error = read(fields, epoch)
+        if error:
+            raise error
+        return message
+
+
+def read(fields: Any, epoch: int = 0) -> tuple[Message, PayloadError | None]:
+    """Makes a message of fields. If it cannot be decoded, it has the raw payload, and comes with the error."""
+    content = fields.get("payload")
+    if "payloadBase64" in fields:
+        raw = base64.b64decode(fields["payloadBase64"])
+    else:
+        raw = (content.text if isinstance(content, Embedded) else dumps(content)).encode()
+    try:
+        for name in "headers", "payload":
+            if isinstance(fields.get(name), Embedded):
+                fields[name] = fields[name].get()
+        headers, payload, error = fields.get("headers") or {}, fields.get("payload"), None
+        if "payloadBase64" in fields:
+            payload = decode(raw, fields.get("contentType"), headers)
+    except PayloadError as failure:
+        headers, payload, error = {}, raw, failure
+    key, id = fields["routingKey"], fields["messageId"]
+    message = Message(payload, key, headers, id, fields.get("attempt", 0), fields.get("offset", 0), epoch, fields, raw)
+    return message, error
 
 
 Handler = Callable[[Message], Awaitable[None] | None]
-
-dumps = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+BatchHandler = Callable[[list[Message]], Awaitable[None] | None]
 
 
 def duration(seconds: float | None) -> str | None:

@@ -17,6 +17,9 @@ MOST_MESSAGES = 1000
 MOST_BYTES = 1 << 20
 RETRY_FOR = 60.0
 """how long a message is repeated, in seconds"""
+BLOCKING = ("queue_full", "busy")
+"""refusals that may spare messages with other keys"""
+TEMPORARY = (*BLOCKING, "views_rebuilding", "database_unavailable", "shutting_down", "overloaded", "disk_low")
 
 
 @dataclasses.dataclass(eq=False, slots=True)
@@ -24,18 +27,22 @@ class Publication:
     """A message that has no answer yet."""
 
     message: bytes
+    key: str
     repeatable: bool
     """whether it has a dedupId, so that repeating it never doubles it"""
     until: float
     answer: asyncio.Future[Published]
     uncertain: bool = False
     """whether an earlier attempt may have stored it"""
+    paused: bool = False
+    """whether its key had to pause for it"""
 
 
 class Publisher:
-    """Sends the messages of one channel in the order of the calls.
+    """Sends the messages of one channel, those of each routing key in the order of the calls.
 
-    While a request is on its way, new messages gather, and the next request has them all.
+    While a request is on its way, new messages gather, and the next request has them all. A key that meets a full queue
+    or an open transaction pauses, and the others go on.
     """
 
     def __init__(self, client: Transport, channel: str, on_idle: Callable[[str], object]) -> None:
@@ -43,37 +50,79 @@ class Publisher:
         self.client = client
         self.channel = channel
         self.waiting: deque[Publication] = deque()
+        self.paused: set[str] = set()
+        self.postponed: list[Publication] = []
+        """the messages of paused keys, in order"""
+        self.backoff = pauses(longest=1)
+        self.due = False
+        """whether the pause is over"""
+        self.more = asyncio.Event()
         self.task: asyncio.Task[None] | None = None
 
-    async def publish(self, message: bytes, repeatable: bool) -> Published:
+    async def publish(self, message: bytes, key: str, repeatable: bool) -> Published:
         loop = asyncio.get_running_loop()
-        publication = Publication(message, repeatable, loop.time() + RETRY_FOR, loop.create_future())
+        publication = Publication(message, key, repeatable, loop.time() + RETRY_FOR, loop.create_future())
         self.waiting.append(publication)
+        self.more.set()
         if self.task is None:
             self.task = asyncio.create_task(self._send())
         return await publication.answer
 
     async def _send(self) -> None:
         batch: list[Publication] = []
+        failure: Exception | None = None
         try:
-            while self.waiting:
-                batch = self._take()
-                await self._deliver(batch)
+            while self.waiting or self.postponed:
+                if self.due:
+                    self._resume()
+                if batch := self._take():
+                    await self._deliver(batch)
+                elif self.postponed:
+                    self.more.clear()
+                    await self.more.wait()
+        except Exception as error:  # such as that of a token function
+            failure = error
         finally:
             self.on_idle(self.channel)
-            for publication in (*batch, *self.waiting):
-                publication.answer.cancel()  # only if something went wrong: all have answers
+            for publication in (*batch, *self.postponed, *self.waiting):
+                if not publication.answer.done():
+                    publication.answer.set_exception(failure) if failure else publication.answer.cancel()
 
     def _take(self) -> list[Publication]:
-        batch = [self.waiting.popleft()]
-        size = len(batch[0].message)
-        while self.waiting and len(batch) < MOST_MESSAGES and size + len(self.waiting[0].message) <= MOST_BYTES:
+        batch: list[Publication] = []
+        size = 0
+        while self.waiting and len(batch) < MOST_MESSAGES:
+            if self.waiting[0].key in self.paused:
+                self.postponed.append(self.waiting.popleft())
+                continue
+            size += len(self.waiting[0].message)
+            if batch and size > MOST_BYTES:
+                break
             batch.append(self.waiting.popleft())
-            size += len(batch[-1].message)
         return batch
 
+    def _postpone(self, publication: Publication, error: Error) -> None:
+        if not self.paused:
+            pause = next(self.backoff)
+            log.warning("publish to %s: %s; trying again in %.2f s", self.channel, error, pause)
+            asyncio.get_running_loop().call_later(pause, self._wake)
+        publication.paused = True
+        self.paused.add(publication.key)
+        self.postponed.append(publication)
+
+    def _wake(self) -> None:
+        self.due = True
+        self.more.set()
+
+    def _resume(self) -> None:
+        """Ends the pause. Call it between batches, or the rest of a batch could overtake the postponed messages."""
+        self.waiting.extendleft(reversed(self.postponed))
+        self.postponed, self.paused, self.due = [], set(), False
+
     async def _deliver(self, batch: list[Publication]) -> None:
-        """Sends messages until each has an answer."""
+        """Sends messages until each has an answer, or is postponed."""
+        self.postponed += (publication for publication in batch if publication.key in self.paused)
+        batch = [publication for publication in batch if publication.key not in self.paused]
         for pause in pauses():
             batch = [publication for publication in batch if not publication.answer.done()]
             if not batch:
@@ -86,20 +135,25 @@ class Publisher:
                     await self._deliver(batch[: len(batch) // 2])
                     await self._deliver(batch[len(batch) // 2 :])
                     return
+                if error.code not in BLOCKING:
+                    if batch := [publication for publication in batch if self._settle(publication, error)]:
+                        pause = max(pause, error.retry_after)
+                        log.warning("publish to %s: %s; trying again in %.2f s", self.channel, error, pause)
+                        await asyncio.sleep(pause)
+                    continue
                 answers = [error] * len(batch)
-            failures = [f for p, answer in zip(batch, answers, strict=True) if (f := self._settle(p, answer))]
-            if failures:
-                pause = max(pause, failures[0].retry_after)
-                log.warning("publish to %s: %s; trying again in %.2f s", self.channel, failures[0], pause)
-                await asyncio.sleep(pause)
+            for publication, answer in zip(batch, answers, strict=True):
+                if failure := self._settle(publication, answer):
+                    self._postpone(publication, failure)
+            return
 
     async def _post(self, batch: list[Publication]) -> list[Published | Error]:
         body = b'{"messages":[' + b",".join(publication.message for publication in batch) + b"]}"
-        result = await self.client._send(
-            "POST", "/v1/channels/{name}/messages", {"name": self.channel, "partial": True}, body, silence=45
-        )
+        parameters = {"name": self.channel, "partial": True}
+        path = "/v1/channels/{name}/messages"
+        result = await self.client._send("POST", path, parameters, body, silence=45, headers={"Prefer": "wait=0"})
         return [
-            Error(error["code"], error["detail"], field=error.get("field"), retryable=error["code"] == "queue_full")
+            Error(error["code"], error["detail"], field=error.get("field"), retryable=error["code"] in TEMPORARY)
             if (error := answer.get("error"))
             else answer
             for answer in result["messages"]
@@ -111,6 +165,8 @@ class Publisher:
             return None
         if not isinstance(answer, Error):
             publication.answer.set_result(answer)
+            if publication.paused:
+                self.backoff = pauses(longest=1)
             return None
         publication.uncertain |= answer.uncertain
         safe = publication.repeatable or not answer.uncertain

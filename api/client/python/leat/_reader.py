@@ -4,7 +4,6 @@ import asyncio
 import functools
 import inspect
 import itertools
-import json
 import logging
 import signal
 import threading
@@ -18,7 +17,8 @@ from typing import Any
 import aiohttp
 
 from leat._errors import Error, Stop, network_errors, refusal
-from leat._message import Handler, Message, dumps, pauses
+from leat._message import Message, dumps, pauses
+from leat._payload import parse
 from leat._transport import Transport
 
 log = logging.getLogger("leat")
@@ -28,7 +28,7 @@ HANDSHAKE = 10.0
 SILENCE = 45.0
 """how long the broker may be silent. It sends a ping every 20 s"""
 GRACE = 10.0
-"""how long handlers may go on after the end was asked for"""
+"""how long async handlers may go on after the end was asked for"""
 
 
 @dataclass(eq=False, slots=True)
@@ -38,7 +38,32 @@ class Item:
     message: Message
     lane: str | None
     """messages with the same lane are handled one after another"""
+    undecodable: Exception | None = None
+    alone: bool = False
+    """whether no other handler may run beside its own"""
     done: bool = False
+    in_thread: bool = False
+    """whether a thread has it, which nothing can cancel"""
+    cancelled: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Work:
+    """A handler, and how it is called."""
+
+    handle: Callable[[Any], object]
+    concurrency: int
+    max_batch: int | None = None
+    """None: the handler takes single messages"""
+
+    def __post_init__(self) -> None:
+        for name, value in ("concurrency", self.concurrency), ("max_batch", self.max_batch):
+            if value is not None and value < 1:
+                raise ValueError(f"{name} must be at least 1")
+        if not callable(self.handle):
+            raise TypeError("the handler must be a function")
+        if inspect.isgeneratorfunction(self.handle) or inspect.isasyncgenfunction(self.handle):
+            raise TypeError("the handler must not be a generator, whose body would never run")
 
 
 class Reader(ABC):
@@ -48,13 +73,13 @@ class Reader(ABC):
     ready to running; behind has those that wait for another one of their lane.
     """
 
-    def __init__(
-        self, client: Transport, path: str, handle: Handler, concurrency: int, parameters: Mapping[str, Any]
-    ) -> None:
+    listed: str
+    """the field of frames that has messages"""
+
+    def __init__(self, client: Transport, path: str, work: Work, parameters: Mapping[str, Any]) -> None:
         self.client = client
         self.path = path
-        self.handle = handle
-        self.concurrency = concurrency
+        self.work = work
         self.parameters = dict(parameters)
         self.loop = asyncio.get_running_loop()
         self.stopped: asyncio.Future[None] = self.loop.create_future()
@@ -64,13 +89,18 @@ class Reader(ABC):
         """set when there may be something to report"""
         self.question: tuple[Any, asyncio.Future[Any]] | None = None
         self.listening: asyncio.Task[None] | None = None
+        self.socket: aiohttp.ClientWebSocketResponse | None = None
 
         self.ready: deque[Item] = deque()
         self.behind: dict[str, deque[Item]] = {}
         self.running: dict[Item, asyncio.Task[BaseException | None]] = {}
+        self.handlers = 0
+        self.alone = False
+        """whether the last handler that began needs to run alone"""
+        handle = work.handle
         call = getattr(handle, "__call__", None)  # noqa: B004  of an object with an async __call__
         plain = not inspect.iscoroutinefunction(handle) and not inspect.iscoroutinefunction(call)
-        self.threads = ThreadPoolExecutor(concurrency, "leat") if plain else None
+        self.threads = ThreadPoolExecutor(work.concurrency, "leat") if plain else None
 
     # What consumers and subscriptions do in their own ways.
 
@@ -83,7 +113,7 @@ class Reader(ABC):
         """Takes any later frame."""
 
     @abstractmethod
-    def finish(self, item: Item, error: BaseException | None) -> None:
+    def finish(self, batch: list[Item], error: BaseException | None) -> None:
         """Takes the result of a handler."""
 
     @abstractmethod
@@ -114,7 +144,7 @@ class Reader(ABC):
         finally:
             readers.discard(self)
             self.stop()
-            self.cancel(self.running)
+            self.cancel(self.running, threads=reading.cancelled())
             if self.running:
                 await asyncio.wait(self.running.values())
             if self.threads:
@@ -128,12 +158,15 @@ class Reader(ABC):
             self.loop.call_later(GRACE, self._hurry)
 
     def _hurry(self) -> None:
-        self.cancel(self.running)
-        if self.listening:
+        """Cancels the async handlers. The connection keeps the messages of the others until they have returned."""
+        self.cancel(item for item in self.running if not item.cancelled)
+        if self.running:
+            self.loop.call_later(1, self._hurry)
+        elif self.listening:
             self.loop.call_later(5, self.listening.cancel)  # time for the last reports
 
     def fail(self, error: BaseException) -> None:
-        self.failure = self.failure or error
+        self.failure = error if self.failure is None else self.failure
         self.stop()
 
     async def _read(self) -> None:
@@ -155,7 +188,7 @@ class Reader(ABC):
                     await asyncio.wait({self.stopped}, timeout=wait)
         if self.running:
             await asyncio.wait(self.running.values())
-        if self.failure:
+        if self.failure is not None:
             raise self.failure
 
     def name(self) -> str:
@@ -173,9 +206,11 @@ class Reader(ABC):
             return
         socket, frame = opening.result()
         try:
+            self.socket = socket
             self.begin(frame)
             await self._serve(socket)
         finally:
+            self.socket = None
             await close(socket)
 
     async def _serve(self, socket: aiohttp.ClientWebSocketResponse) -> None:
@@ -196,14 +231,14 @@ class Reader(ABC):
         async with asyncio.timeout(HANDSHAKE):
             socket = await self.client._open(self.path, self.parameters)
             try:
-                return socket, await receive(socket)
+                return socket, await receive(socket, self.listed)
             except BaseException:
                 await close(socket)
                 raise
 
     async def _listen(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         while True:
-            self.hear(await receive(socket))
+            self.hear(await receive(socket, self.listed))
 
     async def _report(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         while True:
@@ -252,52 +287,93 @@ class Reader(ABC):
 
     def start(self) -> None:
         """Gives waiting messages to handlers that are free."""
-        while self.ready and len(self.running) < self.concurrency and not self.stopped.done():
-            item = self.ready.popleft()
-            self.running[item] = asyncio.create_task(self._call(item))
-            self.running[item].add_done_callback(functools.partial(self._done, item))
+        while self.ready and self.handlers < self.work.concurrency and not self.stopped.done():
+            if self.handlers and (self.alone or self.ready[0].alone):
+                return
+            batch = self._take()
+            task = asyncio.create_task(self.handle(batch))
+            task.add_done_callback(functools.partial(self._done, batch))
+            self.running.update(dict.fromkeys(batch, task))
+            self.handlers += 1
+            self.alone = batch[0].alone
 
-    def cancel(self, items: Iterable[Item]) -> None:
-        """Cancels handlers. Those in threads go on, and nobody waits for them."""
+    def _take(self) -> list[Item]:
+        """Returns the next batch. The messages of a lane are in order."""
+        batch = [self.ready.popleft()]
+        most = 1 if batch[0].alone or batch[0].undecodable else self.work.max_batch or 1
+        while len(batch) < most:
+            lane = batch[-1].lane
+            source = (lane is not None and self.behind[lane]) or self.ready
+            if not source or source[0].alone or source[0].undecodable:
+                break
+            batch.append(source.popleft())
+        return batch
+
+    def cancel(self, items: Iterable[Item], threads: bool = False) -> None:
+        """Cancels async handlers. With threads, it gives up waiting for the plain ones, which go on."""
         for item in items:
-            self.running[item].cancel()
+            if threads or not item.in_thread:
+                item.cancelled = True
+                self.running[item].cancel()
 
-    async def _call(self, item: Item) -> BaseException | None:
+    async def handle(self, batch: list[Item]) -> BaseException | None:
         """Calls the handler, and returns what it raises."""
+        if batch[0].undecodable:
+            return batch[0].undecodable
+        argument = [item.message for item in batch] if self.work.max_batch else batch[0].message
         try:
             if self.threads:
-                result = await self.loop.run_in_executor(self.threads, self.handle, item.message)
+                result, error = await self._in_thread(batch, argument)
+                if error is not None:
+                    return error
             else:
-                result = self.handle(item.message)
+                result = self.work.handle(argument)
             if inspect.isawaitable(result):
                 await result
-        except (Exception, SystemExit, KeyboardInterrupt) as error:
+        except BaseException as error:
             return error
         return None
 
-    def _done(self, item: Item, task: asyncio.Task[BaseException | None]) -> None:
+    async def _in_thread(self, batch: list[Item], argument: object) -> tuple[object, BaseException | None]:
+        def call() -> tuple[object, BaseException | None]:
+            try:
+                return self.work.handle(argument), None
+            except BaseException as error:  # a future cannot carry StopIteration
+                return None, error
+
+        for item in batch:
+            item.in_thread = True
+        try:
+            return await self.loop.run_in_executor(self.threads, call)
+        finally:
+            for item in batch:
+                item.in_thread = False
+
+    def _done(self, batch: list[Item], task: asyncio.Task[BaseException | None]) -> None:
         error = asyncio.CancelledError() if task.cancelled() else task.result()
         if isinstance(error, Stop):
             self.stop()
             error = None
         elif isinstance(error, (SystemExit, KeyboardInterrupt)):
             self.fail(error)
-        self.finish(item, error)
-        del self.running[item]
-        if item.lane is not None:
-            if behind := self.behind[item.lane]:
+        self.finish(batch, error)
+        self.handlers -= 1
+        for item in batch:
+            del self.running[item]
+        for lane in dict.fromkeys(item.lane for item in batch if item.lane is not None):
+            if behind := self.behind[lane]:
                 self.ready.append(behind.popleft())
             else:
-                del self.behind[item.lane]
+                del self.behind[lane]
         self.start()
         self.changed.set()
 
 
-async def receive(socket: aiohttp.ClientWebSocketResponse) -> Any:
+async def receive(socket: aiohttp.ClientWebSocketResponse, listed: str) -> Any:
     """Returns the next frame, or raises why the connection has ended."""
     message = await socket.receive(timeout=SILENCE)
     if message.type is aiohttp.WSMsgType.TEXT:
-        frame = json.loads(message.data)
+        frame = parse(message.data, listed)
         if frame["type"] == "error" and "close" in frame:
             raise ended(frame["close"], refusal(frame["problem"]))
         return frame

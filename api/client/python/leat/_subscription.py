@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import uuid
 from collections import deque
 from collections.abc import Mapping
@@ -8,10 +9,11 @@ from typing import Any
 
 import aiohttp
 
-from leat._errors import Error, refusal
-from leat._message import Handler, Message, dumps
-from leat._reader import Item, Reader
-from leat._transport import Transport
+from leat._errors import Error, Stop, refusal
+from leat._failures import NEEDS, until_given_up
+from leat._message import dumps, read
+from leat._reader import Item, Reader, Work
+from leat._versions import EventStore
 from leat.types import StreamMessage, SubscribedFrame
 
 WINDOW = 1000
@@ -24,8 +26,20 @@ class Subscription(Reader):
     In a group, each partition has a lease, and its own progress. Without a group, there is only the lease "".
     """
 
-    def __init__(self, client: Transport, handle: Handler, concurrency: int, parameters: Mapping[str, Any]) -> None:
-        super().__init__(client, "/v1/streams/{name}/subscribe", handle, concurrency, parameters)
+    listed = "messages"
+    client: EventStore
+
+    def __init__(
+        self, client: EventStore, work: Work, parameters: Mapping[str, Any], auto_commit: bool, report_failures: bool
+    ) -> None:
+        self.commits = auto_commit and bool(parameters["point"])
+        if report_failures and (not self.commits or work.concurrency > 1 or (parameters["partitions"] or 1) > 1):
+            raise ValueError(NEEDS)
+        super().__init__(client, "/v1/streams/{name}/subscribe", work, parameters)
+        self.report_failures = report_failures
+        self.parameters["handover"] = True if parameters["point"] else None
+        self.leaving: set[str] = set()
+        """lost leases whose partitions wait for this member's handlers"""
         self.parameters["window"] = WINDOW
         self.point = self.parameters["point"]
         self.named = self.parameters["member"] is not None
@@ -56,6 +70,7 @@ class Subscription(Reader):
         self.epoch = self.parameters["epoch"] = frame["epoch"]
         self.group = leases is not None
         self.seen = frame["next"]
+        self.leaving.clear()
         self.told = {} if self.group else {"": self.seen}
         if first or self.group or self.moved or self.seen < self.committed:
             # Other members have the received messages now, or the reset skips them, or they come again.
@@ -71,6 +86,8 @@ class Subscription(Reader):
             self.parameters["from"] = self.received
 
     async def is_final(self, error: Error) -> bool:
+        if error.code == "unknown_field" and self.parameters.pop("handover", None):
+            return False  # the broker is of an earlier release
         if error.code != "point_taken" or self.named:
             return await super().is_final(error)
         # A connection that was cut may have reached the broker late, and have taken the point from its successor.
@@ -96,7 +113,8 @@ class Subscription(Reader):
             if not self.group and fields["offset"] < self.received:
                 continue  # it is here already, or was handled
             self.received = max(self.received, fields["offset"] + 1)
-            item = Item(Message.of(fields, self.epoch), fields["routingKey"] if self.concurrency > 1 else None)
+            message, undecodable = read(fields, self.epoch)
+            item = Item(message, message.key if self.work.concurrency > 1 else None, undecodable)
             self.progress[fields.get("lease", "")].append(item)
             self.push(item)
         self.seen = next
@@ -111,8 +129,8 @@ class Subscription(Reader):
 
     def _pass(self, next: int) -> None:
         """Notes an offset that has no more messages before it."""
-        for lease, progress in self.progress.items():
-            progress.append(next)
+        for lease in self.progress.keys() - self.leaving:
+            self.progress[lease].append(next)
             self._advance(lease)
 
     def _advance(self, lease: str) -> None:
@@ -127,27 +145,69 @@ class Subscription(Reader):
     def _assign(self, leases: list[str]) -> None:
         """Takes the partitions that this member of a group has now."""
         self.drop(lambda item: item.message.fields["lease"] not in leases)
-        self.progress = {lease: self.progress.get(lease, deque()) for lease in leases}
-        self.handled = {lease: offset for lease, offset in self.handled.items() if lease in leases}
+        self.leaving = self.progress.keys() - set(leases)
+        self.progress |= {lease: deque() for lease in leases if lease not in self.progress}
+        self.changed.set()
 
-    def finish(self, item: Item, error: BaseException | None) -> None:
+    async def handle(self, batch: list[Item]) -> BaseException | None:
+        handle = super().handle
+        if not self.report_failures:
+            return await handle(batch)
+        if len(batch) > 1:
+            result = await handle(batch)
+            if result is None or isinstance(result, Stop | SystemExit | KeyboardInterrupt) or self.stopped.done():
+                return result
+        stop = None
+        for item in batch:  # one by one, to find the message that fails
+            attempt = functools.partial(handle, [item])
+            stream = self.parameters["name"]
+            result = await until_given_up(self.client, stream, self.point, item.message, attempt, self.stopped)
+            if isinstance(result, Stop):
+                stop = result
+            elif result is not None:
+                return result
+        return stop
+
+    def finish(self, batch: list[Item], error: BaseException | None) -> None:
         if error is None:
-            item.done = True
-            self._advance(item.message.fields.get("lease", ""))
-        elif not self.stopped.done() or isinstance(error, Exception):
+            for item in batch:
+                item.done = True
+                self._advance(item.message.fields.get("lease", ""))
+        elif not batch[0].cancelled or isinstance(error, Exception):
             self.fail(error)
 
+    async def _hand_over(self, socket: aiohttp.ClientWebSocketResponse) -> bool:
+        """Gives up a lost partition on which no handler works, and returns whether there was one."""
+        busy = {item.message.fields["lease"].partition(":")[0] for item in self.running}
+        for lease in self.leaving:
+            if lease.partition(":")[0] in busy:
+                continue
+            frame: dict[str, Any] = {"type": "handover", "lease": lease}
+            if (next := self.handled.pop(lease, 0)) and self.commits:
+                frame["offset"] = next - 1
+            self.leaving.remove(lease)
+            del self.progress[lease]
+            if self.parameters.get("handover"):
+                await socket.send_str(dumps(frame))
+            return True
+        return False
+
     async def report(self, socket: aiohttp.ClientWebSocketResponse) -> bool:
+        if self.leaving and await self._hand_over(socket):
+            return True
         for lease, next in self.handled.items():
             if not self.group:
                 next = min(next, self.seen)
             news = next - self.told.get(lease, 0)
-            if self.point and news > 0:
+            if lease in self.leaving:
+                continue
+            if self.commits and news > 0:
                 await self._commit(socket, lease, next)
                 return True
-            if not self.point and news >= WINDOW // 4:  # to make room for more messages
+            if not self.commits and news >= WINDOW // 4 // len(self.handled):  # to make room for more messages
                 self.told[lease] = next
-                await socket.send_str(dumps({"type": "ack", "offset": next - 1}))
+                frame = {"type": "ack", "offset": next - 1}
+                await socket.send_str(dumps(frame | {"lease": lease} if lease else frame))
                 return True
         return False
 

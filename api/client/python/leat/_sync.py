@@ -68,6 +68,11 @@ class Client:
     publish = waiting(AsyncClient.publish)
     consume = waiting(AsyncClient.consume, reads=True)
     subscribe = waiting(AsyncClient.subscribe, reads=True)
+    consume_batches = waiting(AsyncClient.consume_batches, reads=True)
+    subscribe_batches = waiting(AsyncClient.subscribe_batches, reads=True)
+    commit = waiting(AsyncClient.commit)
+    request = waiting(AsyncClient.request)
+    reply = waiting(AsyncClient.reply)
     load = waiting(AsyncClient.load)
     append = waiting(AsyncClient.append)
     update = waiting(AsyncClient.update)
@@ -84,13 +89,15 @@ class Client:
             self._process = os.getpid()
             self._client = self._make()
             self._loop = asyncio.new_event_loop()
-            thread = threading.Thread(target=self._loop.run_forever, name="leat", daemon=True)
+            thread = self._thread = threading.Thread(target=self._loop.run_forever, name="leat", daemon=True)
             thread.start()
             self._end = weakref.finalize(self, end, self._client, self._loop, thread, self._process)
 
     def _run(self, call: Callable[[AsyncClient], Coroutine[Any, Any, R]]) -> R:
         self._start()
         client = self._client
+        if threading.current_thread() is self._thread:
+            raise RuntimeError("an async handler would block its own client: make it a plain one, or use AsyncClient")
         result: concurrent.futures.Future[R] = concurrent.futures.Future()
 
         async def work() -> None:

@@ -42,18 +42,35 @@ class Transport:
         return await self._send(method, path, parameters, None if body is None else dumps(body).encode(), silence=300)
 
     async def _send(
-        self, method: str, path: str, parameters: Mapping[str, Any], body: bytes | None, silence: float
+        self,
+        method: str,
+        path: str,
+        parameters: Mapping[str, Any],
+        body: bytes | None,
+        silence: float,
+        headers: Mapping[str, str] | None = None,
     ) -> Any:
+        data = await self._fetch(method, path, parameters, body, silence, headers)
+        return json.loads(data) if data else None
+
+    async def _fetch(
+        self,
+        method: str,
+        path: str,
+        parameters: Mapping[str, Any],
+        body: bytes | None,
+        silence: float,
+        headers: Mapping[str, str] | None = None,
+    ) -> bytes:
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=10, sock_read=silence)
-        headers = self._headers()
+        headers = {**self._headers(), **(headers or {})}
         if body is not None:
             headers["Content-Type"] = "application/json"
         with network_errors():
             async with self._connections().request(
                 method, self._address(path, parameters), data=body, headers=headers, timeout=timeout
             ) as response:
-                data = await response.read()
-        return json.loads(data) if data else None
+                return await response.read()
 
     async def _open(self, path: str, parameters: Mapping[str, Any]) -> aiohttp.ClientWebSocketResponse:
         return await self._connections().ws_connect(

@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import inspect
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -9,6 +8,7 @@ from typing import Any
 
 from leat._errors import Error
 from leat._message import Message, duration, pauses
+from leat._payload import encode, parse
 from leat._transport import Transport
 from leat.types import Point, Published, Transaction, TransactionResult
 
@@ -32,7 +32,8 @@ class EventStore(Transport):
         messages: list[Message] = []
         query = {"routingKey": key, "limit": 1000, "from": 0}
         while True:
-            page = await self.call("GET", "/v1/streams/{name}/keys/-", name=stream, **query)
+            response = await self._fetch("GET", "/v1/streams/{name}/keys/-", {"name": stream, **query}, None, 300)
+            page = parse(response.decode(), "messages")
             if page["first"] > query["from"]:  # retention has overtaken the earlier pages
                 messages.clear()
             messages.extend(map(Message.of, page["messages"]))
@@ -48,9 +49,10 @@ class EventStore(Transport):
         expected_version: int,
         expected_versions: Mapping[str, int] | None = None,
         headers: Mapping[str, Any] | None = None,
+        content_type: str | None = None,
         dedup_id: str | None = None,
     ) -> list[Published]:
-        """Stores JSON values or bytes under a key, all or none. Raises version_conflict if the key has moved on.
+        """Stores payloads under a key, all or none. Raises version_conflict if the key has moved on.
 
         :param expected_version: 0 for a new key.
         :param expected_versions: of other keys that must be unchanged.
@@ -58,13 +60,10 @@ class EventStore(Transport):
         """
         messages: list[dict[str, Any]] = []
         for n, payload in enumerate(payloads):
-            message = {"routingKey": key, "expectedVersion": expected_version + n, "headers": dict(headers or {})}
+            message = {"routingKey": key, "expectedVersion": expected_version + n}
             if dedup_id:
                 message["dedupId"] = f"{dedup_id}/{n}"
-            if isinstance(payload, bytes | bytearray | memoryview):
-                messages.append({**message, "payloadBase64": base64.b64encode(payload).decode()})
-            else:
-                messages.append({**message, "payload": payload})
+            messages.append(message | encode(payload, content_type, headers))
         body = {"messages": messages, "expectedVersions": dict(expected_versions or {})}
         result = await self.call("POST", "/v1/channels/{name}/messages", body, name=stream)
         return list(result["messages"])
@@ -96,6 +95,26 @@ class EventStore(Transport):
         """Publishes, acks and commits points atomically. With an ack or a commit, the call is idempotent."""
         result: TransactionResult = await self.call("POST", "/v1/transactions", transaction)
         return result
+
+    async def commit(self, stream: str, point: str, message: Message) -> None:
+        """Commits a message of a subscription without auto_commit, and all earlier ones of its partition.
+
+        Repeating this, or committing an earlier message, changes nothing.
+        """
+        await self._commit(stream, point, message, message.offset)
+
+    async def _commit(self, stream: str, point: str, message: Message, offset: int) -> bool:
+        """Returns False if the point is further already."""
+        body = {"offset": offset, "epoch": message.epoch}
+        if "lease" in message.fields:
+            body["lease"] = message.fields["lease"]
+        try:
+            await self.call("POST", "/v1/streams/{name}/points/{point}/commit", body, name=stream, point=point)
+        except Error as error:
+            if error.code != "commit_behind":
+                raise
+            return False
+        return True
 
     async def wait_for_point(self, stream: str, point: str, offset: int, *, wait: float = 5) -> Point:
         """Returns when a point has committed an offset. Raises busy after wait seconds, which are at most 30."""

@@ -309,6 +309,8 @@ class ConsumingFrame(TypedDict):
     """how many deliveries may be outstanding"""
     queue: str
     type: Literal["consuming"]
+    working: NotRequired[bool]
+    """true: the broker accepts WorkingFrames"""
 
 
 class Counts(TypedDict):
@@ -395,6 +397,8 @@ class DeliveriesFrame(TypedDict):
 
 
 class Delivery(TypedDict):
+    alone: NotRequired[bool]
+    """push consumers: a consumer was lost while it handled this message. Handle it alone, so that another crash counts only for its cause"""
     attempt: int
     """1 for the first delivery"""
     channel: str
@@ -414,6 +418,8 @@ class Delivery(TypedDict):
     receipt: str
     """names this delivery of the message in ack, nack, extend and release"""
     routingKey: str
+    suspect: NotRequired[bool]
+    """push consumers: a consumer was lost while it had this message, so send a WorkingFrame before handling it"""
 
 
 class Difference(TypedDict):
@@ -627,6 +633,14 @@ Found = TypedDict(
         "to": "int",
     },
 )
+
+
+class HandoverFrame(TypedDict):
+    lease: str
+    """a lease that the last AssignedFrame no longer had"""
+    offset: NotRequired[int]
+    """offset to commit first"""
+    type: Literal["handover"]
 
 
 class HeartbeatFrame(TypedDict):
@@ -2133,3 +2147,11 @@ class WaitingMessage(TypedDict):
     """the message is not delivered before"""
     messageId: int
     priority: int
+
+
+class WorkingFrame(TypedDict):
+    finished: NotRequired[list[str]]
+    """receipts of messages whose handler has returned; a settlement says the same"""
+    started: NotRequired[list[str]]
+    """receipts of messages that a handler has from now on"""
+    type: Literal["working"]

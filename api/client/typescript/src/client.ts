@@ -1,7 +1,12 @@
-import { type ConsumeOptions, Consumer, type Delivery } from './consumer.js'
+import { atLeastOne, type BatchOptions, type ConsumeOptions, Consumer, type Delivery } from './consumer.js'
+import { LeatError } from './error.js'
+import { needs, reporting } from './failure-policy.js'
+import { stringify } from './json.js'
+import { type ContentOptions, encode } from './payload.js'
 import { Publisher } from './publisher.js'
+import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
-import { type Published, type Schemas, toBase64 } from './types.js'
+import type { Published, Schemas } from './types.js'
 import { EventStore } from './versions.js'
 
 export interface PublishOptions extends Omit<Schemas['Message'], 'payload' | 'payloadBase64' | 'routingKey' | 'headers'> {
@@ -20,6 +25,7 @@ export class Client extends EventStore {
   private readonly publishers = new Map<string, Publisher>()
   private readonly id = Array.from(crypto.getRandomValues(new Uint32Array(4)), (n) => n.toString(36)).join('')
   private published = 0
+  private readonly replyQueues = new Set<string>()
 
   /** Declares a channel: a queue, unless the spec says otherwise. Repeating this changes nothing. */
   declare(channel: string, spec: Schemas['ChannelSpec'] = {}): Promise<Schemas['Channel']> {
@@ -27,22 +33,65 @@ export class Client extends EventStore {
   }
 
   /**
-   * Stores a message, and resolves when it is durable. A Uint8Array is stored as it is, and anything else as JSON.
+   * Stores a message, and resolves when it is durable. Binary values and Blobs are stored as they are, and so is a string
+   * with a content type other than JSON. Anything else is stored as JSON, with bigints, or refused.
    *
    * Calls at the same time share a request. If the broker cannot be reached or does not answer, the client tries again for a
    * minute, and the message is still stored only once.
    */
   async publish(channel: string, payload: unknown, options: PublishOptions = {}): Promise<Published> {
+    return this.submit(channel, payload, options)
+  }
+
+  private submit(channel: string, payload: unknown, options: PublishOptions, signal?: AbortSignal): Promise<Published> {
     const { key, dedupId = `${this.id}-${++this.published}`, ...others } = options
-    const content = payload instanceof Uint8Array ? { payloadBase64: toBase64(payload) } : { payload }
-    const json = JSON.stringify({ ...others, ...content, routingKey: key, dedupId: dedupId || undefined })
+    const line = (content: object) => stringify({ ...others, ...content, routingKey: key, dedupId: dedupId || undefined })
+    const content = encode(payload, options)
+    const json = content instanceof Promise ? content.then(line) : line(content)
     let publisher = this.publishers.get(channel)
     if (!publisher) {
       publisher = new Publisher(this, channel)
       this.publishers.set(channel, publisher)
       void publisher.run(() => this.publishers.delete(channel))
     }
-    return publisher.publish(json, dedupId !== '')
+    return publisher.publish({ json, key: key ?? '', repeatable: dedupId !== '', signal })
+  }
+
+  /** Publishes a message, and resolves to the reply of its consumer. */
+  async request<T = unknown>(channel: string, payload: unknown, options: RequestOptions = {}): Promise<Delivery<T>> {
+    const { timeout = 30_000, replyTo = `${channel}.replies`, ...others } = options
+    if (!(timeout > 0 && timeout < 2 ** 31)) {
+      throw new RangeError(`timeout must be a number of milliseconds, not ${timeout}.`)
+    }
+    const id = `${this.id}-${++this.published}`
+    const headers = { ...others.headers, [replyToHeader]: replyTo, [correlationHeader]: id }
+    return within(timeout, channel, async (signal) => {
+      try {
+        await this.declareReplies(replyTo, signal)
+        await this.submit(channel, payload, { ...others, headers, ttl: `${timeout}ms` }, signal)
+        return await awaitReply<T>(this, replyTo, id, signal)
+      } catch (error) {
+        this.replyQueues.delete(replyTo) // it may have been deleted
+        throw error
+      }
+    })
+  }
+
+  private async declareReplies(queue: string, signal: AbortSignal): Promise<void> {
+    if (!this.replyQueues.has(queue)) {
+      // A user without this right may use a queue that exists.
+      await persist(signal, () => this.declare(queue)).catch(ignore('forbidden'))
+      this.replyQueues.add(queue)
+    }
+  }
+
+  /** Responds to a message that request has published. Only the first reply is stored. */
+  async reply(request: Pick<Delivery, 'headers'>, payload: unknown, options: ContentOptions = {}): Promise<void> {
+    const { [replyToHeader]: queue, [correlationHeader]: id } = request.headers
+    if (!(queue && id && typeof queue === 'string' && typeof id === 'string')) {
+      throw new TypeError(`The message is not a request: it lacks the header ${replyToHeader} or ${correlationHeader}.`)
+    }
+    await this.publish(queue, payload, { ...options, key: id, dedupId: id, ttl: replyTtl }).catch(ignore('dedup_conflict'))
   }
 
   /**
@@ -59,7 +108,19 @@ export class Client extends EventStore {
     handler: (message: Delivery<T>, signal: AbortSignal) => unknown,
     options: ConsumeOptions = {},
   ): Promise<void> {
-    return new Consumer(this, queue, handler, options).run()
+    return new Consumer<T>(this, queue, ([message], signal) => handler(message as Delivery<T>, signal), options, 1).run()
+  }
+
+  /**
+   * Does the same as consume, but the handler gets the available messages at once, those of a FIFO key in order. What it throws
+   * holds for all of them, unless it is a BatchError.
+   */
+  async consumeBatches<T = unknown>(
+    queue: string,
+    handler: (messages: Delivery<T>[], signal: AbortSignal) => unknown,
+    { maxBatch = 100, ...options }: ConsumeOptions & BatchOptions = {},
+  ): Promise<void> {
+    return new Consumer(this, queue, handler, options, maxBatch).run()
   }
 
   /**
@@ -79,12 +140,39 @@ export class Client extends EventStore {
     options: SubscribeOptions = {},
   ): AsyncGenerator<StreamMessage<T>, void, void> | Promise<void> {
     if (typeof handler !== 'function') {
-      return subscribe(this, stream, handler)
+      return this.iterate(stream, handler)
     }
-    return (async () => {
-      for await (const message of subscribe<T>(this, stream, options)) {
-        await handler(message)
-      }
-    })()
+    return this.subscribeBatches<T>(stream, ([message]) => handler(message as StreamMessage<T>), { ...options, maxBatch: 1 })
+  }
+
+  private async *iterate<T>(stream: string, options: SubscribeOptions): AsyncGenerator<StreamMessage<T>, void, void> {
+    if (options.reportFailures) {
+      throw new TypeError(needs)
+    }
+    for await (const messages of subscribe<T>(this, stream, options, 1)) {
+      yield* messages
+    }
+  }
+
+  /** Does the same as subscribe, but the handler gets the available messages at once. */
+  async subscribeBatches<T = unknown>(
+    stream: string,
+    handler: (messages: StreamMessage<T>[]) => unknown,
+    { maxBatch = 100, ...options }: SubscribeOptions & BatchOptions = {},
+  ): Promise<void> {
+    atLeastOne('maxBatch', maxBatch)
+    const handle = options.reportFailures ? reporting(this, stream, handler, options) : handler
+    for await (const messages of subscribe<T>(this, stream, options, maxBatch)) {
+      await handle(messages)
+    }
+  }
+}
+
+/** Returns a handler of rejections that lets one error code pass. */
+function ignore(code: string): (error: unknown) => void {
+  return (error) => {
+    if (!(error instanceof LeatError && error.code === code)) {
+      throw error
+    }
   }
 }

@@ -1,7 +1,9 @@
 import { type LeatError, refusal } from './error.js'
+import { ack, BatchError, Nack, release, type Settlement, settlementOf } from './failure.js'
+import { type Received, received } from './payload.js'
 import { Reader } from './reader.js'
 import type { Transport } from './transport.js'
-import { type Received, received, type Schemas } from './types.js'
+import type { Schemas } from './types.js'
 
 /** A message of a queue. */
 export type Delivery<T = unknown> = Received<Schemas['Delivery'], T>
@@ -28,29 +30,18 @@ export interface ConsumeOptions {
   priority?: number
 }
 
-/**
- * A handler of a queue throws it to decide what happens to its message. After any other error the message is retried, and its
- * error class is the name of the error.
- */
-export class Nack extends Error {
-  override readonly name = 'Nack'
-  readonly how: Pick<Schemas['NackFrame'], 'delay' | 'errorClass'> & { action?: Schemas['NackFrame']['action'] | 'release' }
+export interface BatchOptions {
+  /** Messages that a handler gets at once, at most. Default: 100. */
+  maxBatch?: number
+}
 
-  /**
-   * @param reason for people. The log keeps it.
-   * @param how what happens: retry (the default), deadLetter, discard, or release, which gives the message back and does not
-   * count the attempt. delay is the time until the retry, such as 5s.
-   */
-  constructor(reason: string, how: Nack['how'] = {}) {
-    super(reason)
-    this.how = how
+/** Throws unless an option is a whole number from 1 on. */
+export function atLeastOne(name: string, value: number): void {
+  if (!(Number.isInteger(value) || value === Number.POSITIVE_INFINITY) || value < 1) {
+    throw new RangeError(`${name} must be a whole number of at least 1, not ${value}.`)
   }
 }
 
-type Settlement = Omit<Schemas['NackFrame'], 'type' | 'receipts'> & { type: 'ack' | 'nack' | 'release' }
-
-const ack: Settlement = { type: 'ack' }
-const release: Settlement = { type: 'release' }
 const grace = 10_000
 const mostReceipts = 500 // in a frame
 const settling = 1 // the id of settlements; extensions have none
@@ -58,7 +49,8 @@ const settling = 1 // the id of settlements; extensions have none
 /** A message that this connection has, and has not settled. */
 interface Held<T> {
   message: Delivery<T>
-  lost: AbortController
+  /** Of the handler that has it. */
+  lost?: AbortController
 }
 
 export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['DeliveriesFrame'] | Schemas['SettledFrame']> {
@@ -67,6 +59,18 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['Deli
   private readonly running = new Map<Held<T>, Promise<void>>()
   /** What the broker has not confirmed, by receipt. */
   private readonly settlements = new Map<string, Settlement>()
+  private handlers = 0
+  /** Whether the last handler that began needs to run alone. */
+  private alone = false
+  /** Whether the broker wants to know which messages are in handlers. */
+  private working = false
+  /** Receipts whose handlers have returned since it was last told. */
+  private finished: string[] = []
+  private connected = false
+  private lease = 0
+  private expiry?: ReturnType<typeof setTimeout>
+  /** The FIFO keys that failed in the latest delivery, more of which may come in later frames. */
+  private latest = { delivery: '', failed: new Set<string>() }
   private fifo = false
   private stopped = false
   private extending?: ReturnType<typeof setInterval>
@@ -75,10 +79,13 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['Deli
   constructor(
     client: Transport,
     queue: string,
-    private readonly handler: (message: Delivery<T>, signal: AbortSignal) => unknown,
+    private readonly handler: (messages: Delivery<T>[], signal: AbortSignal) => unknown,
     private readonly options: ConsumeOptions,
+    private readonly maxBatch: number,
   ) {
     super(client, '/v1/queues/{name}/consume', queue, 'consuming')
+    atLeastOne('concurrency', options.concurrency ?? 1)
+    atLeastOne('maxBatch', maxBatch)
   }
 
   async run(): Promise<void> {
@@ -108,17 +115,43 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['Deli
   }
 
   protected override query() {
-    const { signal: _, concurrency = 1, prefetch = Math.min(Math.max(20, 2 * concurrency), 1000), keys, ...others } = this.options
-    return { consumer: this.client.options.name, prefetch, routingKeys: keys, ...others }
+    const { signal: _, concurrency = 1, keys, ...others } = this.options
+    const { prefetch = Math.min(Math.max(20, 2 * concurrency * this.maxBatch), 1000) } = others
+    return { consumer: this.client.options.name, routingKeys: keys, ...others, prefetch }
   }
 
   protected override begin(frame: Schemas['ConsumingFrame']): void {
     this.fifo = frame.mode === 'fifo'
-    this.extending = setInterval(() => this.extend(), milliseconds(frame.lease) / 3) // so there are two more chances
+    this.connected = true
+    this.working = frame.working ?? false
+    this.finished = []
+    this.lease = milliseconds(frame.lease)
+    this.extending = setInterval(() => this.extend(), this.lease / 3) // so there are two more chances
+    clearTimeout(this.expiry)
+    if (this.held.size > 0) {
+      this.tellWorking([...this.held.values()].filter((held) => this.running.has(held)))
+      this.extend()
+    }
   }
 
-  protected override lose(): void {
-    this.drop()
+  /** If the broker has announced the end, the messages in handlers keep their leases, which the next connection extends. */
+  protected override lose(error: LeatError): void {
+    if (!this.connected) {
+      return
+    }
+    this.connected = false
+    if (this.working && error.problem) {
+      clearInterval(this.extending)
+      this.waiting = []
+      for (const [receipt, held] of this.held) {
+        if (!this.running.has(held)) {
+          this.held.delete(receipt)
+        }
+      }
+      this.expiry = setTimeout(() => this.drop(), (2 * this.lease) / 3)
+    } else {
+      this.drop()
+    }
     for (const [receipt, how] of this.settlements) {
       if (how !== ack) {
         this.settlements.delete(receipt)
@@ -129,6 +162,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['Deli
   /** Forgets all messages, because the broker releases those of a lost connection. Only an ack may still be in time. */
   private drop(): void {
     clearInterval(this.extending)
+    clearTimeout(this.expiry)
     this.waiting = []
     this.held.clear()
     this.abort()
@@ -136,7 +170,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['Deli
 
   private abort(): void {
     for (const { lost } of this.running.keys()) {
-      lost.abort()
+      lost?.abort()
     }
   }
 
@@ -144,10 +178,11 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['Deli
     switch (frame.type) {
       case 'deliveries':
         for (const delivery of frame.deliveries) {
-          const held = { message: received<T, Schemas['Delivery']>(delivery), lost: new AbortController() }
+          const held = { message: received<T, Schemas['Delivery']>(delivery, this.client.options.bigints) }
           this.held.set(delivery.receipt, held)
-          this.waiting.push(held)
+          this.accept(held)
         }
+        this.tell()
         this.start()
         break
       case 'settled':
@@ -160,44 +195,114 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['Deli
     }
   }
 
-  /** Gives waiting messages to the handler, as many as it takes at the same time. */
-  private start(): void {
-    while (!this.stopped && this.running.size < (this.options.concurrency ?? 1)) {
-      const busy = new Set(this.fifo ? Array.from(this.running.keys(), ({ message }) => message.key) : [])
-      const next = this.waiting.findIndex(({ message }) => !busy.has(message.key))
-      const [held] = next < 0 ? [] : this.waiting.splice(next, 1)
-      if (!held) {
-        return
-      }
-      this.running.set(held, this.handle(held))
+  private accept(held: Held<T>): void {
+    const { receipt, key } = held.message
+    if (deliveryOf(receipt) !== this.latest.delivery) {
+      this.latest = { delivery: deliveryOf(receipt), failed: new Set() }
+    }
+    if (this.latest.failed.has(key)) {
+      this.settlements.set(receipt, release)
+    } else {
+      this.waiting.push(held)
     }
   }
 
-  private async handle(held: Held<T>): Promise<void> {
-    let how = ack
+  /** Gives waiting messages to the handler, as many as it takes at the same time. */
+  private start(): void {
+    while (!this.stopped && this.handlers < (this.options.concurrency ?? 1) && !(this.alone && this.handlers > 0)) {
+      const batch = this.nextBatch()
+      if (batch.length === 0) {
+        return
+      }
+      this.handlers++
+      const handled = this.handle(batch)
+      for (const held of batch) {
+        this.running.set(held, handled)
+      }
+    }
+  }
+
+  /** Removes the next batch from the waiting messages. */
+  private nextBatch(): Held<T>[] {
+    // After a lost lease, a message may come again while its handler is still running.
+    const lane = ({ message }: Held<T>) => (this.fifo ? message.key : message.messageId)
+    const busy = new Set(Array.from(this.running.keys(), lane))
+    const batch: Held<T>[] = []
+    for (const held of this.waiting) {
+      if (busy.has(lane(held))) {
+        continue
+      }
+      if (held.message.alone && this.handlers + batch.length > 0) {
+        break
+      }
+      this.alone = held.message.alone ?? false
+      if (batch.push(held) >= this.maxBatch || this.alone) {
+        break
+      }
+    }
+    for (const held of batch) {
+      this.waiting.splice(this.waiting.indexOf(held), 1)
+    }
+    return batch
+  }
+
+  private async handle(batch: Held<T>[]): Promise<void> {
+    const lost = new AbortController()
+    for (const held of batch) {
+      held.lost = lost
+    }
+    let outcomes: Settlement[] = []
     try {
       await undefined // start comes first
-      await this.handler(held.message, held.lost.signal)
+      this.tellWorking(batch)
+      await this.handler(
+        batch.map(({ message }) => message),
+        lost.signal,
+      )
     } catch (error) {
-      how = held.lost.signal.aborted ? release : this.failed(held, error)
+      outcomes = batch.map((held, i) => this.outcome(held, error, i))
     }
-    this.running.delete(held)
-    this.settle(held, how)
+    this.handlers--
+    for (const [i, held] of batch.entries()) {
+      this.running.delete(held)
+      this.settle(held, outcomes[i] ?? ack)
+      if (this.working) {
+        this.finished.push(held.message.receipt)
+      }
+    }
+    this.tell()
     if (this.stopped && this.running.size === 0) {
       this.end()
     }
     this.start()
   }
 
-  private failed({ message }: Held<T>, error: unknown): Settlement {
-    if (error instanceof Nack) {
-      const { action, ...how } = error.how
-      return action === 'release' ? release : { type: 'nack', action, ...how, reason: reason(error.message) }
+  /** Lets the broker count an attempt for these messages only, should the process die. */
+  private tellWorking(batch: Held<T>[]): void {
+    if (this.working) {
+      this.write({ type: 'working', started: batch.map(({ message }) => message.receipt), finished: this.finished })
+      this.finished = []
     }
-    this.client.warn(`${this.name}: message ${message.messageId} was not handled:`, error)
-    return error instanceof Error
-      ? { type: 'nack', reason: reason(error.message), errorClass: error.name }
-      : { type: 'nack', reason: reason(String(error)) }
+  }
+
+  /** Returns the settlement for message number i of a handler that has thrown. */
+  private outcome({ message, lost }: Held<T>, thrown: unknown, i: number): Settlement {
+    try {
+      const separate = thrown instanceof BatchError && i < thrown.results.length
+      const error = separate ? thrown.results[i] : thrown
+      if (separate && (error === undefined || error === null)) {
+        return ack
+      }
+      if (lost?.signal.aborted) {
+        return release
+      }
+      if (!(error instanceof Nack)) {
+        this.client.warn(`${this.name}: message ${message.messageId} was not handled:`, error)
+      }
+      return settlementOf(error)
+    } catch (error) {
+      return settlementOf(error) // even instanceof throws for a revoked Proxy
+    }
   }
 
   private settle(held: Held<T>, how: Settlement): void {
@@ -208,13 +313,15 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['Deli
       }
       if (this.fifo) {
         // Later messages of the routing key must not overtake it.
+        if (deliveryOf(receipt) === this.latest.delivery) {
+          this.latest.failed.add(key)
+        }
         this.waiting = this.waiting.filter(
           ({ message }) => message.key !== key || !this.settlements.set(message.receipt, release),
         )
       }
     }
     this.settlements.set(receipt, how)
-    this.tell()
   }
 
   protected override report() {
@@ -239,6 +346,16 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['Deli
   private refused(error: LeatError): void {
     if (error.retryable || error.uncertain) {
       this.answered(error)
+      return
+    }
+    const how = this.settlements.get(this.reported[0] ?? '')
+    if (how?.action || how?.delay) {
+      // The Nack is invalid, but it is a failure.
+      const failure: Settlement = { type: 'nack', reason: `${how.reason} (${error.message})`, errorClass: 'Nack' }
+      for (const receipt of this.reported) {
+        this.settlements.set(receipt, failure)
+      }
+      this.answered()
       return
     }
     this.client.warn(`${this.name}: messages were handled, but they come again: ${error.message}`)
@@ -266,15 +383,14 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Schemas['Deli
       if (held && !this.settlements.has(receipt)) {
         this.held.delete(receipt)
         this.waiting = this.waiting.filter((other) => other !== held)
-        held.lost.abort()
+        held.lost?.abort()
       }
     }
   }
 }
 
-/** Cuts what the log would not keep. The broker takes no half of a surrogate pair. */
-function reason(text: string): string {
-  return text.slice(0, 4096).toWellFormed()
+function deliveryOf(receipt: string): string {
+  return receipt.slice(0, receipt.indexOf(':'))
 }
 
 /** Reads a duration such as 1m30s. */

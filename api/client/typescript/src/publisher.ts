@@ -8,81 +8,154 @@ type PublishResult = Schemas['PublishResult']
 const mostMessages = 1000 // in a request
 const mostCharacters = 1 << 20
 const retryFor = 60_000
-const answerWithin = 45_000 // the broker waits for a busy stream for 30 s
+const answerWithin = 45_000 // a broker of an earlier release waits for a busy stream for 30 s
+const longestPause = 1000 // of a key
+
+/** Refusals that may spare messages with other keys. */
+const blocking = ['queue_full', 'busy']
+const temporary = [...blocking, 'views_rebuilding', 'database_unavailable', 'shutting_down', 'overloaded', 'disk_low']
 
 /** A message that has no answer yet. */
 interface Publication {
-  json: string
+  /** A promise while a Blob is being read. It has its place in the order already. */
+  json: string | Promise<string>
+  key: string
   /** Whether it has a dedupId, so that repeating it never doubles it. */
   repeatable: boolean
   until: number
   /** Whether an earlier attempt may have stored it. */
   uncertain: boolean
+  /** Whether its key had to pause for it. */
+  paused?: boolean
+  /** Withdraws it before the next attempt. */
+  signal?: AbortSignal
   resolve: (answer: Published) => void
   reject: (error: unknown) => void
 }
 
 /**
- * Sends the messages of one channel in the order of the calls. While a request is on its way, new messages gather, and the
- * next request has them all.
+ * Sends the messages of one channel, those of each routing key in the order of the calls. While a request is on its way, new
+ * messages gather, and the next request has them all. A key that meets a full queue or an open transaction pauses, and the
+ * others go on.
  */
 export class Publisher {
   private waiting: Publication[] = []
+  private readonly paused = new Set<string>()
+  /** The messages of paused keys, in order. */
+  private postponed: Publication[] = []
+  private backoff = pauses()
+  /** Whether the pause is over. */
+  private due = false
+  private wake = () => {}
 
   constructor(
     private readonly client: Transport,
     private readonly channel: string,
   ) {}
 
-  publish(json: string, repeatable: boolean): Promise<Published> {
+  publish(message: Pick<Publication, 'json' | 'key' | 'repeatable' | 'signal'>): Promise<Published> {
     return new Promise((resolve, reject) => {
-      this.waiting.push({ json, repeatable, until: Date.now() + retryFor, uncertain: false, resolve, reject })
+      Promise.resolve(message.json).catch(reject)
+      this.waiting.push({ ...message, until: Date.now() + retryFor, uncertain: false, resolve, reject })
+      this.wake()
     })
   }
 
   /** Sends until nothing waits. Then it calls idle, and takes no more messages. */
   async run(idle: () => void): Promise<void> {
     await undefined // calls of the same moment go together
-    while (this.waiting.length > 0) {
-      await this.deliver(this.take())
+    while (this.waiting.length + this.postponed.length > 0) {
+      if (this.due) {
+        // Only between batches, or the rest of a batch could overtake the postponed messages.
+        this.waiting = this.postponed.concat(this.waiting)
+        this.postponed = []
+        this.paused.clear()
+        this.due = false
+      }
+      if (this.waiting.length > 0) {
+        await this.deliver(await this.take())
+      } else {
+        await new Promise<void>((resolve) => {
+          this.wake = resolve
+        })
+      }
     }
     idle()
   }
 
-  private take(): Publication[] {
-    let n = 0
-    for (let size = 0; n < this.waiting.length && n < mostMessages; n++) {
-      size += this.waiting[n]?.json.length ?? 0
-      if (n > 0 && size > mostCharacters) {
+  private async take(): Promise<Publication[]> {
+    const batch: Publication[] = []
+    let size = 0
+    let taken = 0
+    for (const next of this.waiting) {
+      if (typeof next.json !== 'string') {
+        next.json = await next.json.catch(() => '') // its caller has the error
+      }
+      size += this.paused.has(next.key) ? 0 : next.json.length
+      if (batch.length === mostMessages || (batch.length > 0 && size > mostCharacters)) {
         break
       }
+      taken++
+      if (next.json) {
+        ;(this.paused.has(next.key) ? this.postponed : batch).push(next)
+      }
     }
-    return this.waiting.splice(0, n)
+    this.waiting.splice(0, taken)
+    return batch
   }
 
-  /** Sends messages until each has an answer. */
-  private async deliver(batch: Publication[]): Promise<void> {
+  /** Sends messages until each has an answer, or is postponed. */
+  private async deliver(all: Publication[]): Promise<void> {
+    this.postponed.push(...all.filter(({ key }) => this.paused.has(key)))
+    let batch = all.filter(({ key }) => !this.paused.has(key))
     for (const pause = pauses(); ; ) {
+      batch = batch.filter(({ signal, reject }) => !signal?.aborted || reject(signal.reason))
+      if (batch.length === 0) {
+        return
+      }
       const answers = await this.post(batch)
-      if (answers instanceof LeatError && batch.length > 1 && [400, 409, 413, 422].includes(answers.status)) {
+      if (!(answers instanceof LeatError) || blocking.includes(answers.code)) {
+        return this.answer(batch, answers)
+      }
+      if (batch.length > 1 && [400, 409, 413, 422].includes(answers.status)) {
         // One of the messages may be the reason.
         const half = batch.length >> 1
         await this.deliver(batch.slice(0, half))
         return this.deliver(batch.slice(half))
       }
-      const failures: LeatError[] = []
-      batch = batch.filter((publication, i) => {
-        const failure = settle(publication, answers instanceof LeatError ? answers : answers[i])
-        return failure && failures.push(failure)
-      })
-      const [failure] = failures
-      if (!failure) {
-        return
+      batch = batch.filter((publication) => settle(publication, answers))
+      if (batch.length > 0) {
+        await sleep(this.warn(answers, Math.max(pause(), answers.retryAfter)))
       }
-      const wait = Math.max(pause(), failure.retryAfter)
-      this.client.warn(`publish to ${this.channel}: ${failure.message} (trying again in ${Math.ceil(wait)} ms)`)
-      await sleep(wait)
     }
+  }
+
+  private answer(batch: Publication[], answers: (Published | LeatError)[] | LeatError): void {
+    for (const [i, publication] of batch.entries()) {
+      const failure = settle(publication, answers instanceof LeatError ? answers : answers[i])
+      if (failure) {
+        this.postpone(publication, failure)
+      } else if (publication.paused) {
+        this.backoff = pauses()
+      }
+    }
+  }
+
+  private postpone(publication: Publication, error: LeatError): void {
+    if (this.paused.size === 0) {
+      void sleep(this.warn(error, Math.min(this.backoff(), longestPause))).then(() => {
+        this.due = true
+        this.wake()
+      })
+    }
+    publication.paused = true
+    this.paused.add(publication.key)
+    this.postponed.push(publication)
+  }
+
+  private warn(error: LeatError, wait: number): number {
+    this.client.warn(`publish to ${this.channel}: ${error.message} (trying again in ${Math.ceil(wait)} ms)`)
+    return wait
   }
 
   private async post(batch: Publication[]): Promise<(Published | LeatError)[] | LeatError> {
@@ -90,13 +163,14 @@ export class Publisher {
       const body = `{"messages":[${batch.map(({ json }) => json)}]}`
       const input = { path: { name: this.channel }, query: { partial: true } }
       const signal = AbortSignal.timeout(answerWithin)
-      const { messages } = await this.client.request<PublishResult>('post', '/v1/channels/{name}/messages', input, {
+      const { messages } = await this.client.send<PublishResult>('post', '/v1/channels/{name}/messages', input, {
         body,
         signal,
+        headers: { Prefer: 'wait=0' },
       })
       return messages.map(({ error, ...published }) =>
         error
-          ? new LeatError(error.code, error.detail, { field: error.field, retryable: error.code === 'queue_full' })
+          ? new LeatError(error.code, error.detail, { field: error.field, retryable: temporary.includes(error.code) })
           : published,
       )
     } catch (error) {

@@ -1,4 +1,5 @@
 import { LeatError, refusal } from './error.js'
+import { parseMessages } from './json.js'
 import { pauses, sleep } from './pauses.js'
 import type { Address, Transport } from './transport.js'
 import type { Schemas } from './types.js'
@@ -45,6 +46,11 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   /** Returns the next frame that reports what was handled, and whether the broker answers it. */
   protected abstract report(): { frame: object; answered: boolean } | undefined
 
+  /** Changes the query after a refusal, and returns whether this may help. */
+  protected adapt(_: LeatError): boolean {
+    return false
+  }
+
   /** Keeps a connection open until end. It throws an error after which connecting again would not help. */
   protected async connect(): Promise<void> {
     const { signal } = this.closed
@@ -60,7 +66,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
       if (signal.aborted) {
         return
       }
-      if (!(error instanceof LeatError && error.retryable)) {
+      if (!(error instanceof LeatError && (error.retryable || this.adapt(error)))) {
         this.closed.abort()
         throw error
       }
@@ -132,7 +138,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
         socket.onmessage = ({ data }) => {
           heard = Date.now()
           try {
-            this.take(JSON.parse(data), socket)
+            this.take(parseMessages(data), socket)
           } catch (error) {
             resolve(error)
           }

@@ -1,7 +1,8 @@
 import { LeatError, refusal } from './error.js'
+import { type Received, received } from './payload.js'
 import { Reader } from './reader.js'
 import type { Transport } from './transport.js'
-import { type Received, received, type Schemas } from './types.js'
+import type { Schemas } from './types.js'
 
 /** A message of a stream. The epoch belongs to its offset. */
 export type StreamMessage<T = unknown> = Received<Schemas['StreamMessage'], T> & { epoch: number }
@@ -21,6 +22,13 @@ export interface SubscribeOptions {
   partitions?: number
   /** The name of this subscription at the point. Default: a random one. */
   member?: string
+  /** false leaves it to commit to move the point. Default: true. */
+  autoCommit?: boolean
+  /**
+   * Applies the failure policy of the point to exceptions: the handler gets the message again, until the point parks it or
+   * stops. Only the latter ends the subscription.
+   */
+  reportFailures?: boolean
 }
 
 const window = 1000 // messages that the client may have in hand
@@ -36,18 +44,20 @@ interface Item<T> {
   era: number
 }
 
+/** Yields batches. One counts as handled when the loop asks for the next. */
 export async function* subscribe<T>(
   client: Transport,
   stream: string,
   options: SubscribeOptions,
-): AsyncGenerator<StreamMessage<T>, void, void> {
+  maxBatch: number,
+): AsyncGenerator<StreamMessage<T>[], void, void> {
   const subscription = new Subscription<T>(client, stream, options)
   const ended = subscription.run()
   ended.catch(() => {}) // the end of the loop throws it
   try {
-    for (let item = await subscription.next(); item?.message; item = await subscription.next()) {
-      yield item.message
-      subscription.handled(item)
+    for (let batch = await subscription.next(maxBatch); batch.length > 0; batch = await subscription.next(maxBatch)) {
+      yield batch.flatMap(({ message }) => message ?? [])
+      subscription.handled(batch)
     }
   } finally {
     subscription.leave()
@@ -59,6 +69,10 @@ type Frame = Schemas['MessagesFrame'] | Schemas['HeartbeatFrame'] | Schemas['Com
 
 class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private items: Item<T>[] = []
+  private running: Item<T>[] = []
+  /** Whether the broker waits for a handover of each lost lease. leaving has these leases. */
+  private handover: boolean
+  private leaving: string[] = []
   private wake = () => {}
   private over = false
   private era = 0
@@ -86,6 +100,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   ) {
     super(client, '/v1/streams/{name}/subscribe', stream, 'subscribed')
     this.member = options.member
+    this.handover = Boolean(options.point)
   }
 
   async run(): Promise<void> {
@@ -101,29 +116,36 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     }
   }
 
-  /** Returns the next message, or nothing at the end. */
-  async next(): Promise<Item<T> | undefined> {
+  /** Returns the next messages, or none at the end. */
+  async next(most: number): Promise<Item<T>[]> {
     while (!this.over && !this.options.signal?.aborted) {
-      const item = this.items.shift()
-      if (item?.message) {
-        return item
+      let n = 0
+      while (n < most && this.items[n]?.message) {
+        n++
       }
-      if (item) {
-        this.handled(item)
+      if (n > 0) {
+        this.running = this.items.splice(0, n)
+        return this.running
+      }
+      if (this.items.length > 0) {
+        this.handled(this.items.splice(0, 1))
       } else {
         await new Promise<void>((resolve) => {
           this.wake = resolve
         })
       }
     }
-    return
+    return []
   }
 
-  handled({ lease, next, era }: Item<T>): void {
-    if (era === this.era) {
-      this.done.set(lease, next)
-      this.tell()
+  handled(items: Item<T>[]): void {
+    this.running = []
+    for (const { lease, next, era } of items) {
+      if (era === this.era) {
+        this.done.set(lease, next)
+      }
     }
+    this.tell()
   }
 
   leave(): void {
@@ -134,7 +156,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     const { point, from, key, partitions, epoch } = this.options
     // A point keeps its place, but the broker checks that no restore has lost the received offset.
     const place = this.epoch ? { epoch: this.epoch, from: this.received } : { epoch, from }
-    return { point, key, partitions, member: this.member, window, ...place }
+    return { point, key, partitions, member: this.member, window, handover: this.handover || undefined, ...place }
   }
 
   protected override begin({ epoch, next, leases, member, resumed }: Schemas['SubscribedFrame']): void {
@@ -148,6 +170,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     this.leases = leases ?? undefined
     this.seen = next
     this.told.clear()
+    this.leaving = []
     if (first || this.leases || this.moved || next < this.committed) {
       // Other members have the received messages now, or the reset of the point skips them, or they come again.
       this.era++
@@ -163,6 +186,13 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     this.accept([], next)
   }
 
+  /** A broker of an earlier release knows no handover. */
+  protected override adapt({ code }: LeatError): boolean {
+    const adapted = this.handover && code === 'unknown_field'
+    this.handover = false
+    return adapted
+  }
+
   protected override lose(error: LeatError): void {
     this.moved ||= error.code === 'point_moved'
   }
@@ -176,8 +206,10 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         this.accept([], frame.next as number)
         break
       case 'assigned':
+        this.leaving.push(...(this.leases ?? []).filter((lease) => !frame.leases.includes(lease)))
         this.leases = frame.leases
         this.items = this.items.filter(({ lease }) => frame.leases.includes(lease))
+        this.tell()
         break
       case 'committed':
         this.confirm()
@@ -197,7 +229,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         continue // it is here already, or was handled
       }
       this.received = Math.max(this.received, offset + 1)
-      const message = { ...received<T, Schemas['StreamMessage']>(wire), epoch }
+      const message = Object.assign(received<T, Schemas['StreamMessage']>(wire, this.client.options.bigints), { epoch })
       this.items.push({ message, lease, next: offset + 1, era })
     }
     this.seen = next
@@ -213,16 +245,40 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     this.tell()
   }
 
+  private get commits(): boolean {
+    return Boolean(this.options.point) && this.options.autoCommit !== false
+  }
+
+  /** Gives up a lost partition on which the handler does not work. */
+  private handOver(): object | undefined {
+    const partition = (lease: string) => lease.split(':')[0]
+    const lease = this.leaving.find((lost) => !this.running.some((item) => partition(item.lease) === partition(lost)))
+    if (lease === undefined || !this.handover) {
+      return
+    }
+    const next = this.done.get(lease)
+    this.leaving = this.leaving.filter((other) => other !== lease)
+    this.done.delete(lease)
+    return { type: 'handover', lease, offset: next && this.commits ? next - 1 : undefined }
+  }
+
   protected override report() {
+    const handover = this.handOver()
+    if (handover) {
+      return { frame: handover, answered: false }
+    }
     for (const [lease, handled] of this.done) {
+      if (this.leaving.includes(lease)) {
+        continue
+      }
       const next = this.leases ? handled : Math.min(handled, this.seen)
       const news = next - (this.told.get(lease) ?? 0)
       const place = { lease: lease || undefined, offset: next - 1 }
-      if (this.options.point && news > 0) {
+      if (this.commits && news > 0) {
         this.reported = { lease, next }
         return { frame: { type: 'commit', ...place, epoch: this.epoch }, answered: true }
       }
-      if (!this.options.point && news >= window / 4) {
+      if (!this.commits && news >= window / 4 / this.done.size) {
         this.told.set(lease, next)
         return { frame: { type: 'ack', ...place }, answered: false } // it makes room for more messages
       }

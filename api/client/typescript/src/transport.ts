@@ -1,4 +1,5 @@
 import { refused, unanswered } from './error.js'
+import { parseMessages, stringify } from './json.js'
 import type { Input, Method, Output, PathOf } from './types.js'
 
 export interface ClientOptions {
@@ -10,6 +11,19 @@ export interface ClientOptions {
   name?: string
   /** Gets told what the client survives, such as lost connections and handlers that fail. Default: console.warn. */
   warn?: (text: string, cause?: unknown) => void
+  /**
+   * Which integers of a payload arrive as bigints. Default: those whose digits a number would change. true: all beyond
+   * Number.MAX_SAFE_INTEGER. false: none.
+   */
+  bigints?: boolean
+}
+
+interface Sending {
+  body?: string
+  signal?: AbortSignal
+  headers?: Record<string, string>
+  /** Whether the response has messages for received. */
+  messages?: boolean
 }
 
 /** The HTTP requests and WebSocket addresses of a client. */
@@ -36,12 +50,12 @@ export class Transport {
     input: Input<P, M>,
     options: { signal?: AbortSignal } = {},
   ): Promise<Output<P, M>> {
-    const body = input.body === undefined ? undefined : JSON.stringify(input.body)
-    return this.request(method, path, input, { body, ...options })
+    const body = input.body === undefined ? undefined : stringify(input.body)
+    return this.send(method, path, input, { body, ...options })
   }
 
   /** @internal */
-  async request<T>(method: string, path: string, input: Address, options: { body?: string; signal?: AbortSignal }): Promise<T> {
+  async send<T>(method: string, path: string, input: Address, { headers, messages, ...options }: Sending): Promise<T> {
     const { name } = this.options
     const token = await this.token()
     let answer: Response
@@ -50,6 +64,7 @@ export class Transport {
       answer = await fetch(this.address(path, input), {
         method: method.toUpperCase(),
         headers: {
+          ...headers,
           ...(name && { 'Leat-Client': name }),
           ...(token && { Authorization: `Bearer ${token}` }),
           ...(options.body !== undefined && { 'Content-Type': 'application/json' }),
@@ -62,6 +77,9 @@ export class Transport {
     }
     if (!answer.ok) {
       throw refused(answer, text)
+    }
+    if (messages) {
+      return parseMessages(text)
     }
     return answer.headers.get('Content-Type')?.startsWith('application/json') ? JSON.parse(text) : (text as T)
   }
@@ -82,7 +100,11 @@ export class Transport {
   /** @internal */
   warn(text: string, cause?: unknown): void {
     const { warn = console.warn } = this.options
-    cause === undefined ? warn(`leat: ${text}`) : warn(`leat: ${text}`, cause)
+    try {
+      cause === undefined ? warn(`leat: ${text}`) : warn(`leat: ${text}`, cause)
+    } catch {
+      // A handler may throw a value that cannot be printed.
+    }
   }
 
   private token(): ClientOptions['token'] | Promise<string> {

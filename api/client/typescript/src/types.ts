@@ -33,39 +33,3 @@ export type Output<P extends PathOf<M>, M extends Method> = paths[P][M] extends 
       ? Json<A>
       : undefined
   : never
-
-/** A message as handlers get it: what the broker says, with the payload decoded. */
-export type Received<Wire, T> = Omit<Wire, 'payload' | 'payloadBase64' | 'routingKey' | 'headers'> & {
-  /** The JSON value, or a Uint8Array if the message is not JSON. */
-  payload: T
-  /** The routing key. */
-  key: string
-  headers: Record<string, unknown>
-}
-
-export function received<T, Wire extends Schemas['Delivery'] | Schemas['StreamMessage']>(wire: Wire): Received<Wire, T> {
-  const { payload, payloadBase64, routingKey, headers, ...others } = wire
-  return {
-    ...others,
-    payload: (payloadBase64 === undefined ? payload : fromBase64(payloadBase64)) as T,
-    key: routingKey,
-    headers: (headers ?? {}) as Record<string, unknown>,
-  }
-}
-
-function fromBase64(text: string): Uint8Array {
-  const binary = atob(text)
-  const bytes = new Uint8Array(binary.length)
-  for (let i = 0; i < binary.length; i++) {
-    bytes[i] = binary.charCodeAt(i)
-  }
-  return bytes
-}
-
-export function toBase64(bytes: Uint8Array): string {
-  let binary = ''
-  for (let i = 0; i < bytes.length; i += 8192) {
-    binary += String.fromCharCode(...bytes.subarray(i, i + 8192))
-  }
-  return btoa(binary)
-}

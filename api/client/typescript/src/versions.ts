@@ -1,7 +1,8 @@
 import { LeatError } from './error.js'
 import { pauses, sleep } from './pauses.js'
+import { type ContentOptions, encode, type Received, received } from './payload.js'
 import { Transport } from './transport.js'
-import { type Published, type Received, received, type Schemas, toBase64 } from './types.js'
+import type { Published, Schemas } from './types.js'
 
 /** The messages of a routing key in a versioned stream. */
 export interface History<T = unknown> {
@@ -12,12 +13,11 @@ export interface History<T = unknown> {
   messages: Received<Schemas['StreamMessage'], T>[]
 }
 
-export interface AppendOptions {
+export interface AppendOptions extends ContentOptions {
   /** The version that the key must have; 0 for a new key. */
   expectedVersion: number
   /** Versions of other keys that must be unchanged. */
   expectedVersions?: Record<string, number>
-  headers?: Record<string, unknown>
   /** Names the call, so that it can be repeated after an uncertain error. */
   dedupId?: string
 }
@@ -29,11 +29,12 @@ export class EventStore extends Transport {
     const messages: History<T>['messages'] = []
     const query = { routingKey: key, limit: 1000, from: 0 }
     for (;;) {
-      const page = await this.call('get', '/v1/streams/{name}/keys/{key}', { path: { name: stream, key: '-' }, query })
+      const address = { path: { name: stream }, query }
+      const page = await this.send<Schemas['KeyPage']>('get', '/v1/streams/{name}/keys/-', address, { messages: true })
       if (page.first > query.from) {
         messages.length = 0 // retention has overtaken the earlier pages
       }
-      messages.push(...page.messages.map(received<T, Schemas['StreamMessage']>))
+      messages.push(...page.messages.map((wire) => received<T, Schemas['StreamMessage']>(wire, this.options.bigints)))
       if (page.next === undefined) {
         return { version: page.version, first: page.version - messages.length + 1, messages }
       }
@@ -41,16 +42,16 @@ export class EventStore extends Transport {
     }
   }
 
-  /** Stores JSON values or Uint8Arrays under a key, all or none. Throws version_conflict if the key has moved on. */
+  /** Stores payloads under a key, all or none. Throws version_conflict if the key has moved on. */
   async append(stream: string, key: string, payloads: readonly unknown[], options: AppendOptions): Promise<Published[]> {
-    const { expectedVersion, expectedVersions, headers, dedupId } = options
+    const { expectedVersion, expectedVersions, dedupId } = options
     if (!Number.isInteger(expectedVersion)) {
       throw new TypeError('expectedVersion must be an integer') // NaN would become null, which checks nothing
     }
-    const messages = payloads.map((payload, n) => ({
-      ...(payload instanceof Uint8Array ? { payloadBase64: toBase64(payload) } : { payload }),
+    const contents = await Promise.all(payloads.map(async (payload) => encode(payload, options)))
+    const messages = contents.map((content, n) => ({
+      ...content,
       routingKey: key,
-      headers,
       expectedVersion: expectedVersion + n,
       dedupId: dedupId ? `${dedupId}/${n}` : undefined,
     }))
@@ -82,6 +83,28 @@ export class EventStore extends Transport {
   /** Publishes, acks and commits points atomically. With an ack or a commit, the call is idempotent. */
   transact(transaction: Schemas['Transaction']): Promise<Schemas['TransactionResult']> {
     return this.call('post', '/v1/transactions', { body: transaction })
+  }
+
+  /**
+   * Commits a message of a subscription without autoCommit, and all earlier ones of its partition. Repeating this, or
+   * committing an earlier message, changes nothing.
+   */
+  async commit(stream: string, point: string, message: { offset: number; epoch: number; lease?: string }): Promise<void> {
+    const { offset, epoch, lease } = message
+    await this.advance(stream, point, { offset, epoch, lease })
+  }
+
+  /** @internal Commits, and resolves to false if the point is further already. */
+  async advance(stream: string, point: string, body: Schemas['PointCommit']): Promise<boolean> {
+    try {
+      await this.call('post', '/v1/streams/{name}/points/{point}/commit', { path: { name: stream, point }, body })
+      return true
+    } catch (error) {
+      if (error instanceof LeatError && error.code === 'commit_behind') {
+        return false
+      }
+      throw error
+    }
   }
 
   /** Resolves when a point has committed an offset. Throws busy after wait, which is at most 30s. */

@@ -1,0 +1,43 @@
+"""Request and reply over queues."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeVar
+
+from leat._errors import Error
+from leat._message import Message, dumps, pauses
+from leat._payload import parse
+from leat._transport import Transport
+
+REPLY_TO = "reply-to"
+CORRELATION = "correlation-id"
+REPLY_TTL = 600.0
+"""removes replies for which nobody waits any more"""
+
+T = TypeVar("T")
+
+
+async def persist(call: Callable[[], Awaitable[T]]) -> T:
+    """Repeats an idempotent call after temporary errors."""
+    backoff = pauses()
+    while True:
+        try:
+            return await call()
+        except Error as error:
+            if not error.retryable:
+                raise
+        await asyncio.sleep(next(backoff))
+
+
+async def await_reply(client: Transport, queue: str, correlation: str) -> Message:
+    """Takes the reply with a routing key. The lease is short, because the response to a poll may be lost."""
+    poll = dumps({"max": 1, "wait": "20s", "lease": "2s", "routingKeys": [correlation]}).encode()
+    while True:
+        response = await persist(lambda: client._fetch("POST", "/v1/queues/{name}/poll", {"name": queue}, poll, 45))
+        for fields in parse(response.decode(), "deliveries")["deliveries"]:
+            with suppress(Error):  # then the reply expires
+                await client.call("POST", "/v1/queues/{name}/ack", {"receipts": [fields["receipt"]]}, name=queue)
+            return Message.of(fields)

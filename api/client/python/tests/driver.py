@@ -1,0 +1,218 @@
+"""Runs one job of test_contract.py with the Python client: driver.py sync|async JOB"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import os
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import leat
+
+SYNC = sys.argv[1] == "sync"
+job = json.loads(sys.argv[2])
+channel, point = job["channel"], job.get("point")
+client: Any = leat.Client(job["url"]) if SYNC else leat.AsyncClient(job["url"])
+INSERT = "insert into public.effects values (%s, %s)"
+
+
+async def call(method: str, *arguments: Any, **named: Any) -> Any:
+    function = getattr(client, method)
+    return await (asyncio.to_thread(function, *arguments, **named) if SYNC else function(*arguments, **named))
+
+
+def say(event: str, **more: object) -> None:
+    os.write(1, json.dumps({"event": event, "at": time.time(), **more}).encode() + b"\n")
+
+
+class NoSuchOrder(Exception):
+    pass
+
+
+class Unprintable(BaseException):
+    def __str__(self) -> str:
+        raise self.args[0]
+
+    def __bool__(self) -> bool:
+        return False
+
+
+ODD: list[BaseException] = [
+    StopIteration(),
+    Unprintable(KeyError()),
+    asyncio.CancelledError(),
+    GeneratorExit(),
+    ValueError("\ud800\0"),
+    leat.Nack(action="later"),  # type: ignore[arg-type]
+    leat.Nack("yesterday", delay=-1),
+]
+
+
+def fail(message: leat.Message) -> None:
+    match message.headers.get("do"):
+        case "throw":
+            raise NoSuchOrder("no order 7")
+        case "odd":
+            raise ODD[message.headers["odd"] % len(ODD)]
+        case "crash":
+            os._exit(137)
+
+
+async def handle(message: leat.Message) -> None:
+    say("begin", id=message.id, key=message.key, attempt=message.attempt)
+    while not os.path.exists(message.headers.get("until", "/")):
+        await asyncio.sleep(0.01)
+    fail(message)
+    match message.headers.get("do"):
+        case "slow":
+            await asyncio.sleep(0.3)
+        case "reply":
+            await call("reply", message, [message.payload])
+        case "commit":
+            await call("commit", channel, point, message)
+        case "inbox" if once(message) if SYNC else await once_async(message):
+            raise RuntimeError("after the effect")
+    binary = isinstance(message.payload, bytes)
+    raw = base64.b64encode(message.raw).decode()
+    say("end", id=message.id, key=message.key, raw=raw, binary=binary, json=binary or json.dumps(message.payload))
+
+
+def once(message: leat.Message) -> bool:
+    import psycopg  # most jobs start faster without it
+
+    def effect(cursor: Any) -> None:
+        cursor.execute(INSERT, (channel, message.attempt))
+        assert message.attempt > 1, "in the effect"
+
+    inbox = leat.Inbox(channel, "public.leat_inbox")
+    with psycopg.connect(job["database"], autocommit=message.attempt == 1) as connection:
+        inbox.create(connection)
+        assert inbox.prune(connection, 3600) == 0
+        return inbox.once(connection, message, effect)
+
+
+async def once_async(message: leat.Message) -> bool:
+    import psycopg
+
+    async def effect(cursor: Any) -> None:
+        await cursor.execute(INSERT, (channel, message.attempt))
+        assert message.attempt > 1, "in the effect"
+
+    inbox = leat.AsyncInbox(channel, "public.leat_inbox")
+    async with await psycopg.AsyncConnection.connect(job["database"]) as connection:
+        await inbox.create(connection)
+        assert await inbox.prune(connection, 3600) == 0
+        return await inbox.once(connection, message, effect)
+
+
+async def handle_batch(batch: list[leat.Message]) -> None:
+    say("batch", size=len(batch))
+    results: list[Exception | None] = []
+    for message in batch:
+        try:
+            await handle(message)
+            results.append(None)
+        except Exception as error:
+            if job["do"] == "subscribe":
+                raise
+            results.append(error)
+    if any(results):
+        raise leat.BatchError(results)
+
+
+def plain(handler: Callable[[Any], Awaitable[None]]) -> Callable[[Any], None]:
+    async def run(argument: Any) -> None:
+        await handler(argument)
+
+    def in_thread(argument: Any) -> None:
+        if isinstance(argument, leat.Message) and argument.headers.get("do") == "odd":
+            fail(argument)  # a coroutine would turn StopIteration into another exception
+        asyncio.run(run(argument))
+
+    return in_thread
+
+
+def read() -> Any:
+    """Consumes or subscribes. The asyncio client returns an awaitable."""
+    options: dict[str, Any] = {"concurrency": job.get("concurrency", 1)}
+    if job["do"] == "subscribe":
+        options |= {"point": point, "start": "earliest", "partitions": job.get("partitions")}
+        options |= {"auto_commit": not job.get("manual"), "report_failures": job.get("report", False)}
+    handler: Any = handle
+    method = job["do"]
+    if "batch" in job:
+        handler, method, options["max_batch"] = handle_batch, method + "_batches", job["batch"]
+    return getattr(client, method)(channel, plain(handler) if SYNC else handler, **options)
+
+
+async def publish(n: int, given: dict[str, str]) -> None:
+    values: dict[str, Callable[[], object]] = {
+        "text": lambda: given["value"],
+        "bytes": lambda: base64.b64decode(given["bytes"]),
+        "integer": lambda: int(given["value"]),
+        "json": lambda: json.loads(given["value"]),
+        "unsendable": lambda: {1, 2},
+    }
+    await asyncio.sleep(0.25 * n if SYNC else 0)  # threads have no other order
+    try:
+        payload = values[given["kind"]]()
+        await call("publish", channel, payload, key=given.get("key", ""), content_type=given.get("contentType"))
+        say("stored", n=n)
+    except (leat.Error, TypeError):
+        say("refused", n=n)
+
+
+async def request(n: int, given: dict[str, str]) -> None:
+    try:
+        reply = await call("request", channel, int(given["value"]), timeout=job["timeout"], headers={"do": "reply"})
+        say("reply", n=n, value=reply.payload)
+    except leat.Error as error:
+        say("failed", n=n, code=error.code)
+
+
+async def code(attempt: Awaitable[object]) -> str | None:
+    try:
+        await attempt
+    except leat.Error as error:
+        return error.code
+    return None
+
+
+async def ledger() -> None:
+    def withdraw(history: leat.History) -> list[int]:
+        return [-400] if sum(message.payload for message in history.messages) >= 400 else []
+
+    await call("append", channel, "ann", 1000, expected_version=0)
+    conflict = await code(call("append", channel, "ann", 1000, expected_version=0))
+    await asyncio.gather(*(call("update", channel, "ann", withdraw) for _ in range(4)))
+    history = await call("load", channel, "ann")
+    behind = await code(call("wait_for_point", channel, point, 0, wait=0.01))
+    transaction = {
+        "commit": [{"stream": channel, "point": point, "offset": 0}],
+        "publish": [{"channel": channel + ".out", "messages": [{"payload": 1000}]}],
+    }
+    duplicates = [(await call("transact", transaction))["duplicate"] for _ in range(2)]
+    reached = await call("wait_for_point", channel, point, 0)
+    say("ledger", seen=[conflict, history.version, behind, duplicates, reached["next"]])
+
+
+async def main() -> None:
+    match job["do"]:
+        case "publish" | "request":
+            each = publish if job["do"] == "publish" else request
+            await asyncio.gather(*(each(n, given) for n, given in enumerate(job["messages"])))
+        case "ledger":
+            await ledger()
+        case _:
+            await read()
+    await call("close")
+
+
+if SYNC and job["do"] in ("consume", "subscribe"):
+    read()
+else:
+    asyncio.run(main())

@@ -1,0 +1,405 @@
+"""The scenarios of docs/reference/client-contract.md. Each runs against all clients at the same time.
+
+Each client has a driver, which takes a job as JSON and prints what it sees as lines of JSON. A job has "do": consume,
+subscribe, publish, request or ledger. The header "do" of a message tells its handler what to do, after it has waited
+for the file in the header "until". LEAT_CLIENTS selects clients, as in LEAT_CLIENTS=go,python.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from threading import Barrier
+from typing import Any, TypeVar
+
+import psycopg
+import pytest
+from conftest import LEAT, Broker
+
+import leat
+
+HERE = Path(__file__).parent
+DRIVERS: dict[str, list[str | Path]] = {
+    "go": [LEAT.with_name("clients") / "driver"],
+    "python": [sys.executable, HERE / "driver.py", "sync"],
+    "asyncio": [sys.executable, HERE / "driver.py", "async"],
+    "typescript": ["node", HERE.parents[1] / "typescript/dist/tests/driver.js"],
+}
+CLIENTS = os.environ.get("LEAT_CLIENTS", ",".join(DRIVERS)).split(",")
+QUICK = {"baseDelay": "20ms", "maxDelay": "20ms"}
+T = TypeVar("T")
+
+
+def eventually(condition: Callable[[], T]) -> T:
+    deadline = time.monotonic() + 60
+    while not (result := condition()):
+        assert time.monotonic() < deadline, "waited in vain"
+        time.sleep(0.05)
+    return result
+
+
+class Driver:
+    """A running job."""
+
+    def __init__(self, command: list[str | Path], log: Path) -> None:
+        self.out, self.err = log.with_suffix(".out"), log.with_suffix(".err")
+        with self.out.open("w") as out, self.err.open("w") as err:
+            self.process = subprocess.Popen(command, stdout=out, stderr=err)
+
+    def said(self, event: str, field: str) -> list[Any]:
+        lines = map(json.loads, self.out.read_text().split("\n")[:-1])
+        return [line[field] for line in lines if line["event"] == event]
+
+    def says(self, count: int, event: str, field: str) -> list[Any]:
+        eventually(lambda: self.ended() or len(self.said(event, field)) >= count)
+        assert len(self.said(event, field)) >= count
+        return self.said(event, field)
+
+    def ended(self) -> bool:
+        return self.process.poll() is not None
+
+    def stop(self) -> None:
+        self.process.terminate()
+        assert self.process.wait(60) == 0
+
+
+class Stage:
+    """A scenario's channel for one client."""
+
+    def __init__(self, client: str, broker: Broker, name: str, folder: Path) -> None:
+        self.client, self.broker, self.channel, self.folder = client, broker, f"{name}.{client}", folder
+        self.api = leat.Client(broker.url)
+        self.database: str = self.api.call("GET", "/v1/status")["databaseUrl"]
+        self.gate = folder / f"{client}.gate"
+        self.drivers: list[Driver] = []
+
+    def start(self, do: str, **options: object) -> Driver:
+        job = {"do": do, "url": self.broker.url, "database": self.database, "channel": self.channel, "point": "p"}
+        command = [*DRIVERS[self.client], json.dumps(job | options)]
+        self.drivers.append(Driver(command, self.folder / f"{self.client}-{len(self.drivers)}"))
+        return self.drivers[-1]
+
+    def declare(self, kind: Any = "queue", mode: Any = None, **policy: Any) -> None:
+        patch: Any = policy if kind == "stream" else {"retry": QUICK, **policy}
+        self.api.declare(self.channel, kind=kind, mode=mode, policy=patch)
+
+    def publish(self, *orders: str, key: str = "", **headers: object) -> list[int]:
+        """Publishes a message for each order to its handler."""
+        messages = [
+            {"payload": n, "routingKey": key, "headers": {"do": do, "odd": n, **headers}} for n, do in enumerate(orders)
+        ]
+        stored = self.call("POST", "channels/{name}/messages", {"messages": messages})
+        return [message["messageId"] for message in stored["messages"]]
+
+    def call(self, method: str, path: str, body: object = None) -> Any:
+        return self.api.call(method, "/v1/" + path, body, name=self.channel)
+
+    def drained(self) -> bool:
+        counts = self.call("GET", "channels/{name}")["counts"]
+        return not counts["ready"] + counts["inFlight"] + counts["delayed"]
+
+    def dead_letters(self) -> list[dict[str, Any]]:
+        """Returns the dead letters when the queue has no other messages."""
+        eventually(self.drained)
+        page = self.api.call("GET", "/v1/queues/{name}/dead-letters", name=self.channel, payload=False)
+        return list(page["deadLetters"])
+
+    def point(self) -> Any:
+        return self.call("GET", "streams/{name}/points/p")
+
+    def supervise(self, **options: object) -> None:
+        """Restarts a worker after each crash, until the queue is empty."""
+        while not self.drained():
+            assert len(self.drivers) < 10
+            self.start("consume", **options)
+            eventually(lambda: self.drivers[-1].ended() or self.drained())
+
+    def play(self, scenario: Callable[[Stage], None]) -> None:
+        try:
+            scenario(self)
+        except BaseException as error:
+            error.add_note(f"client: {self.client}")
+            for driver in self.drivers:
+                error.add_note(driver.out.read_text()[-1000:] + driver.err.read_text()[-1000:])
+            raise
+        finally:
+            for driver in self.drivers:
+                driver.process.kill()
+                driver.process.wait()
+            self.api.close()
+
+
+def any_failure_becomes_a_dead_letter(s: Stage) -> None:
+    s.declare(maxDeliveries=2, lease="5m")
+    *odd, thrown, good = s.publish(*["odd"] * 7, "throw", "")
+    worker = s.start("consume")
+    dead = {letter["messageId"]: letter for letter in s.dead_letters()}
+    assert sorted(dead) == [*odd, thrown]
+    assert all(letter["detail"] and letter["attempts"] == 2 for letter in dead.values())
+    assert (dead[thrown]["errorClass"], dead[thrown]["detail"]) == ("NoSuchOrder", "no order 7")
+    assert worker.said("end", "id") == [good]
+    worker.stop()
+
+
+def an_undecodable_payload_fails_alone(s: Stage) -> None:
+    s.declare(maxDeliveries=1)
+    hard = [b"[" * 9000 + b"]" * 9000, b"7" * 5000, b"7" * 5000 + b"\n"]
+    for payload in hard:
+        s.api.publish(s.channel, payload, content_type="application/json")
+    [good] = s.publish("")
+    worker = s.start("consume", batch=10)
+    dead = s.dead_letters()
+    assert len(dead) + len(worker.said("end", "id")) == 4 and good in worker.said("end", "id")
+    assert all(letter["detail"] for letter in dead)
+    worker.stop()
+
+
+def a_crash_counts_only_for_its_message(s: Stage) -> None:
+    s.declare(maxDeliveries=2, lease="5m")
+    _, poison, *prefetched = s.publish("", "crash", "", "", "")
+    s.supervise()
+    [dead] = s.dead_letters()
+    assert (dead["messageId"], dead["attempts"], dead["errorClass"]) == (poison, 2, "ConsumerLost")
+    begun = [pair for d in s.drivers for pair in zip(d.said("begin", "id"), d.said("begin", "attempt"), strict=True)]
+    assert [attempt for id, attempt in begun if id == poison] == [1, 2]
+    assert {attempt for id, attempt in begun if id in prefetched} == {1}
+
+
+def a_crash_spares_concurrent_and_fast_handlers(s: Stage) -> None:
+    s.declare(maxDeliveries=2, lease="5m")
+    poison = s.publish(*[""] * 300, "slow", "slow", "crash", "slow")[-2]
+    s.supervise(concurrency=4)
+    assert [letter["messageId"] for letter in s.dead_letters()] == [poison]
+
+
+def nothing_overtakes_a_failure_of_its_key(s: Stage) -> None:
+    s.declare(mode="fifo", maxDeliveries=2, circuit={"enabled": False})
+    first, *others = (  # so large that each has a frame of its own
+        s.api.publish(s.channel, "x" * 300_000, headers={"do": do})["messageId"] for do in ["throw", *[""] * 7]
+    )
+    worker = s.start("consume", concurrency=2)
+    assert len(s.dead_letters()) == 1 and worker.said("begin", "id") == [first, first, *others]
+
+
+def a_stopping_worker_keeps_its_key(s: Stage) -> None:
+    s.declare(mode="fifo", lease="3s")
+    [first] = s.publish("", key="a", until=str(s.gate))
+    old = s.start("consume")
+    old.says(1, "begin", "id")
+    [second] = s.publish("", key="a")
+    old.process.terminate()
+    new = s.start("consume")
+    [other] = s.publish("", key="b")
+    time.sleep(4)  # longer than the lease
+    assert set(new.said("begin", "id")) <= {other} and not old.ended()
+    s.gate.touch()
+    assert old.process.wait(60) == 0 and not s.dead_letters()
+    assert (old.said("end", "id"), sorted(new.said("begin", "id"))) == ([first], [second, other])
+
+
+def a_partition_moves_after_its_handlers(s: Stage) -> None:
+    s.declare("stream")
+    old = s.start("subscribe", partitions=2, concurrency=4)
+    ids = [id for key in "abcdabcd" for id in s.publish("", key=key, until=str(s.gate))]
+    running = old.says(1, "begin", "key")[0]
+    new = s.start("subscribe", partitions=2, concurrency=4)
+    asked = """select from leat.point_cursors p join leat.channels c on c.id = p.channel_id
+        where c.name = %s and (p.successor).joined > 0"""
+    with psycopg.connect(s.database, autocommit=True) as connection:
+        eventually(lambda: connection.execute(asked, [s.channel]).rowcount or new.said("begin", "key"))
+    time.sleep(2.5)  # members look for changes once a second
+    assert running not in new.said("begin", "key")
+    assert not set(old.said("begin", "key")) & set(new.said("begin", "key"))
+    s.gate.touch()
+    eventually(lambda: s.point()["lag"] == 0)
+    assert sorted(old.said("end", "id") + new.said("end", "id")) == ids
+    assert new.said("end", "id")
+
+
+def a_full_queue_keeps_the_order_of_a_key(s: Stage) -> None:
+    s.declare(mode="fifo", limit={"bytes": 1000})
+    s.api.publish(s.channel, "0" * 600, key="a")
+    values = [("a", "1" * 600), ("a", "2"), ("b", "3"), ("a", "4")]
+    publisher = s.start("publish", messages=[{"key": key, "kind": "text", "value": value} for key, value in values])
+    assert publisher.says(1, "stored", "n") == [2]
+    order = ""
+    while len(order) < 4:
+        for delivery in s.call("POST", "queues/{name}/poll", {"wait": "1s", "routingKeys": ["a"]})["deliveries"]:
+            order += delivery["payload"][0]
+            s.call("POST", "queues/{name}/ack", {"receipts": [delivery["receipt"]]})
+        assert not publisher.said("refused", "n")
+    assert order == "0124"
+
+
+def a_locked_key_holds_up_no_other(s: Stage) -> None:
+    s.declare(mode="fifo")
+    messages = [{"key": key, "kind": "integer", "value": str(n)} for n, key in enumerate(["locked", "free"] * 2)]
+    with psycopg.connect(s.database) as transaction:
+        transaction.execute("select leat.publish(%s, '9', routing_key => 'locked')", [s.channel])
+        publisher, began = s.start("publish", messages=messages), time.time()
+        assert sorted(publisher.says(2, "stored", "n")) == [1, 3]
+        assert time.time() - began < 25, "the free key waited as long as the broker waits for a lock"
+    publisher.says(4, "stored", "n")
+    stored = s.call("GET", "queues/{name}/messages")["messages"]
+    assert [message["payload"] for message in stored if message["routingKey"] == "locked"] == [9, 0, 2]
+
+
+def payloads_keep_their_types(s: Stage) -> None:
+    s.declare()
+    large, tricky = 2**70 + 1, {"payload": ['"}', "\\"], "headers": {"payload": None}}
+    messages = [
+        {"kind": "text", "value": "für 😀"},
+        {"kind": "text", "value": "a,b\n1,2", "contentType": "text/csv"},
+        {"kind": "bytes", "bytes": "AP8=", "contentType": "text/plain"},
+        {"kind": "bytes", "bytes": ""},
+        {"kind": "integer", "value": str(large)},
+        {"kind": "json", "value": json.dumps(tricky)},
+        {"kind": "unsendable"},
+    ]
+    publisher = s.start("publish", messages=messages)
+    assert publisher.process.wait(60) == 0 and publisher.said("refused", "n") == [6]
+    foreign = [b'{"a":1}\n', b'{ "id": -1234567890123456789, "price": 1.50 }', b"{not JSON"]
+    for payload in foreign:
+        s.api.publish(s.channel, payload, content_type="application/json", headers=tricky)
+    worker = s.start("consume")
+    raws = [base64.b64decode(raw) for raw in worker.says(9, "end", "raw")]
+    seen = zip(raws, worker.said("end", "binary"), worker.said("end", "json"), strict=True)
+    assert [raw if binary else json.loads(text) for raw, binary, text in seen] == [
+        *["für 😀", "a,b\n1,2", b"\x00\xff", b"", large, tricky],
+        *[{"a": 1}, {"id": -1234567890123456789, "price": 1.5}, b"{not JSON"],
+    ]
+    assert [raws[1], *raws[6:]] == [b"a,b\n1,2", *foreign]
+
+
+def a_batch_decides_for_each_message(s: Stage) -> None:
+    s.declare(maxDeliveries=1)
+    ids = s.publish("", "throw", *[""] * 8)
+    worker = s.start("consume", batch=4)
+    assert [letter["messageId"] for letter in s.dead_letters()] == [ids.pop(1)]
+    assert worker.said("end", "id") == ids and max(worker.said("batch", "size")) == 4
+
+
+def only_manual_commits_move_the_point(s: Stage) -> None:
+    s.declare("stream")
+    ids = s.publish("", "commit", *[""] * 1500)  # more than a window
+    reader = s.start("subscribe", manual=True, batch=100)
+    assert reader.says(len(ids), "end", "id") == ids and max(reader.said("batch", "size")) == 100
+    reader.stop()
+    assert s.point()["next"] == 2
+
+
+def a_point_parks_or_stops(s: Stage) -> None:
+    s.declare("stream")
+    s.api.declare(s.channel + ".parked")
+    s.call("PUT", "streams/{name}/points/p", {"from": "earliest"})
+    s.call("PATCH", "streams/{name}/points/p", {"maxAttempts": 2, "parkIn": s.channel + ".parked"})
+    s.publish("", "throw", "")
+    reader = s.start("subscribe", report=True, batch=10)
+    eventually(lambda: s.point()["next"] == 3 or reader.ended())
+    [parked] = s.call("GET", "queues/{name}.parked/messages")["messages"]
+    assert parked["payload"] == 1 and "no order 7" in parked["headers"]["leat-parked"]["reason"]
+    s.call("PATCH", "streams/{name}/points/p", {"parkIn": ""})
+    s.publish("", "throw", "")
+    assert reader.process.wait(60) != 0
+    assert s.point()["next"] == 4 and "no order 7" in s.point()["paused"]
+
+
+def an_inbox_has_its_effect_once(s: Stage) -> None:
+    s.declare()
+    s.publish("inbox")
+    worker = s.start("consume")
+    assert not s.dead_letters() and worker.said("begin", "attempt") == [1, 2, 3]
+    with psycopg.connect(s.database) as connection:
+        effects = connection.execute("select attempt from public.effects where channel = %s", [s.channel])
+        assert effects.fetchall() == [(2,)]
+
+
+def a_request_gets_its_reply_or_times_out(s: Stage) -> None:
+    s.declare()
+    requests = [{"value": str(n)} for n in range(5)]
+    assert s.start("request", timeout=0.5, messages=requests[:1]).says(1, "failed", "code") == ["timeout"]
+    eventually(s.drained)  # the request expires
+    s.start("consume", concurrency=5)
+    requester = s.start("request", timeout=50, messages=requests)
+    replies = requester.says(5, "reply", "value")
+    assert replies == [[n] for n in requester.said("reply", "n")]
+    assert requester.process.wait(30) == 0
+
+
+def a_ledger_is_not_overdrawn(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    s.api.declare(s.channel + ".out")
+    s.call("PUT", "streams/{name}/points/p", {"from": "earliest"})
+    assert s.start("ledger").says(1, "ledger", "seen") == [["version_conflict", 3, "busy", [False, True], 1]]
+    assert len(s.call("GET", "queues/{name}.out/messages")["messages"]) == 1
+
+
+SCENARIOS = [
+    any_failure_becomes_a_dead_letter,
+    an_undecodable_payload_fails_alone,
+    a_crash_counts_only_for_its_message,
+    a_crash_spares_concurrent_and_fast_handlers,
+    nothing_overtakes_a_failure_of_its_key,
+    a_stopping_worker_keeps_its_key,
+    a_partition_moves_after_its_handlers,
+    a_full_queue_keeps_the_order_of_a_key,
+    a_locked_key_holds_up_no_other,
+    payloads_keep_their_types,
+    a_batch_decides_for_each_message,
+    only_manual_commits_move_the_point,
+    a_point_parks_or_stops,
+    an_inbox_has_its_effect_once,
+    a_request_gets_its_reply_or_times_out,
+    a_ledger_is_not_overdrawn,
+]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def effects(broker: Broker) -> None:
+    with (
+        leat.Client(broker.url) as client,
+        psycopg.connect(client.call("GET", "/v1/status")["databaseUrl"]) as database,
+    ):
+        database.execute("create table public.effects (channel text, attempt integer)")
+
+
+def together(work: Callable[[Stage], None], stages: list[Stage]) -> None:
+    with ThreadPoolExecutor(len(stages)) as threads:
+        runs = [threads.submit(stage.play, work) for stage in stages]
+    if failures := [failure for run in runs if (failure := run.exception())]:
+        raise BaseExceptionGroup("the scenario failed", failures)
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_contract(scenario: Callable[[Stage], None], broker: Broker, name: str, tmp_path: Path) -> None:
+    together(scenario, [Stage(client, broker, name, tmp_path) for client in CLIENTS])
+
+
+def test_handlers_outlast_a_restart_of_the_broker(broker: Broker, name: str, tmp_path: Path) -> None:
+    """This scenario needs all clients to be in their handlers at once."""
+
+    def restart() -> None:
+        broker.process.terminate()
+        broker.process.wait()
+        broker.start()
+
+    def scenario(s: Stage) -> None:
+        s.declare(lease="5m")
+        [id] = s.publish("", until=str(s.gate))
+        worker = s.start("consume", concurrency=2)
+        worker.says(1, "begin", "id")
+        all_working.wait(60)
+        [later] = s.publish("")
+        assert worker.says(1, "end", "id") == [later]
+        s.gate.touch()
+        assert not s.dead_letters() and worker.said("begin", "id") == [id, later]
+
+    all_working = Barrier(len(CLIENTS), restart)
+    together(scenario, [Stage(client, broker, name, tmp_path) for client in CLIENTS])

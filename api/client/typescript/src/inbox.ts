@@ -1,0 +1,81 @@
+/** A Client or a Pool of node-postgres. Nothing else may use a Client during a call of the inbox. */
+export interface Database {
+  query(text: string, values?: unknown[]): Promise<{ command: string; rowCount: number | null; rows: Record<string, unknown>[] }>
+}
+
+interface Pool extends Database {
+  totalCount: number
+  connect(): Promise<Database & { release(): void }>
+}
+
+/**
+ * Makes the effects of a message in a PostgreSQL database happen exactly once: it stores the id of the message in the same
+ * transaction. The Go and Python clients use the same table.
+ */
+export class Inbox {
+  private readonly table: string
+
+  /**
+   * @param consumer each handler of the same messages needs its own name.
+   * @param table may have a schema. Consumers may share it.
+   */
+  constructor(
+    private readonly consumer: string,
+    table = 'leat_inbox',
+  ) {
+    if (!consumer) {
+      throw new TypeError('The consumer of an inbox needs a name.')
+    }
+    this.table = table
+      .split('.')
+      .map((part) => `"${part.replaceAll('"', '""')}"`)
+      .join('.')
+  }
+
+  /** Creates the table if it does not exist. */
+  async create(database: Database): Promise<void> {
+    // Workers start together, and "if not exists" alone lets one of them fail.
+    await database.query(`select pg_advisory_xact_lock(hashtext('leat_inbox'));
+      create table if not exists ${this.table} (
+        consumer text not null,
+        message text not null,
+        at timestamptz not null default clock_timestamp(),
+        primary key (consumer, message)
+      )`)
+  }
+
+  /**
+   * Calls effect in a transaction and commits it, unless the message was processed before. Resolves to whether it did. An
+   * exception rolls back, so the effect runs again at the next attempt.
+   *
+   * @param message or a business key.
+   */
+  async once(database: Database, message: { messageId: number } | string, effect: (tx: Database) => unknown): Promise<boolean> {
+    const id = typeof message === 'string' ? message : String(message.messageId)
+    const borrowed = 'totalCount' in database ? await (database as Pool).connect() : undefined
+    const tx = borrowed ?? database
+    try {
+      await tx.query('begin')
+      const enter = `insert into ${this.table} (consumer, message) values ($1, $2) on conflict do nothing`
+      const first = (await tx.query(enter, [this.consumer, id])).rowCount === 1
+      if (first) {
+        await effect(tx)
+      }
+      if ((await tx.query('commit')).command !== 'COMMIT') {
+        throw new Error('A statement of the effect failed, so its transaction was rolled back.')
+      }
+      return first
+    } catch (error) {
+      await tx.query('rollback').catch(() => {}) // the connection may be lost
+      throw error
+    } finally {
+      borrowed?.release()
+    }
+  }
+
+  /** Forgets the ids that are older than age, such as '7 days', which must exceed any time between two deliveries. */
+  async prune(database: Database, age: string): Promise<number> {
+    const prune = `delete from ${this.table} where consumer = $1 and at < clock_timestamp() - $2::interval`
+    return (await database.query(prune, [this.consumer, age])).rowCount ?? 0
+  }
+}

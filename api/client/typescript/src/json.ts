@@ -1,0 +1,122 @@
+// JSON that keeps all digits of integers, and refuses what JSON.stringify would turn into something else.
+
+import { LeatError } from './error.js'
+
+/** Begins the strings that stand for bigints on their way through JSON.stringify and JSON.parse. */
+const tag = `bigint-${Math.random().toString(36).slice(2)}:`
+const tagged = new RegExp(`"${tag}(-?\\d+)"`, 'g')
+
+/** Returns the kind of an object whose content JSON.stringify would lose, such as Map, Blob or Uint8Array. */
+function opaque(value: unknown): string | undefined {
+  const kind = typeof value === 'object' && value ? Object.prototype.toString.call(value).slice(8, -1) : 'Object'
+  const plain = ['Object', 'Array', 'String', 'Number', 'Boolean'].includes(kind)
+  return !plain && (ArrayBuffer.isView(value) || Object.keys(value as object).length === 0) ? kind : undefined
+}
+
+export function unsendable(detail: string, field = 'payload'): LeatError {
+  return new LeatError('invalid_field', detail, { field })
+}
+
+export function stringify(value: unknown): string {
+  let bigints = false
+  const text = JSON.stringify(value, function (this: Record<string, unknown>, name, member: unknown) {
+    if (typeof member === 'bigint') {
+      bigints = true
+      return tag + member
+    }
+    const kind = opaque(member)
+    const invalid = typeof member === 'number' ? !Number.isFinite(member) : member === null && this[name] instanceof Date
+    if (invalid || kind) {
+      throw unsendable(`JSON cannot represent ${invalid ? this[name] : `the ${kind}`} in ${JSON.stringify(name)}.`)
+    }
+    return member
+  })
+  return bigints ? text.replace(tagged, '$1') : text
+}
+
+/** Decodes JSON. See ClientOptions.bigints. */
+export function parse(text: string, bigints?: boolean): unknown {
+  const plain: unknown = JSON.parse(text)
+  if (bigints === false || !/\d{16}/.test(text)) {
+    return plain
+  }
+  let marked = ''
+  let copied = 0
+  const tokens = /"|-?\d[\d.eE+-]*/g
+  for (let found = tokens.exec(text); found; found = tokens.exec(text)) {
+    const [token] = found
+    if (token === '"') {
+      tokens.lastIndex = endOfString(text, found.index)
+    } else if (
+      /^-?\d{16,}$/.test(token) &&
+      !Number.isSafeInteger(Number(token)) &&
+      (bigints || String(Number(token)) !== token)
+    ) {
+      marked += `${text.slice(copied, found.index)}"${tag}${token}"`
+      copied = tokens.lastIndex
+    }
+  }
+  return copied === 0 ? plain : revive(JSON.parse(marked + text.slice(copied)))
+}
+
+/** Replaces tagged strings. A reviver would overflow the stack at a deeply nested value. */
+function revive(value: unknown): unknown {
+  const root = { value }
+  const open: Record<string, unknown>[] = [root]
+  for (let parent = open.pop(); parent; parent = open.pop()) {
+    for (const [name, member] of Object.entries(parent)) {
+      if (typeof member === 'string' && member.startsWith(tag)) {
+        parent[name] = BigInt(member.slice(tag.length))
+      } else if (typeof member === 'object' && member) {
+        open.push(member as Record<string, unknown>)
+      }
+    }
+  }
+  return root.value
+}
+
+/** Decodes a response or a frame, but leaves the payload of each message as its exact JSON text. */
+export function parseMessages<T>(text: string): T {
+  let quoted = ''
+  let copied = 0
+  const fields = /[{,]"(payload|headers)":/g
+  for (let field = fields.exec(text); field; field = fields.exec(text)) {
+    const start = fields.lastIndex
+    fields.lastIndex = endOfValue(text, start)
+    if (field[1] === 'payload') {
+      quoted += text.slice(copied, start) + JSON.stringify(text.slice(start, fields.lastIndex))
+      copied = fields.lastIndex
+    }
+  }
+  return JSON.parse(quoted + text.slice(copied))
+}
+
+function endOfValue(text: string, start: number): number {
+  let depth = 0
+  for (let i = start; i < text.length; i++) {
+    const c = text[i]
+    if (c === '"') {
+      i = endOfString(text, i) - 1
+    } else if (depth === 0 && (c === ',' || c === '}')) {
+      return i
+    } else if (c === '[' || c === '{') {
+      depth++
+    } else if (c === ']' || c === '}') {
+      depth--
+    }
+  }
+  return text.length
+}
+
+function endOfString(text: string, start: number): number {
+  for (let end = text.indexOf('"', start + 1); end >= 0; end = text.indexOf('"', end + 1)) {
+    let backslashes = 0
+    while (text[end - 1 - backslashes] === '\\') {
+      backslashes++
+    }
+    if (backslashes % 2 === 0) {
+      return end + 1
+    }
+  }
+  return text.length
+}

@@ -1,0 +1,103 @@
+// Payloads on their way to the broker and back.
+
+import { parse, unsendable } from './json.js'
+import type { Schemas } from './types.js'
+
+/** The header of a payload that was a string, although its content type is not JSON. */
+const textHeader = 'leat-text'
+
+/** A message as handlers get it: what the broker says, with the payload decoded. */
+export type Received<Wire, T> = Omit<Wire, 'payload' | 'payloadBase64' | 'routingKey' | 'headers'> & {
+  /** The JSON value; a string, if one was published with another content type; otherwise a Uint8Array. */
+  payload: T
+  /** The payload, byte for byte. */
+  readonly raw: Uint8Array
+  /** The routing key. */
+  key: string
+  headers: Record<string, unknown>
+}
+
+export interface ContentOptions {
+  contentType?: string
+  headers?: Record<string, unknown>
+}
+
+type Content = ContentOptions & { payload?: unknown; payloadBase64?: string }
+
+function isJson(contentType?: string): boolean {
+  return !contentType || /^\s*(application\/json|[^;]*\+json)\s*(;|$)/i.test(contentType)
+}
+
+/** Returns the fields of a message that have its content. Only a Blob needs a promise. */
+export function encode(payload: unknown, { contentType, headers }: ContentOptions): Content | Promise<Content> {
+  if (payload instanceof Blob) {
+    return payload
+      .arrayBuffer()
+      .then((bytes) => encode(bytes, { contentType: contentType || payload.type || undefined, headers }))
+  }
+  if (typeof payload === 'string' && !isJson(contentType)) {
+    if (!payload.isWellFormed()) {
+      throw unsendable('The text has half of a surrogate pair.')
+    }
+    return encode(new TextEncoder().encode(payload), { contentType, headers: { ...headers, [textHeader]: true } })
+  }
+  if (payload === undefined || typeof payload === 'function' || typeof payload === 'symbol') {
+    throw unsendable(`JSON cannot represent a payload of the type ${typeof payload}.`)
+  }
+  const bytes = bytesOf(payload)
+  return bytes ? { payloadBase64: toBase64(bytes), contentType, headers } : { payload, contentType, headers }
+}
+
+function bytesOf(value: unknown): Uint8Array | undefined {
+  if (ArrayBuffer.isView(value)) {
+    return new Uint8Array(value.buffer, value.byteOffset, value.byteLength)
+  }
+  return /ArrayBuffer]$/.test(Object.prototype.toString.call(value)) ? new Uint8Array(value as ArrayBuffer) : undefined
+}
+
+/** Decodes a message that parseMessages has read. */
+export function received<T, Wire extends Schemas['Delivery'] | Schemas['StreamMessage']>(
+  wire: Wire,
+  bigints?: boolean,
+): Received<Wire, T> {
+  const { payload: text, payloadBase64, routingKey, headers: given, ...others } = wire
+  const headers = (given ?? {}) as Record<string, unknown>
+  const bytes = payloadBase64 === undefined ? undefined : fromBase64(payloadBase64)
+  const payload = bytes ? decode(bytes, wire.contentType, headers, bigints) : parse(text as string, bigints)
+  const message = { ...others, payload, key: routingKey, headers }
+  // It is not enumerable, so that a logged message does not have its payload twice.
+  return Object.defineProperty(message, 'raw', { get: () => bytes ?? new TextEncoder().encode(text as string) }) as Received<
+    Wire,
+    T
+  >
+}
+
+function decode(bytes: Uint8Array, contentType: string | undefined, headers: object, bigints?: boolean): unknown {
+  const json = isJson(contentType)
+  if (!json && !(textHeader in headers)) {
+    return bytes
+  }
+  try {
+    const text = new TextDecoder('utf-8', { fatal: true, ignoreBOM: !json }).decode(bytes)
+    return json ? parse(text, bigints) : text
+  } catch {
+    return bytes // they are not what their content type says
+  }
+}
+
+function fromBase64(text: string): Uint8Array {
+  const binary = atob(text)
+  const bytes = new Uint8Array(binary.length)
+  for (let i = 0; i < binary.length; i++) {
+    bytes[i] = binary.charCodeAt(i)
+  }
+  return bytes
+}
+
+function toBase64(bytes: Uint8Array): string {
+  let binary = ''
+  for (let i = 0; i < bytes.length; i += 8192) {
+    binary += String.fromCharCode(...bytes.subarray(i, i + 8192))
+  }
+  return btoa(binary)
+}

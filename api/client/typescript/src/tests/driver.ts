@@ -1,0 +1,182 @@
+// Runs one job of python/tests/test_contract.py with the TypeScript client: node driver.js JOB
+
+import { existsSync, writeSync } from 'node:fs'
+import { createRequire } from 'node:module'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { BatchError, Client, type Database, type Delivery, Inbox, type LeatError, Nack, type StreamMessage } from '../index.js'
+import { stringify } from '../json.js'
+
+interface Given {
+  kind: 'text' | 'bytes' | 'integer' | 'json' | 'unsendable'
+  value: string
+  bytes: string
+  key?: string
+  contentType?: string
+}
+
+interface Job {
+  do: 'consume' | 'subscribe' | 'publish' | 'request' | 'ledger'
+  url: string
+  database: string
+  channel: string
+  point: string
+  concurrency?: number
+  batch?: number
+  partitions?: number
+  manual?: boolean
+  report?: boolean
+  timeout: number
+  messages: Given[]
+}
+
+const job: Job = JSON.parse(process.argv[2] ?? '')
+const { channel, point } = job
+const client = new Client(job.url)
+const stop = new AbortController()
+const { signal } = stop
+process.once('SIGTERM', () => stop.abort())
+
+function say(event: string, more: object): void {
+  writeSync(1, `${JSON.stringify({ event, at: Date.now() / 1000, ...more })}\n`)
+}
+
+class NoSuchOrder extends Error {}
+
+const revoked = Proxy.revocable({}, {})
+revoked.revoke()
+const odd: unknown[] = [
+  undefined,
+  Object.create(null),
+  revoked.proxy,
+  Object.assign(new Error(), { message: Symbol('\ud800\0') }),
+  new Nack('soon', { delay: 'soon' }),
+  new Nack('later', { action: 'later' as 'retry' }),
+  new Nack('now', { action: 'deadLetter', delay: '1s' }),
+]
+
+async function handle(message: Delivery | StreamMessage): Promise<void> {
+  const { messageId: id, key, headers, payload } = message
+  const { attempt } = message as Delivery
+  say('begin', { id, key, attempt })
+  while (!existsSync(String(headers.until ?? '/'))) {
+    await sleep(10)
+  }
+  const orders: Record<string, () => unknown> = {
+    throw: () => Promise.reject(new NoSuchOrder('no order 7')),
+    odd: () => Promise.reject(odd[Number(headers.odd) % odd.length]),
+    crash: () => process.kill(process.pid, 'SIGKILL'),
+    slow: () => sleep(300),
+    reply: () => client.reply(message, [payload]),
+    commit: () => client.commit(channel, point, message as StreamMessage),
+    inbox: () => once(message as Delivery),
+  }
+  await orders[String(headers.do)]?.()
+  const binary = payload instanceof Uint8Array
+  say('end', { id, key, raw: Buffer.from(message.raw).toString('base64'), binary, json: binary || stringify(payload) })
+}
+
+/** Fails in the effect at the first attempt, and after it at the second. */
+async function once(message: Delivery): Promise<void> {
+  const { Pool } = createRequire(import.meta.url)('pg')
+  const pool: Database & { end(): Promise<void> } = new Pool({ connectionString: job.database })
+  const inbox = new Inbox(channel, 'public.leat_inbox')
+  try {
+    await inbox.create(pool)
+    await inbox.prune(pool, '1 hour')
+    const first = await inbox.once(pool, message, async (tx) => {
+      await tx.query('insert into public.effects values ($1, $2)', [channel, message.attempt])
+      if (message.attempt === 1) {
+        throw new Error('in the effect')
+      }
+    })
+    if (first) {
+      throw new Error('after the effect')
+    }
+  } finally {
+    await pool.end()
+  }
+}
+
+async function consume(): Promise<void> {
+  const options = { signal, concurrency: job.concurrency }
+  const handleBatch = async (batch: Delivery[]) => {
+    say('batch', { size: batch.length })
+    const results: unknown[] = []
+    for (const message of batch) {
+      results.push(await handle(message).catch((error) => error))
+    }
+    throw new BatchError(results)
+  }
+  await (job.batch
+    ? client.consumeBatches(channel, handleBatch, { ...options, maxBatch: job.batch })
+    : client.consume(channel, handle, options))
+}
+
+async function subscribe(): Promise<void> {
+  const options = {
+    signal,
+    point,
+    from: 'earliest',
+    partitions: job.partitions,
+    autoCommit: !job.manual,
+    reportFailures: job.report,
+  }
+  const handleBatch = async (batch: StreamMessage[]) => {
+    say('batch', { size: batch.length })
+    for (const message of batch) {
+      await handle(message)
+    }
+  }
+  await (job.batch
+    ? client.subscribeBatches(channel, handleBatch, { ...options, maxBatch: job.batch })
+    : client.subscribe(channel, handle, options))
+}
+
+async function publish({ kind, value, bytes, key, contentType }: Given, n: number): Promise<void> {
+  const values = {
+    text: () => value,
+    bytes: () => new Blob([Buffer.from(bytes, 'base64')]),
+    integer: () => BigInt(value),
+    json: () => JSON.parse(value),
+    unsendable: () => new Set([1, 2]),
+  }
+  await client.publish(channel, values[kind](), { key, contentType }).then(
+    () => say('stored', { n }),
+    () => say('refused', { n }),
+  )
+}
+
+async function request({ value }: Given, n: number): Promise<void> {
+  await client.request(channel, Number(value), { timeout: 1000 * job.timeout, headers: { do: 'reply' } }).then(
+    ({ payload }) => say('reply', { n, value: payload }),
+    ({ code }: LeatError) => say('failed', { n, code }),
+  )
+}
+
+async function ledger(): Promise<void> {
+  const open = () => client.append(channel, 'ann', [1000], { expectedVersion: 0 })
+  const withdraw = () =>
+    client.update<number>(channel, 'ann', ({ messages }) =>
+      messages.reduce((sum, m) => sum + m.payload, 0) >= 400 ? [-400] : [],
+    )
+  await open()
+  const conflict = await open().catch(({ code }: LeatError) => code)
+  await Promise.all([1, 2, 3, 4].map(withdraw))
+  const { version } = await client.load(channel, 'ann')
+  const behind = await client.waitForPoint(channel, point, 0, '10ms').catch(({ code }: LeatError) => code)
+  const transaction = {
+    commit: [{ stream: channel, point, offset: 0 }],
+    publish: [{ channel: `${channel}.out`, messages: [{ payload: 1000 }] }],
+  }
+  const duplicates = [(await client.transact(transaction)).duplicate, (await client.transact(transaction)).duplicate]
+  say('ledger', { seen: [conflict, version, behind, duplicates, (await client.waitForPoint(channel, point, 0)).next] })
+}
+
+const jobs = {
+  consume,
+  subscribe,
+  ledger,
+  publish: () => Promise.all(job.messages.map(publish)),
+  request: () => Promise.all(job.messages.map(request)),
+}
+await jobs[job.do]()
