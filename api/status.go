@@ -139,6 +139,7 @@ type Check struct {
 	OK     bool   `json:"ok"`
 	Detail string `json:"detail,omitempty"`
 	Mend   string `json:"mend,omitempty" doc:"SQL, or a command of leat, that fixes the problem"`
+	Alert  string `json:"alert,omitempty" doc:"the alert rule that has found the problem; if ok is true, the problem is a notice"`
 }
 
 // Examination says what is wrong with a database.

@@ -65,6 +65,7 @@ type DeadLetterGroupsFilter struct {
 	Queue    string                 // "" selects all of Channels
 	Channels []eventstore.ChannelID // nil selects all
 	ByKey    bool                   // whether to divide the groups by routing key
+	ByClass  bool                   // whether to join the groups of an error class, whatever their Detail
 }
 
 // A bitmap reads the runs in the order of the table, which takes a fifth of the time.
@@ -100,7 +101,7 @@ from (
     from ( -- equal reasons first, because removing ids is slow
         select r.channel_id,
                coalesce(r.cause ->> 'reason', '') as reason,
-               coalesce(r.cause ->> 'detail', '') as detail,
+               case when $9 then '' else coalesce(r.cause ->> 'detail', '') end as detail,
                coalesce(r.cause ->> 'errorClass', '') as error_class,
                case when $2 then r.routing_key end as routing_key,
                sum(cardinality(r.ids)) as messages,
@@ -175,7 +176,7 @@ func (q *Queries) deadLetterGroups(ctx context.Context, f *DeadLetterGroupsFilte
 			err = row.Scan(&g.Channel, &g.Reason, &g.Detail, &g.ErrorClass, &g.RoutingKey, &g.Messages, &g.FirstAt, &g.LastAt, &g.LastMessage,
 				&found.Messages, &runs)
 			return g, err
-		}, deadLetterGroupsSQL, channels, f.ByKey, f.RoutingKey, optionalTime(f.DiedAfter), optionalTime(f.DiedBefore), most, cause, f.Limit)
+		}, deadLetterGroupsSQL, channels, f.ByKey, f.RoutingKey, optionalTime(f.DiedAfter), optionalTime(f.DiedBefore), most, cause, f.Limit, f.ByClass)
 		found.Complete = runs < most
 		return err
 	})

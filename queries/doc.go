@@ -32,6 +32,8 @@
 // # How it works
 //
 //	Channels, Channel      leat.channels + counts of leat.queue_runs
+//	Backlogs               the same, with leat.consumer_activity
+//	Topology               all of leat.links, walked in memory
 //	Messages, DeadLetters  leat.queue_runs, payloads from leat.events by id
 //	DeadLetterGroups       leat.queue_runs, which has the reasons of dead letters
 //	Message, History       leat.events: the event that made the message, and the

@@ -217,18 +217,7 @@ func (q *Queries) Examine(ctx context.Context, connections int, patience time.Du
 	if err != nil {
 		return nil, err
 	}
-	var faults []Fault
-	for _, held := range []struct {
-		check, why string
-		by         *eventstore.Holder
-	}{
-		{"horizon", "vacuum cannot remove rows that were deleted since, so tables grow and queues get slow", status.Horizon},
-		{"log", "projections, exports and republishes wait for its end", status.SettledHolder},
-	} {
-		if held.by != nil && held.by.Since != nil && status.Now.Sub(*held.by.Since) > patience {
-			faults = append(faults, Fault{held.check, held.by.String() + " has not ended: " + held.why, end(held.by)})
-		}
-	}
+	faults := status.Held(patience, patience)
 	for _, s := range []struct {
 		sql  string
 		args []any
@@ -240,6 +229,23 @@ func (q *Queries) Examine(ctx context.Context, connections int, patience time.Du
 		faults = append(faults, found...)
 	}
 	return faults, nil
+}
+
+// Held returns the transactions that have held back vacuum, or the readers of the log, for longer than these times.
+func (s *Status) Held(vacuum, log time.Duration) (faults []Fault) {
+	for _, held := range []struct {
+		check, why string
+		by         *eventstore.Holder
+		patience   time.Duration
+	}{
+		{"horizon", "vacuum cannot remove rows that were deleted since, so tables grow and queues get slow", s.Horizon, vacuum},
+		{"log", "projections, exports and republishes wait for its end", s.SettledHolder, log},
+	} {
+		if held.by != nil && held.by.Since != nil && s.Now.Sub(*held.by.Since) > held.patience {
+			faults = append(faults, Fault{held.check, held.by.String() + " has not ended: " + held.why, end(held.by)})
+		}
+	}
+	return faults
 }
 
 // end returns the SQL that ends a transaction.

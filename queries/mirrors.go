@@ -21,7 +21,8 @@ type Mirror struct {
 	Failure    string // why the mirror has stopped; "" while it works
 	FailedAt   *time.Time
 	DeclaredAt time.Time
-	Lost       int64 // offsets or positions that retention removed before the target had them
+	Lost       int64         // offsets or positions that retention removed before the target had them
+	Age        time.Duration // of the oldest message or event that the target lacks
 }
 
 // Pool returns the connections to the primary, on which mirrors keep their checkpoints.
@@ -37,7 +38,15 @@ select m.name,
        coalesce(m.failure, ''),
        m.failed_at,
        m.declared_at,
-       coalesce(k.lost, 0) + greatest(0, coalesce(s.first_offset, (select b.first_position from leat.log_begin b)) - m.next)
+       coalesce(k.lost, 0) + greatest(0, coalesce(s.first_offset, (select b.first_position from leat.log_begin b)) - m.next),
+       greatest(interval '0', clock_timestamp() - case
+           when m.channel_id is null then (select v.at from leat.events v where v.position >= m.next order by v.position limit 1)
+           when greatest(m.next, s.first_offset) < e.next_offset then (
+               select v.at from leat.events v
+               where v.channel_id = m.channel_id and v.stream_offset <= greatest(m.next, s.first_offset)
+               order by v.stream_offset desc
+               limit 1)
+       end)
 from leat.mirrors m
 left join leat.mirror_checkpoints k on k.target = m.target and k.declared_at = m.declared_at
 left join leat.streams s on s.channel_id = m.channel_id

@@ -44,6 +44,7 @@ type DeadLetterGroupsFilter struct {
 	DeadLettersFilter // Cursor and NoPayload are not used
 	Queue             string
 	ByKey             bool // whether to divide the groups by routing key
+	ByClass           bool // whether to join the groups of an error class; ByKey overrides it
 }
 
 // DeadLetterGroups counts the dead letters of all queues by queue and reason, the largest
@@ -51,6 +52,9 @@ type DeadLetterGroupsFilter struct {
 func (c *Client) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter) (api.DeadLetterGroups, error) {
 	query := f.values()
 	set(query, "channel", f.Queue)
+	if f.ByClass {
+		query.Set("by", "errorClass")
+	}
 	if f.ByKey {
 		query.Set("by", "routingKey")
 	}

@@ -52,6 +52,27 @@ func (c *Client) Examine(ctx context.Context) (api.Examination, error) {
 	return call[api.Examination](ctx, c, request{method: http.MethodGet, path: []string{"v1", "doctor"}})
 }
 
+// Overview returns what is stuck: firing alerts, the longest backlogs and consumer lag.
+func (c *Client) Overview(ctx context.Context) (api.Overview, error) {
+	return call[api.Overview](ctx, c, request{method: http.MethodGet, path: []string{"v1", "overview"}})
+}
+
+// TopologyOptions selects the channels from which a graph spreads. The zero value selects all.
+type TopologyOptions struct {
+	Search string // part of the name, in any case
+	Around string // a whole name
+	Limit  int    // of channels; 0 means the server's default
+}
+
+// Topology returns the selected channels, with those upstream and downstream of them.
+func (c *Client) Topology(ctx context.Context, options TopologyOptions) (api.Topology, error) {
+	query := url.Values{}
+	set(query, "search", options.Search)
+	set(query, "around", options.Around)
+	setNumber(query, "limit", int64(options.Limit))
+	return call[api.Topology](ctx, c, request{method: http.MethodGet, path: []string{"v1", "topology"}, query: query})
+}
+
 // Ready reports whether the server is ready for requests. An unready server is not an
 // error.
 func (c *Client) Ready(ctx context.Context) (api.Readiness, error) {

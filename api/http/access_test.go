@@ -58,6 +58,7 @@ GET /v1/channels/{name}: operator auditor configure publish consume recover read
 PATCH /v1/channels/{name}: operator configure
 DELETE /v1/channels/{name}: operator configure
 PUT /v1/links: operator
+GET /v1/topology: operator auditor configure publish consume recover read
 GET /v1/links: operator auditor
 GET /v1/links/{id}: operator auditor configure publish consume recover read
 PATCH /v1/links/{id}: operator auditor configure publish consume recover read
@@ -151,6 +152,7 @@ GET /v1/config/history: operator auditor
 POST /v1/config/plan: operator
 POST /v1/config/apply: operator
 GET /v1/status: operator auditor
+GET /v1/overview: operator auditor configure publish consume recover read
 GET /v1/doctor: operator auditor
 POST /v1/views/verify: operator auditor
 POST /v1/views/rebuild: operator

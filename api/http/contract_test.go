@@ -168,6 +168,8 @@ func TestContract(t *testing.T) {
 	call(200, "GET", "/v1/config/history", "")
 	call(200, "GET", "/v1/status", "")
 	call(200, "GET", "/v1/doctor", "")
+	call(200, "GET", "/v1/overview", "")
+	call(200, "GET", "/v1/topology", "")
 	call(200, "GET", "/v1/log", "")
 	call(200, "GET", "/v1/stats?channel=q&step=1m&minPosition="+id, "")
 	call(422, "GET", "/v1/stats?from=2026-01-01T00:00:00Z&to=2025-01-01T00:00:00Z", "")

@@ -10,6 +10,7 @@ import (
 	"leat/api/access"
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 	"leat/queries"
 )
 
@@ -28,7 +29,7 @@ func selecting(more ...parameter) []parameter {
 func (v *values) deadLetters() queries.DeadLettersFilter {
 	return queries.DeadLettersFilter{
 		RoutingKey: v.optional("routingKey"),
-		Reason:     v.filter("reason"),
+		Reason:     v.keyword("reason", eventstore.DeathReasons()...),
 		Detail:     v.optional("detail"),
 		ErrorClass: v.optional("errorClass"),
 		DiedAfter:  v.time("diedAfter"),
@@ -42,7 +43,7 @@ var groupDeadLettersDoc = operation{
 	about: "To list or recover exactly a group, filter by its reason, detail and errorClass, empty where the group has none. The broker counts for about a second; complete tells whether it has counted all.",
 	query: selecting(
 		query[string]("channel", "only dead letters of this queue; default: of all queues whose dead letters the user may see"),
-		query[string]("by", "reason (the default), or routingKey: divides the groups by routing key, too"),
+		query[string]("by", "reason (the default); errorClass: ignores the details; routingKey: divides the groups by routing key, too"),
 		query[int]("limit", "maximum number of groups, 1 to 1000; default 100")),
 	answers: ok[api.DeadLetterGroups]("The groups."),
 }
@@ -50,12 +51,14 @@ var groupDeadLettersDoc = operation{
 func (s *server) groupDeadLetters(c *call) (err error) {
 	q := &c.query
 	filter := queries.DeadLetterGroupsFilter{DeadLettersFilter: q.deadLetters(), Queue: q.filter("channel")}
-	switch by := q.text("by"); by {
+	switch literal.Keyword(q.text("by"), "reason", "errorClass", "routingKey") {
+	case "errorClass":
+		filter.ByClass = true
 	case "routingKey":
 		filter.ByKey = true
 	case "", "reason":
 	default:
-		q.note("by", "must be reason or routingKey")
+		q.note("by", "must be reason, errorClass or routingKey")
 	}
 	if q.err != nil {
 		return q.err

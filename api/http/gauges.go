@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"leat/api"
+	"leat/api/internal/alerts"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/queries"
@@ -50,16 +51,25 @@ var queueGauges = []gauge[queries.ChannelStatus]{
 	{"queue_limit_used_ratio", "Queue utilization as a fraction of its limit. 1: full.", limitUsed},
 }
 
+var backlogGauges = []gauge[queries.Backlog]{
+	{"queue_longest_wait_seconds", "Longest wait of a ready message, since its publish or the end of its delay or backoff.", func(b *queries.Backlog) float64 { return b.Wait.Seconds() }},
+	{"queue_unattended_seconds", "How long the queue has had a ready message and no consumer.", func(b *queries.Backlog) float64 { return alerts.QueueUnattended(b).Seconds() }},
+	{"queue_new_dead_letters", "Dead letters from the last 10 minutes.", func(b *queries.Backlog) float64 { return float64(b.NewDead) }},
+}
+
 var streamGauges = []gauge[queries.ChannelStatus]{
 	{"stream_messages", "Messages retained by the stream.", func(c *queries.ChannelStatus) float64 { return float64(c.Stream.End - c.Stream.First) }},
 	{"stream_bytes", "Payload bytes retained by the stream.", func(c *queries.ChannelStatus) float64 { return float64(c.Stream.Bytes) }},
 }
 
-var pointGauges = []gauge[eventstore.Point]{
-	{"stream_point_lag_messages", "Consumer lag: uncommitted messages.", func(p *eventstore.Point) float64 { return float64(p.Lag) }},
-	{"stream_point_lost_messages", "Uncommitted messages that retention has removed.", func(p *eventstore.Point) float64 { return float64(p.Lost) }},
-	{"stream_point_paused", "1: the replication point is paused.", func(p *eventstore.Point) float64 { return flag(p.Paused != "") }},
-	{"stream_point_lag_seconds", "Age of the oldest uncommitted message.", func(p *eventstore.Point) float64 { return p.Age.Seconds() }},
+func pointGauges(now time.Time) []gauge[eventstore.Point] {
+	return []gauge[eventstore.Point]{
+		{"stream_point_lag_messages", "Consumer lag: uncommitted messages.", func(p *eventstore.Point) float64 { return float64(p.Lag) }},
+		{"stream_point_lost_messages", "Uncommitted messages that retention has removed.", func(p *eventstore.Point) float64 { return float64(p.Lost) }},
+		{"stream_point_paused", "1: the replication point is paused.", func(p *eventstore.Point) float64 { return flag(p.Paused != "") }},
+		{"stream_point_lag_seconds", "Age of the oldest uncommitted message.", func(p *eventstore.Point) float64 { return p.Age.Seconds() }},
+		{"stream_point_unattended_seconds", "How long the replication point has had messages and no reader.", func(p *eventstore.Point) float64 { return alerts.PointUnattended(p, now).Seconds() }},
+	}
 }
 
 var relayGauges = []gauge[queries.Relay]{
@@ -69,6 +79,7 @@ var relayGauges = []gauge[queries.Relay]{
 
 var mirrorGauges = []gauge[queries.Mirror]{
 	{"mirror_lag_messages", "Mirror lag, in messages or log positions.", func(m *queries.Mirror) float64 { return float64(m.Lag) }},
+	{"mirror_lag_seconds", "Age of the oldest message or event that the target lacks.", func(m *queries.Mirror) float64 { return m.Age.Seconds() }},
 	{"mirror_lost_messages", "Messages, or positions of the log, that retention removed before the target had them.", func(m *queries.Mirror) float64 { return float64(m.Lost) }},
 	{"mirror_failed", "1: the mirror cannot write to its target.", func(m *queries.Mirror) float64 { return flag(m.Failure != "") }},
 }
@@ -187,11 +198,13 @@ func (g *gauges) Collect(to chan<- prometheus.Metric) {
 // readGauges reads the state of the database. It leaves out what it cannot read now.
 func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	r := &reading{logger: s.Logger}
+	var now time.Time
 	read(r, databaseGauges, nil, func() ([]database, error) {
 		status, err := s.Queries.Status(ctx)
 		if err != nil {
 			return nil, err
 		}
+		now = status.Now
 		disk, err := s.Disk(ctx)
 		return []database{{status, disk, s.Tail(status.WALEnd).LagBytes}}, err
 	}, func(*database) []string { return nil })
@@ -213,8 +226,10 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // a new channel displaces none
 	name := func(c *queries.ChannelStatus) []string { return []string{c.Name} }
 	read(r, queueGauges, []string{"queue"}, of(commands.Queue), name)
+	read(r, backlogGauges, []string{"queue"}, func() ([]queries.Backlog, error) { return s.Queries.Backlogs(ctx, alerts.NewDeadLetter) },
+		func(b *queries.Backlog) []string { return []string{b.Queue} })
 	read(r, streamGauges, []string{"stream"}, of(commands.Stream), name)
-	read(r, pointGauges, []string{"stream", "point"}, func() ([]eventstore.Point, error) { return s.Queries.AllPoints(ctx) },
+	read(r, pointGauges(now), []string{"stream", "point"}, func() ([]eventstore.Point, error) { return s.Queries.AllPoints(ctx) },
 		func(p *eventstore.Point) []string { return []string{p.Stream, p.Name} })
 	read(r, relayGauges, []string{"relay"}, func() ([]queries.Relay, error) { return s.Queries.Relays(ctx) },
 		func(r *queries.Relay) []string { return []string{r.Name} })

@@ -26,6 +26,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{patch, "/v1/channels/{name}", access.Configure, s.alterChannel, alterChannelDoc},
 		{remove, "/v1/channels/{name}", access.Configure, s.deleteChannel, deleteChannelDoc},
 
+		{get, "/v1/topology", access.SignedIn, s.getTopology, getTopologyDoc},
 		{put, "/v1/links", access.SignedIn, s.declareLink, declareLinkDoc},
 		{get, "/v1/links", access.Configure | access.Read, s.listLinks, listLinksDoc},
 		{get, "/v1/links/{id}", access.SignedIn, s.getLink, getLinkDoc},
@@ -141,6 +142,7 @@ func (s *server) ownRoutes() []route {
 		{post, "/v1/config/apply", access.Operate, s.applyConfiguration, applyConfigurationDoc},
 
 		{get, "/v1/status", access.Read, s.getStatus, getStatusDoc},
+		{get, "/v1/overview", access.SignedIn, s.getOverview, getOverviewDoc},
 		{get, "/v1/doctor", access.Read, s.getDoctor, getDoctorDoc},
 		{post, "/v1/views/verify", access.Read, s.verify, verifyDoc},
 		{post, "/v1/views/rebuild", access.Operate, s.rebuild, rebuildDoc},

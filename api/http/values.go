@@ -68,6 +68,11 @@ func (v *values) filter(name string) string {
 	return text
 }
 
+// keyword is filter for a text that should be one of some choices, in any spelling.
+func (v *values) keyword(name string, choices ...string) string {
+	return literal.Keyword(v.filter(name), choices...)
+}
+
 // optional returns nil if the request does not have the parameter. The empty text is a value, such as a routing key.
 func (v *values) optional(name string) *string {
 	if !v.has(name) {
@@ -146,11 +151,12 @@ func (v *values) position(name string) eventstore.Position {
 	if !v.has(name) {
 		return 0
 	}
-	p, err := eventstore.ParsePosition(v.text(name))
-	if err != nil || p == 0 {
+	p, err := literal.Int(v.text(name))
+	if err != nil || p <= 0 {
 		v.note(name, "must be a position of the log: a number greater than 0")
+		return 0
 	}
-	return p
+	return eventstore.Position(p)
 }
 
 func (v *values) time(name string) time.Time {

@@ -116,7 +116,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		Readiness:   ready,
 		Disk:        b.disk.State,
 		Tasks:       b.tasks,
-		Examine:     doctor{pool: pool, store: b.store, views: b.views, queries: reader, disk: b.disk, replica: replica, tasks: b.tasks, held: heldLong, retained: b.retention}.examine,
+		Examine:     doctor{pool: pool, store: b.store, views: b.views, queries: reader, disk: b.disk, replica: replica, tasks: b.tasks, retained: b.retention}.examine,
 		Head:        b.head,
 		Tail:        func(walEnd uint64) api.Tail { return tailOf(b.tail.State(), walEnd) },
 		Streams:     subscriptions,

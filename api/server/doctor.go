@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"slices"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/api"
+	"leat/api/internal/alerts"
 	"leat/eventstore"
 	"leat/eventstore/pgsession"
 	"leat/migrations"
@@ -21,11 +23,7 @@ import (
 	"leat/queries"
 )
 
-const (
-	clockSlack  = time.Second        // difference of two clocks that does no harm
-	diskWarning = 3 * 24 * time.Hour // as in the alert LeatDiskFillsUp
-	heldLong    = 10 * time.Minute   // age of a transaction that holds others up
-)
+const clockSlack = time.Second // difference of two clocks that does no harm
 
 // doctor examines a database, and says how to mend what is wrong.
 type doctor struct {
@@ -36,12 +34,14 @@ type doctor struct {
 	disk    *disk
 	replica *eventstore.Replica // nil: there is none
 	tasks   *eventstore.Tasks
-	held    time.Duration // how old a transaction may get that holds others up
+	ahead   time.Duration // tests add this to the age of open transactions
 
 	retained *eventstore.Retention // nil: the settings are unknown
 
-	role   string // of the session
-	checks []api.Check
+	role     string // of the session
+	state    alerts.State
+	observed bool // whether state could be read
+	checks   []api.Check
 }
 
 // Examine looks for what is wrong with a database. It needs no broker.
@@ -49,7 +49,7 @@ func Examine(ctx context.Context, pool *pgxpool.Pool) api.Examination {
 	store, views := eventstore.New(pool), projections.New(pool, slog.New(slog.DiscardHandler))
 	d := doctor{
 		pool: pool, store: store, views: views, queries: queries.New(pool), disk: &disk{store: store, views: views},
-		tasks: &eventstore.Tasks{}, held: heldLong,
+		tasks: &eventstore.Tasks{},
 	}
 	return d.examine(ctx)
 }
@@ -57,9 +57,10 @@ func Examine(ctx context.Context, pool *pgxpool.Pool) api.Examination {
 // examine ends early if a fault would only lead to further errors. Mend faults in the order of the result.
 func (d doctor) examine(ctx context.Context) api.Examination {
 	if d.connection(ctx) && d.schema(ctx) {
+		d.observe(ctx)
 		d.database(ctx)
 		d.queueViews(ctx)
-		d.readers(ctx)
+		d.consumers()
 		d.space(ctx)
 		d.retention(ctx)
 		d.standby(ctx)
@@ -177,17 +178,13 @@ func (d *doctor) queueViews(ctx context.Context) {
 func (d *doctor) space(ctx context.Context) {
 	state, err := d.disk.State(ctx)
 	full := d.store.CheckDisk(ctx)
-	const mend = "leat serve --log-retention 2160h -- or give the disk more space"
+	d.state.Disk = state
 	switch {
 	case full != nil:
-		d.wrong("disk", mend, "PostgreSQL cannot write a file: %v", full)
+		d.wrong("disk", alerts.MoreSpace, "PostgreSQL cannot write a file: %v", full)
 	case err != nil:
 		d.wrong("disk", "", "the size of the log cannot be read: %v", err)
-	case state.Low:
-		d.wrong("disk", mend, "publishes are refused, because the disk is almost full: %s", state.String())
-	case state.FullAt != nil && time.Until(*state.FullAt) < diskWarning:
-		d.wrong("disk", mend, "publishes will be refused soon: %s", state.String())
-	default:
+	case !d.alerted("disk"):
 		d.ok("disk", "%s", state.String())
 	}
 }
@@ -212,7 +209,7 @@ func (d *doctor) standby(ctx context.Context) {
 
 // maintenance looks at the tasks of this broker. Without a broker there are none.
 func (d *doctor) maintenance() {
-	tasks, failed := d.tasks.List(), false
+	tasks, failed := d.tasks.List(), d.alerted("tasks")
 	for _, t := range tasks {
 		if t.Failed > 0 {
 			failed = true
@@ -225,7 +222,8 @@ func (d *doctor) maintenance() {
 }
 
 func (d *doctor) database(ctx context.Context) {
-	faults, err := d.queries.Examine(ctx, int(d.pool.Config().MaxConns)+pgsession.BesidePool, d.held)
+	// The alert rules judge open transactions.
+	faults, err := d.queries.Examine(ctx, int(d.pool.Config().MaxConns)+pgsession.BesidePool, math.MaxInt64)
 	guarantee, failed := d.queries.Guarantee(ctx)
 	if err = errors.Join(err, failed); err != nil {
 		d.wrong("database", "", "%v", err)
@@ -233,7 +231,7 @@ func (d *doctor) database(ctx context.Context) {
 	}
 	details := map[string]string{"durability": guarantee}
 	for _, name := range queries.Examined {
-		found := false
+		found := d.alerted(name)
 		for _, f := range faults {
 			if f.Check == name {
 				found = true

@@ -29,6 +29,7 @@ func examined(t *testing.T, url string) api.Examination {
 	store, views := eventstore.New(pool), projections.New(pool, slog.New(slog.DiscardHandler))
 	return doctor{
 		pool: pool, store: store, views: views, queries: queries.New(pool), disk: &disk{store: store, views: views}, tasks: &eventstore.Tasks{},
+		ahead: time.Hour,
 	}.examine(t.Context())
 }
 
@@ -136,7 +137,7 @@ func TestDoctor(t *testing.T) {
 		{"indexes", `update pg_index set indisvalid = false where indexrelid = 'leat.dedup_expires'::regclass`, `leat.dedup_expires is invalid`},
 		{"partitions", `alter table leat.events detach partition leat.events_8388609`, `positions 8388609 to 16777216 of the log are missing`},
 		{"slots", `select pg_create_physical_replication_slot('forgotten', true)`, `nobody reads the replication slot forgotten`},
-		{"horizon", `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`, `prepared transaction .*it's`},
+		{"horizon", `select leat_core.declare_channel('q', 'queue', 'standard', '{"paused": "needs no consumer"}', 'test')`, `prepared transaction .*it's`},
 		{"log", `begin; select leat.publish('q', 'x'); prepare transaction 'it''s'`, `prepared transaction .*it's`},
 		{"views", `select leat.publish('q', 'y'); delete from leat.queue_runs`, `the queue views differ`},
 		{"schema", `update leat.sql_functions set digest = 'x'`, `those of another leat`},

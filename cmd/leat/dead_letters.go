@@ -52,13 +52,17 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 	key := flags.StringP("key", "k", "", "only dead letters with this routing key")
 	limit := flags.IntP("limit", "n", 100, "show at most this many groups, 1 to 1000")
 	byKey := flags.Bool("by-key", false, "also group by routing key")
+	byClass := flags.Bool("by-class", false, "group by error class, whatever the detail")
 	var dead deadFlags
 	dead.add(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
+		if *byKey && *byClass {
+			return wrongUsage(cmd, "--by-key and --by-class exclude each other")
+		}
 		if *limit < 1 || *limit > 1000 {
 			return wrongUsage(cmd, "--limit must be from 1 to 1000")
 		}
-		filter := client.DeadLetterGroupsFilter{ByKey: *byKey}
+		filter := client.DeadLetterGroupsFilter{ByKey: *byKey, ByClass: *byClass}
 		filter.DeadLettersFilter = dead.read(cmd, client.MessagesFilter{RoutingKey: given(cmd, "key", key), Limit: *limit})
 		if len(c.args) > 0 {
 			filter.Queue = c.args[0]

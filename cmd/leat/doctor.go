@@ -15,6 +15,7 @@ func doctorCommand(c *cli) *cobra.Command {
 		Short: "Diagnose database problems and suggest fixes",
 		Long: "Examine a database, its server, and the rights of the role in its URL. There is a line for each check: ok, or what\n" +
 			"is wrong, why it matters, and the SQL or the command that fixes it. The exit code is 0 only if nothing is wrong.\n\n" +
+			"It also evaluates the alert rules, and so finds stuck queues, replication points and mirrors.\n\n" +
 			"With --database-url, the command needs no broker. A broker also knows its disk and its maintenance tasks.",
 	}
 	c.onViews(cmd, func(ctx context.Context, k keeper, p printer) error {
@@ -40,8 +41,11 @@ func doctorCommand(c *cli) *cobra.Command {
 
 func examined(c api.Check) string {
 	text := "ok"
-	if !c.OK {
+	switch {
+	case !c.OK:
 		text = "WRONG"
+	case c.Alert != "":
+		text = "notice"
 	}
 	if c.Detail != "" {
 		text += ": " + plain(c.Detail)

@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"os"
 	"os/exec"
@@ -45,7 +47,11 @@ func brokerWithAll(t *testing.T) *process {
 	broker.leat("channel", "declare", "s", "--kind", "stream")
 	broker.leat("point", "create", "s", "p")
 	broker.leat("relay", "declare", "r", "--topic", "t", "--to", "q")
-	broker.leat("mirror", "declare", "m", "--stream", "s", "--to", "nats://127.0.0.1:1/S")
+	noNATS := httptest.NewUnstartedServer(nil)
+	noNATS.Config.ConnState = func(conn net.Conn, _ http.ConnState) { _ = conn.Close() }
+	noNATS.Start()
+	t.Cleanup(noNATS.Close)
+	broker.leat("mirror", "declare", "m", "--stream", "s", "--to", "nats://"+noNATS.Listener.Addr().String()+"/S")
 	broker.leat("schedule", "declare", "n", "x", "--cron", "0 3 * * *", "--to", "q")
 	return broker
 }
@@ -138,12 +144,12 @@ func TestAlertsAndDashboard(t *testing.T) {
 		}
 	}
 	require.NoError(t, yaml.Load([]byte(texts["../../docs/monitoring/alerts.yml"]), &alerts, yaml.WithKnownFields()))
-	require.Len(t, alerts.Groups[0].Rules, 13)
+	require.Len(t, alerts.Groups[0].Rules, 17)
 	for _, rule := range alerts.Groups[0].Rules {
 		query{rule.Alert, rule.Expr, rule.Annotations["summary"]}.check(t, metrics)
 		require.NotEmpty(t, rule.Annotations["summary"], rule.Alert)
 		require.Contains(t, []string{"critical", "warning"}, rule.Labels["severity"], rule.Alert)
-		require.Regexp(t, "(?m)^\\| `"+rule.Alert+"` \\|[^|]{10,}\\|[^|]{10,}\\|$", texts["../../docs/operations/monitoring.md"])
+		require.Regexp(t, "(?m)^\\| (`\\w+`, )?`"+rule.Alert+"`(, `\\w+`)? \\|[^|]{10,}\\|[^|]{10,}\\|$", texts["../../docs/operations/monitoring.md"])
 	}
 
 	for _, q := range dashboardQueries(t) {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"leat/eventstore"
 	"leat/eventstore/literal"
 )
 
@@ -68,13 +69,22 @@ func translatorOf(cmd *cobra.Command, flag *pflag.Flag, args []string) func(stri
 	case "string", "stringSlice", "stringArray":
 		return func(text string) (string, error) {
 			if slices.Contains(args, text) && isFlag(cmd, text) {
-				return "", fmt.Errorf("the value is missing before the next flag; if that is the value, write --%s=%s", flag.Name, shellWord(text))
+				return "", fmt.Errorf("the value is missing before the next flag; if that is the value, write --%s=%s", flag.Name, literal.ShellWord(text))
 			}
 			return translateText(flag, text)
 		}
 	default:
 		return nil
 	}
+}
+
+// offset parses an argument.
+func (c *call) offset(argument int) (eventstore.Offset, error) {
+	n, err := literal.Int(c.args[argument])
+	if err != nil || n < 0 {
+		return 0, wrongUsage(c.cmd, "%q is not an offset", c.args[argument])
+	}
+	return eventstore.Offset(n), nil
 }
 
 func isFlag(cmd *cobra.Command, text string) bool {

@@ -4,10 +4,11 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"sync"
 	"unicode"
 	"unicode/utf8"
+
+	"leat/eventstore/literal"
 )
 
 // escaper keeps control characters other than tab and newline from the terminal. It writes them as JSON escapes, so
@@ -60,33 +61,7 @@ func unescaped(w io.Writer) io.Writer {
 	return w
 }
 
-// shellWord quotes text for a shell, if necessary. Characters that cannot be printed need the $'...' of bash and zsh.
-func shellWord(text string) string {
-	switch {
-	case text != "" && strings.Trim(text, "-_.:/0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ") == "":
-		return text
-	case !strings.ContainsFunc(text, notPrintable):
-		return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
-	}
-	quoted := []byte("$'")
-	for _, c := range []byte(text) {
-		if c < ' ' || c > '~' || c == '\'' || c == '\\' || c == '!' {
-			quoted = fmt.Appendf(quoted, `\%03o`, c)
-		} else {
-			quoted = append(quoted, c)
-		}
-	}
-	return string(quoted) + "'"
-}
-
 // suggest returns a command line that can be pasted into a shell.
 func suggest(command, argument string, flags ...string) string {
-	words := append([]string{argument}, flags...)
-	if strings.HasPrefix(argument, "-") {
-		words = slices.Concat(flags, []string{"--", argument})
-	}
-	for i, word := range words {
-		words[i] = shellWord(word)
-	}
-	return command + " " + strings.Join(words, " ")
+	return literal.ShellCommand(command, []string{argument}, flags...)
 }

@@ -1,6 +1,5 @@
 # Alert rules for Prometheus. docs/operations/monitoring.md says what to do for each.
-#
-# All brokers of a database return the same figures of its queues and streams: hence "max by".
+# The console and leat doctor use the same rules. Generated: go test ./api/internal/alerts -update
 groups:
   - name: leat
     rules:
@@ -27,8 +26,15 @@ groups:
         annotations:
           summary: The broker {{ $labels.instance }} fails to answer {{ $value | humanizePercentage }} of its requests.
 
+      - alert: LeatNoConsumers
+        expr: max by (queue) (leat_queue_unattended_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The queue {{ $labels.queue }} has had messages and no consumer for {{ $value | humanizeDuration }}.
+
       - alert: LeatMessagesWait
-        expr: max by (queue) (leat_queue_oldest_ready_seconds) > 300
+        expr: max by (queue) (leat_queue_longest_wait_seconds) > 300
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -41,15 +47,12 @@ groups:
         annotations:
           summary: The queue {{ $labels.queue }} has used {{ $value | humanizePercentage }} of its limit.
 
-      - alert: LeatDeadLetters
-        # More than 10 minutes ago, or in a queue that Prometheus did not know then.
-        expr: >
-          max by (queue) (leat_queue_messages_dead_lettered) > 0
-          unless max by (queue) (leat_queue_messages_dead_lettered)
-            <= max by (queue) (leat_queue_messages_dead_lettered offset 10m)
+      - alert: LeatNoReaders
+        expr: max by (stream, point) (leat_stream_point_unattended_seconds) > 60
+        for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The queue {{ $labels.queue }} has new dead letters.
+          summary: The point {{ $labels.point }} of the stream {{ $labels.stream }} has had messages and no reader for {{ $value | humanizeDuration }}.
 
       - alert: LeatStreamLag
         expr: max by (stream, point) (leat_stream_point_lag_seconds) > 300
@@ -58,23 +61,20 @@ groups:
         annotations:
           summary: The point {{ $labels.point }} of the stream {{ $labels.stream }} is {{ $value | humanizeDuration }} behind.
 
+      - alert: LeatMirrorLag
+        expr: max by (mirror) (leat_mirror_lag_seconds) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The mirror {{ $labels.mirror }} is {{ $value | humanizeDuration }} behind.
+
       - alert: LeatReaderLostMessages
-        expr: max by (stream, point) (leat_stream_point_lost_messages) > 0 or max by (mirror) (leat_mirror_lost_messages) > 0
+        expr: >
+          max by (stream, point) (leat_stream_point_lost_messages) > 0
+          or max by (mirror) (leat_mirror_lost_messages) > 0
         labels: {severity: warning}
         annotations:
           summary: The point or mirror {{ $labels.point }}{{ $labels.mirror }} has lost {{ $value }} messages to retention.
-
-      - alert: LeatLogHeldBack
-        expr: max(leat_log_settled_held_seconds) > 60
-        labels: {severity: warning}
-        annotations:
-          summary: An open transaction has held back the readers of the log for {{ $value | humanizeDuration }}.
-
-      - alert: LeatVacuumHeldBack
-        expr: max(leat_database_horizon_held_seconds) > 3600
-        labels: {severity: warning}
-        annotations:
-          summary: A session has held back vacuum for {{ $value | humanizeDuration }}.
 
       - alert: LeatReaderStopped
         expr: >
@@ -87,6 +87,18 @@ groups:
         annotations:
           summary: The projection, relay, mirror or schedule {{ $labels.projection }}{{ $labels.relay }}{{ $labels.mirror }}{{ $labels.schedule }} has stopped.
 
+      - alert: LeatLogHeldBack
+        expr: max(leat_log_settled_held_seconds) > 60
+        labels: {severity: warning}
+        annotations:
+          summary: An open transaction has held back the readers of the log for {{ $value | humanizeDuration }}.
+
+      - alert: LeatVacuumHeldBack
+        expr: max(leat_database_horizon_held_seconds) > 600
+        labels: {severity: warning}
+        annotations:
+          summary: A session has held back vacuum for {{ $value | humanizeDuration }}.
+
       - alert: LeatTaskFails
         expr: time() - leat_task_last_success_timestamp_seconds > 600
         labels: {severity: warning}
@@ -96,8 +108,22 @@ groups:
       - alert: LeatDiskFillsUp
         expr: >
           leat_disk_low == 1
-          or predict_linear(leat_disk_free_bytes[6h], 3 * 86400) < 0 and leat_disk_free_bytes offset 6h
+          or leat_disk_full_timestamp_seconds - time() < 259200
+          or predict_linear(leat_disk_free_bytes[6h], 259200) < 0 and leat_disk_free_bytes offset 6h
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The disk of {{ $labels.instance }} is almost full, or will be within three days.
+
+      - alert: LeatDeadLetters
+        expr: max by (queue) (leat_queue_new_dead_letters) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The queue {{ $labels.queue }} has new dead letters.
+
+      - alert: LeatCircuitOpen
+        expr: max by (queue) (leat_queue_open_circuits) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Circuit breakers block {{ $value }} routing keys of the queue {{ $labels.queue }}.

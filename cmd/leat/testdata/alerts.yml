@@ -8,10 +8,14 @@ tests:
       - {series: 'leat_database_up{instance="a"}', values: 1x10 0x20}
       - {series: 'leat_http_request_duration_seconds_count{instance="a", status="200"}', values: 0+90x30}
       - {series: 'leat_http_request_duration_seconds_count{instance="a", status="503"}', values: 0x10 10+10x20}
-      - {series: 'leat_queue_oldest_ready_seconds{instance="a", queue="q"}', values: 0+60x30}
+      - {series: 'leat_queue_longest_wait_seconds{instance="a", queue="q"}', values: 0+60x30}
       - {series: 'leat_queue_limit_used_ratio{instance="a", queue="q"}', values: 0.9x10 0.95x20}
-      - {series: 'leat_queue_messages_dead_lettered{instance="a", queue="old"}', values: 5x10 7x20}
-      - {series: 'leat_queue_messages_dead_lettered{instance="a", queue="new"}', values: _x15 1x20}
+      - {series: 'leat_queue_new_dead_letters{instance="a", queue="old"}', values: 0x10 2x9 0x10}
+      - {series: 'leat_queue_new_dead_letters{instance="a", queue="new"}', values: _x15 1x9 0x10}
+      - {series: 'leat_queue_unattended_seconds{instance="a", queue="q"}', values: 0+60x30}
+      - {series: 'leat_queue_open_circuits{instance="a", queue="q"}', values: 0x10 2x20}
+      - {series: 'leat_stream_point_unattended_seconds{instance="a", stream="s", point="p"}', values: 0+60x30}
+      - {series: 'leat_mirror_lag_seconds{instance="a", mirror="m"}', values: 0+60x30}
       - {series: 'leat_stream_point_lag_seconds{instance="a", stream="s", point="p"}', values: 0+60x30}
       - {series: 'leat_log_settled_held_seconds{instance="a"}', values: 0+60x30}
       - {series: 'leat_database_horizon_held_seconds{instance="a"}', values: 0+600x30}
@@ -63,18 +67,40 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, stream: s, point: p}
             exp_annotations: {summary: The point p of the stream s is 11m 0s behind.}
+      - {eval_time: 6m, alertname: LeatNoConsumers}
+      - eval_time: 7m
+        alertname: LeatNoConsumers
+        exp_alerts:
+          - exp_labels: {severity: warning, queue: q}
+            exp_annotations: {summary: The queue q has had messages and no consumer for 7m 0s.}
+      - eval_time: 7m
+        alertname: LeatNoReaders
+        exp_alerts:
+          - exp_labels: {severity: warning, stream: s, point: p}
+            exp_annotations: {summary: The point p of the stream s has had messages and no reader for 7m 0s.}
+      - {eval_time: 10m, alertname: LeatMirrorLag}
+      - eval_time: 11m
+        alertname: LeatMirrorLag
+        exp_alerts:
+          - exp_labels: {severity: warning, mirror: m}
+            exp_annotations: {summary: The mirror m is 11m 0s behind.}
+      - eval_time: 16m
+        alertname: LeatCircuitOpen
+        exp_alerts:
+          - exp_labels: {severity: warning, queue: q}
+            exp_annotations: {summary: Circuit breakers block 2 routing keys of the queue q.}
       - {eval_time: 1m, alertname: LeatLogHeldBack}
       - eval_time: 2m
         alertname: LeatLogHeldBack
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: An open transaction has held back the readers of the log for 2m 0s.}
-      - {eval_time: 6m, alertname: LeatVacuumHeldBack}
-      - eval_time: 7m
+      - {eval_time: 1m, alertname: LeatVacuumHeldBack}
+      - eval_time: 2m
         alertname: LeatVacuumHeldBack
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: A session has held back vacuum for 1h 10m 0s.}
+            exp_annotations: {summary: A session has held back vacuum for 20m 0s.}
       - {eval_time: 15m, alertname: LeatReaderStopped}
       - eval_time: 16m
         alertname: LeatReaderStopped

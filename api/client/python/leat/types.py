@@ -28,6 +28,18 @@ class AckFrame(TypedDict):
     type: Literal["ack"]
 
 
+class Alert(TypedDict):
+    count: int
+    """number of all findings"""
+    findings: list[Finding]
+    """up to 10, the worst first"""
+    name: str
+    """name of the rule in Prometheus"""
+    notice: NotRequired[bool]
+    """true: consumers have failed messages, but the broker is healthy, and leat doctor passes"""
+    title: str
+
+
 class Applied(TypedDict):
     actor: NotRequired[str]
     at: str
@@ -65,6 +77,23 @@ class AssignedFrame(TypedDict):
     partitions: list[int]
     """deprecated: use leases"""
     type: Literal["assigned"]
+
+
+class Backlog(TypedDict):
+    consumers: int
+    """consumers that are connected to any broker; polls do not count"""
+    dead: int
+    delayed: int
+    idleSeconds: NotRequired[float]
+    """time since a consumer last took or settled a message; absent if none has, or if no message is ready"""
+    inFlight: int
+    oldestMessageId: NotRequired[int]
+    """the ready message that has waited longest"""
+    paused: NotRequired[bool]
+    queue: str
+    ready: int
+    waitSeconds: float
+    """time since that message was published, or since its delay or backoff ended"""
 
 
 class Broker(TypedDict):
@@ -187,6 +216,8 @@ class ChannelSpec(TypedDict):
 
 
 class Check(TypedDict):
+    alert: NotRequired[str]
+    """the alert rule that has found the problem; if ok is true, the problem is a notice"""
     detail: NotRequired[str]
     mend: NotRequired[str]
     """SQL, or a command of leat, that fixes the problem"""
@@ -448,6 +479,19 @@ class Disk(TypedDict):
     """size of the disk of a private PostgreSQL, or --disk-budget; 0 if the broker does not know it"""
 
 
+class Edge(TypedDict):
+    enabled: bool
+    """false: all of the links are disabled"""
+    links: int
+    """number of links; 0: the edge forwards dead letters"""
+    match: NotRequired[Literal["all", "exact", "topic", "headers", "unmatched"]]
+    """type of the first link's match"""
+    pattern: NotRequired[str]
+    """pattern of the first link's match"""
+    source: str
+    target: str
+
+
 class Empty(TypedDict):
     pass
 
@@ -615,6 +659,14 @@ FindRequest = TypedDict(
         "until": "NotRequired[str]",
     },
 )
+
+
+class Finding(TypedDict):
+    detail: str
+    fix: NotRequired[str]
+    """SQL, or a command of leat, that fixes the problem or shows its cause"""
+    labels: NotRequired[dict[str, str]]
+    """labels of the alert in Prometheus, such as queue, or stream and point"""
 
 Found = TypedDict(
     "Found",
@@ -1000,6 +1052,24 @@ class NackRequest(TypedDict):
     receipts: list[str]
 
 
+class Overview(TypedDict):
+    alerts: list[Alert]
+    """the rules of docs/monitoring/alerts.yml whose condition holds now"""
+    at: str
+    """time by the database's clock"""
+    backlogs: list[Backlog]
+    """up to 10 queues that hold messages: the longest wait first, then the most dead letters"""
+    dead: int
+    delayed: int
+    inFlight: int
+    lags: list[ReaderLag]
+    """up to 10 replication points and mirrors that are behind, the oldest unread message first"""
+    queues: int
+    """number of queues"""
+    ready: int
+    """ready messages of all queues"""
+
+
 class Permission(TypedDict):
     channels: str
     """pattern of channel names: words with dots between them, where * is one word and # is any number of words"""
@@ -1363,6 +1433,22 @@ class PurgeDeadLettersResult(TypedDict):
 class PurgeResult(TypedDict):
     purged: int
     """number of messages that were removed"""
+
+
+class ReaderLag(TypedDict):
+    failed: NotRequired[bool]
+    """whether the mirror cannot write to its target"""
+    lag: int
+    """number of messages, or positions of the log, that wait"""
+    lagSeconds: float
+    """age of the oldest of them"""
+    mirror: NotRequired[str]
+    paused: NotRequired[bool]
+    point: NotRequired[str]
+    readers: int
+    """members that read with the point now"""
+    stream: NotRequired[str]
+    """absent for a mirror of the log"""
 
 
 class Readiness(TypedDict):
@@ -2011,6 +2097,18 @@ class TokenSpec(TypedDict):
     """description of the token's purpose"""
     ttl: NotRequired[str]
     """how long the token is valid; default: for ever"""
+
+
+class Topology(TypedDict):
+    channels: list[Channel]
+    complete: bool
+    """false: the limit has cut the selection short"""
+    edges: list[Edge]
+    """all edges between these channels"""
+    hidden: dict[str, int]
+    """by the name of a channel, the number of its edges to channels that are left out"""
+    total: int
+    """number of channels in the whole graph; a channel without an edge is not in it"""
 
 
 class Transaction(TypedDict):

@@ -1,0 +1,89 @@
+package httpapi
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+
+	"leat/api"
+	"leat/api/access"
+	"leat/api/internal/alerts"
+	"leat/eventstore"
+	"leat/queries"
+)
+
+const overviewRows = 10
+
+var getOverviewDoc = operation{
+	id: "getOverview", shared: true, summary: "Get what is stuck: firing alerts, the longest backlogs and consumer lag",
+	about:   "A user who may not read all channels gets only what concerns their own.",
+	answers: ok[api.Overview]("The overview."),
+}
+
+func (s *server) getOverview(c *call) error {
+	state, err := alerts.Read(c.ctx(), s.Queries)
+	if err != nil {
+		return err
+	}
+	if state.Rebuilding != nil {
+		return state.Rebuilding
+	}
+	overview := api.Overview{At: state.Status.Now.UTC()}
+	if s.may(c, access.Read, "") {
+		state.Tasks = s.Tasks.List()
+		if state.Disk, err = s.Disk(c.ctx()); err != nil {
+			return err
+		}
+	} else {
+		state = &alerts.State{
+			Status: queries.Status{Now: state.Status.Now},
+			Queues: slices.DeleteFunc(state.Queues, func(b queries.Backlog) bool { return !s.may(c, access.OnChannel, b.Queue) }),
+			Points: slices.DeleteFunc(state.Points, func(p eventstore.Point) bool { return !s.may(c, access.Consume|access.Read, p.Stream) }),
+		}
+	}
+	overview.Alerts, overview.Queues = state.Firing(""), len(state.Queues)
+	overview.Backlogs, overview.Lags = longestBacklogs(state.Queues), greatestLags(state)
+	for _, b := range state.Queues {
+		overview.Ready += b.Ready
+		overview.Delayed += b.Delayed
+		overview.InFlight += b.InFlight
+		overview.Dead += b.Dead
+	}
+	return c.answer(http.StatusOK, overview)
+}
+
+func longestBacklogs(queues []queries.Backlog) []api.Backlog {
+	list := []api.Backlog{}
+	for _, b := range queues {
+		if b.Ready+b.Delayed+b.InFlight+b.Dead == 0 {
+			continue
+		}
+		wire := api.Backlog{
+			Queue: b.Queue, Ready: b.Ready, Delayed: b.Delayed, InFlight: b.InFlight, Dead: b.Dead,
+			OldestMessageID: b.Oldest, WaitSeconds: api.SecondsOf(b.Wait), Consumers: b.Consumers, Paused: b.Paused,
+		}
+		if b.Idle != nil {
+			wire.IdleSeconds = new(api.SecondsOf(max(*b.Idle, 0)))
+		}
+		list = append(list, wire)
+	}
+	slices.SortStableFunc(list, func(a, b api.Backlog) int {
+		return cmp.Or(cmp.Compare(b.WaitSeconds, a.WaitSeconds), cmp.Compare(b.Dead, a.Dead))
+	})
+	return list[:min(len(list), overviewRows)]
+}
+
+func greatestLags(state *alerts.State) []api.ReaderLag {
+	list := []api.ReaderLag{}
+	for _, p := range state.Points {
+		list = append(list, api.ReaderLag{
+			Stream: p.Stream, Point: p.Name, Lag: p.Lag, LagSeconds: api.SecondsOf(p.Age), Readers: len(p.Members), Paused: p.Paused != "",
+		})
+	}
+	for _, m := range state.Mirrors {
+		list = append(list, api.ReaderLag{Stream: m.Stream, Mirror: m.Name, Lag: m.Lag, LagSeconds: api.SecondsOf(m.Age), Failed: m.Failure != ""})
+	}
+	list = slices.DeleteFunc(list, func(r api.ReaderLag) bool { return r.Lag == 0 })
+	slices.SortStableFunc(list, func(a, b api.ReaderLag) int { return cmp.Compare(b.LagSeconds, a.LagSeconds) })
+	return list[:min(len(list), overviewRows)]
+}

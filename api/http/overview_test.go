@@ -1,0 +1,40 @@
+package httpapi_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+)
+
+// A message waits from its publish, or from the end of its delay. In a delay queue it does not wait for a consumer.
+func TestOverviewMeasuresWaits(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	for _, name := range []string{"empty", "due", "old"} {
+		s.declare(name, `{}`)
+	}
+	s.declare("delay", `{"policy":{"messageTtl":"1d","deadLetterExpired":true,"deadLetterTo":"empty"}}`)
+	due := s.publish("due", `{"payload":1,"delay":"2h"}`)
+	s.publish("due", `{"payload":2,"delay":"1d"}`)
+	old := s.publish("old", `{"payload":1}`)
+	s.publish("old", `{"payload":2}`)
+	s.publish("delay", `{"payload":1}`)
+	_, err := s.pool.Exec(t.Context(), `set local session_replication_role = replica;
+		update leat.events set at = at - interval '3 hours';
+		update leat.queue_runs set due_at = due_at - interval '3 hours'`)
+	require.NoError(t, err)
+
+	overview := read[api.Overview](s.must(200, "GET", "/v1/overview", ""))
+	var got []string
+	for _, b := range overview.Backlogs {
+		got = append(got, fmt.Sprint(b.Queue, " ", b.OldestMessageID, " ", b.WaitSeconds.Duration().Round(time.Hour)))
+	}
+	require.Equal(t, []string{"old " + old.String() + " 3h0m0s", "due " + due.String() + " 1h0m0s", "delay 0 0s"}, got)
+	require.Equal(t, []int64{4, 4, 1}, []int64{int64(overview.Queues), overview.Ready, overview.Delayed})
+	require.Equal(t, "LeatNoConsumers", overview.Alerts[0].Name)
+	require.Equal(t, 2, overview.Alerts[0].Count)
+}

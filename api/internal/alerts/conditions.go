@@ -1,0 +1,253 @@
+package alerts
+
+import (
+	"fmt"
+	"strconv"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/literal"
+	"leat/queries"
+)
+
+// MoreSpace is the fix for a full disk.
+const MoreSpace = "leat serve --log-retention 2160h -- or give the disk more space"
+
+// QueueUnattended returns how long a queue has had a ready message and no consumer. A consumer that polls is not
+// connected, and counts when it takes or settles a message.
+func QueueUnattended(b *queries.Backlog) time.Duration {
+	switch {
+	case b.Paused || b.Consumers > 0 || b.InFlight > 0:
+		return 0
+	case b.Idle == nil:
+		return b.Wait
+	default:
+		return max(0, min(b.Wait, *b.Idle))
+	}
+}
+
+// PointUnattended returns how long a replication point has had messages and no reader. A reader that does not subscribe
+// counts when it commits.
+func PointUnattended(p *eventstore.Point, now time.Time) time.Duration {
+	if p.Paused != "" || len(p.Members) > 0 {
+		return 0
+	}
+	unattended := p.Age
+	for _, partition := range p.Partitions {
+		unattended = min(unattended, now.Sub(partition.CommittedAt))
+	}
+	return max(0, unattended)
+}
+
+func unattendedQueues(s *State) (found []finding) {
+	for _, b := range s.Queues {
+		if d := QueueUnattended(&b); d > unattendedFor {
+			found = append(found, finding{
+				ofQueue(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, many(b.Ready, "ready message"), span(d)),
+				command("consumers", b.Queue),
+			})
+		}
+	}
+	return found
+}
+
+func longWaits(s *State) (found []finding) {
+	for _, b := range s.Queues {
+		if b.Wait <= longWait {
+			continue
+		}
+		f := finding{ofQueue(&b), b.Wait.Seconds(), fmt.Sprintf("a message in queue %s has waited for %s", b.Queue, span(b.Wait)), command("trace", b.Oldest.String())}
+		if b.Paused {
+			f.detail, f.fix = f.detail+", because the queue is paused", command("resume", b.Queue)
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+func fullQueues(s *State) (found []finding) {
+	for _, b := range s.Queues {
+		if b.Full != nil && *b.Full > almostFull {
+			found = append(found, finding{
+				ofQueue(&b), *b.Full, fmt.Sprintf("queue %s has used %.0f%% of its limit", b.Queue, *b.Full*100), command("channel show", b.Queue),
+			})
+		}
+	}
+	return found
+}
+
+func newDeadLetters(s *State) (found []finding) {
+	for _, b := range s.Queues {
+		if b.NewDead > 0 {
+			found = append(found, finding{
+				ofQueue(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, many(b.NewDead, "dead letter"), span(NewDeadLetter)),
+				command("dead-letters count", b.Queue),
+			})
+		}
+	}
+	return found
+}
+
+func openCircuits(s *State) (found []finding) {
+	for _, b := range s.Queues {
+		if b.OpenCircuits > 0 {
+			found = append(found, finding{
+				ofQueue(&b), float64(b.OpenCircuits), fmt.Sprintf("queue %s has %s", b.Queue, many(b.OpenCircuits, "blocked routing key")),
+				command("circuit list --queue=" + literal.ShellWord(b.Queue)),
+			})
+		}
+	}
+	return found
+}
+
+func unattendedPoints(s *State) (found []finding) {
+	for _, p := range s.Points {
+		if d := PointUnattended(&p, s.Status.Now); d > unattendedFor {
+			found = append(found, finding{
+				ofPoint(&p), d.Seconds(),
+				fmt.Sprintf("point %s of stream %s is %s behind, and has had no reader for %s", p.Name, p.Stream, many(p.Lag, "message"), span(d)),
+				command("point show", p.Stream, p.Name),
+			})
+		}
+	}
+	return found
+}
+
+func laggingPoints(s *State) (found []finding) {
+	for _, p := range s.Points {
+		if p.Age > longWait {
+			found = append(found, finding{
+				ofPoint(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s is %s behind", p.Name, p.Stream, span(p.Age)),
+				command("point show", p.Stream, p.Name),
+			})
+		}
+	}
+	return found
+}
+
+func laggingMirrors(s *State) (found []finding) {
+	for _, m := range s.Mirrors {
+		if m.Age > longWait {
+			found = append(found, finding{
+				map[string]string{"mirror": m.Name}, m.Age.Seconds(), fmt.Sprintf("mirror %s is %s behind", m.Name, span(m.Age)), command("mirror show", m.Name),
+			})
+		}
+	}
+	return found
+}
+
+func lostMessages(s *State) (found []finding) {
+	for _, p := range s.Points {
+		if p.Lost > 0 {
+			found = append(found, finding{
+				ofPoint(&p), float64(p.Lost),
+				fmt.Sprintf("retention has removed %s of stream %s that point %s had not committed: its readers get offset_gone", many(p.Lost, "message"), p.Stream, p.Name),
+				literal.ShellCommand("leat point reset", []string{p.Stream, p.Name}, "--from", "earliest"),
+			})
+		}
+	}
+	for _, m := range s.Mirrors {
+		if m.Lost > 0 {
+			found = append(found, finding{
+				labels: map[string]string{"mirror": m.Name}, size: float64(m.Lost),
+				detail: fmt.Sprintf("retention has removed %s that the target of mirror %s lacks: stop and declare the mirror to accept the gap", many(m.Lost, "message"), m.Name),
+			})
+		}
+	}
+	return found
+}
+
+func stoppedReaders(s *State) (found []finding) {
+	add := func(kind, name, failure, verb string) {
+		if failure != "" {
+			found = append(found, finding{
+				labels: map[string]string{kind: name}, detail: fmt.Sprintf("%s %s has stopped: %s", kind, name, failure), fix: command(kind+" "+verb, name),
+			})
+		}
+	}
+	for _, p := range s.Projections {
+		switch {
+		case p.State != "live":
+		case p.FailedPosition != nil:
+			add("projection", p.Name, fmt.Sprintf("event %d fails: %s", *p.FailedPosition, p.Error), "retry")
+		case p.Stopped:
+			add("projection", p.Name, "an operator has stopped it", "start")
+		}
+	}
+	for _, r := range s.Relays {
+		add("relay", r.Name, r.Failure, "show")
+	}
+	for _, m := range s.Mirrors {
+		add("mirror", m.Name, m.Failure, "show")
+	}
+	for _, schedule := range s.Schedules {
+		add("schedule", schedule.Name, schedule.Failure, "show")
+	}
+	return found
+}
+
+// held finds the open transaction of a check of the doctor.
+func held(check string) func(*State) []finding {
+	return func(s *State) []finding {
+		for _, fault := range s.Status.Held(vacuumHeld, logHeld) {
+			if fault.Check == check {
+				return []finding{{detail: fault.Detail, fix: fault.Mend}}
+			}
+		}
+		return nil
+	}
+}
+
+func overdueTasks(s *State) (found []finding) {
+	for _, t := range s.Tasks {
+		if d := time.Since(t.SucceededAt); d > taskOverdue {
+			found = append(found, finding{
+				map[string]string{"task": t.Name}, d.Seconds(), fmt.Sprintf("the maintenance task %s has not succeeded for %s", t.Name, span(d)), command("status"),
+			})
+		}
+	}
+	return found
+}
+
+func fullDisk(s *State) []finding {
+	switch {
+	case s.Disk.Low:
+		return []finding{{detail: "publishes are refused, because the disk is almost full: " + s.Disk.String(), fix: MoreSpace}}
+	case s.Disk.FullAt != nil && time.Until(*s.Disk.FullAt) < diskWarning:
+		return []finding{{detail: "publishes will be refused soon: " + s.Disk.String(), fix: MoreSpace}}
+	default:
+		return nil
+	}
+}
+
+func ofQueue(b *queries.Backlog) map[string]string { return map[string]string{"queue": b.Queue} }
+
+func ofPoint(p *eventstore.Point) map[string]string {
+	return map[string]string{"stream": p.Stream, "point": p.Name}
+}
+
+func command(name string, arguments ...string) string {
+	return literal.ShellCommand("leat "+name, arguments)
+}
+
+func many(n int64, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return strconv.FormatInt(n, 10) + " " + noun
+}
+
+// span writes a duration in its largest unit that has at least two whole ones.
+func span(d time.Duration) string {
+	const day = 24 * time.Hour
+	switch {
+	case d >= 2*day:
+		return many(int64(d/day), "day")
+	case d >= 2*time.Hour:
+		return many(int64(d/time.Hour), "hour")
+	case d >= 2*time.Minute:
+		return many(int64(d/time.Minute), "minute")
+	default:
+		return many(int64(d/time.Second), "second")
+	}
+}

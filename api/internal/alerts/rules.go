@@ -1,0 +1,145 @@
+package alerts
+
+import (
+	"fmt"
+	"time"
+)
+
+// Thresholds of the rules.
+const (
+	// NewDeadLetter is how long a dead letter counts as new.
+	NewDeadLetter = 10 * time.Minute
+
+	unattendedFor = time.Minute
+	longWait      = 5 * time.Minute
+	almostFull    = 0.9
+	logHeld       = time.Minute
+	vacuumHeld    = 10 * time.Minute
+	taskOverdue   = 10 * time.Minute
+	diskWarning   = 3 * 24 * time.Hour
+)
+
+// Rule is an alert rule.
+type Rule struct {
+	Name     string
+	Critical bool
+	Expr     string        // PromQL; all brokers of a database return the same figures of its channels, hence "max by"
+	For      time.Duration // how long Prometheus waits before it fires
+	Summary  string        // a template of Prometheus
+
+	title  string
+	check  string // of the doctor
+	notice bool   // the doctor passes all the same
+	find   func(*State) []finding
+}
+
+// above is the condition that a gauge of seconds exceeds a limit.
+func above(labels, gauge string, limit time.Duration) string {
+	return fmt.Sprintf("max by (%s) (leat_%s) > %.0f", labels, gauge, limit.Seconds())
+}
+
+// Rules has all rules. Those of Prometheus alone come first.
+var Rules = []Rule{
+	{
+		Name: "LeatDown", Critical: true, For: time.Minute,
+		Expr:    `up{job="leat"} == 0`,
+		Summary: "The broker {{ $labels.instance }} does not answer.",
+	},
+	{
+		Name: "LeatDatabaseUnavailable", Critical: true, For: time.Minute,
+		Expr:    "leat_database_up == 0",
+		Summary: "The broker {{ $labels.instance }} cannot read its database.",
+	},
+	{
+		Name: "LeatRequestsFail", Critical: true, For: 5 * time.Minute,
+		Expr: `sum by (instance) (rate(leat_http_request_duration_seconds_count{status=~"5.."}[5m]))` +
+			"\n/ sum by (instance) (rate(leat_http_request_duration_seconds_count[5m])) > 0.01",
+		Summary: "The broker {{ $labels.instance }} fails to answer {{ $value | humanizePercentage }} of its requests.",
+	},
+	{
+		Name: "LeatNoConsumers", For: 5 * time.Minute,
+		Expr:    above("queue", "queue_unattended_seconds", unattendedFor),
+		Summary: "The queue {{ $labels.queue }} has had messages and no consumer for {{ $value | humanizeDuration }}.",
+		title:   "Queues without consumers", check: "queues", find: unattendedQueues,
+	},
+	{
+		Name: "LeatMessagesWait", For: 5 * time.Minute,
+		Expr:    above("queue", "queue_longest_wait_seconds", longWait),
+		Summary: "A message in the queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}.",
+		title:   "Messages wait too long", check: "queues", find: longWaits,
+	},
+	{
+		Name: "LeatQueueAlmostFull", For: 5 * time.Minute,
+		Expr:    fmt.Sprint("max by (queue) (leat_queue_limit_used_ratio) > ", almostFull),
+		Summary: "The queue {{ $labels.queue }} has used {{ $value | humanizePercentage }} of its limit.",
+		title:   "Queues almost full", check: "queues", find: fullQueues,
+	},
+	{
+		Name: "LeatNoReaders", For: 5 * time.Minute,
+		Expr:    above("stream, point", "stream_point_unattended_seconds", unattendedFor),
+		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} has had messages and no reader for {{ $value | humanizeDuration }}.",
+		title:   "Replication points without readers", check: "readers", find: unattendedPoints,
+	},
+	{
+		Name: "LeatStreamLag", For: 5 * time.Minute,
+		Expr:    above("stream, point", "stream_point_lag_seconds", longWait),
+		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} is {{ $value | humanizeDuration }} behind.",
+		title:   "Replication points lag", check: "readers", find: laggingPoints,
+	},
+	{
+		Name: "LeatMirrorLag", For: 5 * time.Minute,
+		Expr:    above("mirror", "mirror_lag_seconds", longWait),
+		Summary: "The mirror {{ $labels.mirror }} is {{ $value | humanizeDuration }} behind.",
+		title:   "Mirrors lag", check: "readers", find: laggingMirrors,
+	},
+	{
+		Name:    "LeatReaderLostMessages",
+		Expr:    "max by (stream, point) (leat_stream_point_lost_messages) > 0\nor max by (mirror) (leat_mirror_lost_messages) > 0",
+		Summary: "The point or mirror {{ $labels.point }}{{ $labels.mirror }} has lost {{ $value }} messages to retention.",
+		title:   "Messages lost to retention", check: "readers", find: lostMessages,
+	},
+	{
+		Name: "LeatReaderStopped", For: 5 * time.Minute,
+		Expr: "max by (projection) (leat_projection_failed + leat_projection_stopped) > 0" +
+			"\nor max by (relay) (leat_relay_failed) > 0\nor max by (mirror) (leat_mirror_failed) > 0\nor max by (schedule) (leat_schedule_failed) > 0",
+		Summary: "The projection, relay, mirror or schedule {{ $labels.projection }}{{ $labels.relay }}{{ $labels.mirror }}{{ $labels.schedule }} has stopped.",
+		title:   "Stopped", check: "readers", find: stoppedReaders,
+	},
+	{
+		Name:    "LeatLogHeldBack",
+		Expr:    fmt.Sprintf("max(leat_log_settled_held_seconds) > %.0f", logHeld.Seconds()),
+		Summary: "An open transaction has held back the readers of the log for {{ $value | humanizeDuration }}.",
+		title:   "The log is held back", check: "log", find: held("log"),
+	},
+	{
+		Name:    "LeatVacuumHeldBack",
+		Expr:    fmt.Sprintf("max(leat_database_horizon_held_seconds) > %.0f", vacuumHeld.Seconds()),
+		Summary: "A session has held back vacuum for {{ $value | humanizeDuration }}.",
+		title:   "Vacuum is held back", check: "horizon", find: held("horizon"),
+	},
+	{
+		Name:    "LeatTaskFails",
+		Expr:    fmt.Sprintf("time() - leat_task_last_success_timestamp_seconds > %.0f", taskOverdue.Seconds()),
+		Summary: "The maintenance task {{ $labels.task }} of {{ $labels.instance }} has not succeeded for {{ $value | humanizeDuration }}.",
+		title:   "Maintenance tasks fail", check: "tasks", find: overdueTasks,
+	},
+	{
+		Name: "LeatDiskFillsUp", For: 5 * time.Minute,
+		Expr: fmt.Sprintf("leat_disk_low == 1\nor leat_disk_full_timestamp_seconds - time() < %[1]d"+
+			"\nor predict_linear(leat_disk_free_bytes[6h], %[1]d) < 0 and leat_disk_free_bytes offset 6h", int(diskWarning.Seconds())),
+		Summary: "The disk of {{ $labels.instance }} is almost full, or will be within three days.",
+		title:   "The disk fills up", check: "disk", find: fullDisk,
+	},
+	{
+		Name:    "LeatDeadLetters",
+		Expr:    "max by (queue) (leat_queue_new_dead_letters) > 0",
+		Summary: "The queue {{ $labels.queue }} has new dead letters.",
+		title:   "New dead letters", check: "queues", notice: true, find: newDeadLetters,
+	},
+	{
+		Name: "LeatCircuitOpen", For: 5 * time.Minute,
+		Expr:    "max by (queue) (leat_queue_open_circuits) > 0",
+		Summary: "Circuit breakers block {{ $value }} routing keys of the queue {{ $labels.queue }}.",
+		title:   "Open circuit breakers", check: "queues", notice: true, find: openCircuits,
+	},
+}

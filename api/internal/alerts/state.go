@@ -1,0 +1,80 @@
+package alerts
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"leat/api"
+	"leat/eventstore"
+	"leat/queries"
+)
+
+// mostFindings bounds the findings of an alert.
+const mostFindings = 10
+
+// State is what the rules look at.
+type State struct {
+	Status      queries.Status
+	Queues      []queries.Backlog
+	Rebuilding  error // why Queues is empty, while the queue views are lost
+	Points      []eventstore.Point
+	Mirrors     []queries.Mirror
+	Relays      []queries.Relay
+	Schedules   []queries.Schedule
+	Projections []queries.Projection
+
+	// Only a broker knows these, so Read leaves them empty.
+	Tasks []eventstore.Task
+	Disk  api.Disk
+}
+
+// Read reads the state of a database.
+func Read(ctx context.Context, q *queries.Queries) (*State, error) {
+	var (
+		s    State
+		errs [7]error
+	)
+	if s.Queues, errs[0] = q.Backlogs(ctx, NewDeadLetter); errors.Is(errs[0], &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
+		s.Rebuilding, errs[0] = errs[0], nil
+	}
+	if errs[0] != nil {
+		return nil, errs[0] // the other queries would only take time
+	}
+	s.Points, errs[1] = q.AllPoints(ctx)
+	s.Mirrors, errs[2] = q.Mirrors(ctx)
+	s.Relays, errs[3] = q.Relays(ctx)
+	s.Schedules, errs[4] = q.Schedules(ctx)
+	s.Projections, errs[5] = q.Projections(ctx)
+	s.Status, errs[6] = q.Status(ctx)
+	return &s, cmp.Or(errs[:]...)
+}
+
+// finding is something to which a rule applies.
+type finding struct {
+	labels      map[string]string
+	size        float64 // the greatest is the worst
+	detail, fix string
+}
+
+// Firing returns the alerts that belong to a check of the doctor, or all of them if check is "".
+func (s *State) Firing(check string) []api.Alert {
+	firing := []api.Alert{}
+	for _, rule := range Rules {
+		if rule.find == nil || check != "" && check != rule.check {
+			continue
+		}
+		found := rule.find(s)
+		if len(found) == 0 {
+			continue
+		}
+		slices.SortStableFunc(found, func(a, b finding) int { return cmp.Compare(b.size, a.size) })
+		alert := api.Alert{Name: rule.Name, Title: rule.title, Notice: rule.notice, Count: len(found)}
+		for _, f := range found[:min(len(found), mostFindings)] {
+			alert.Findings = append(alert.Findings, api.Finding{Labels: f.labels, Detail: f.detail, Fix: f.fix})
+		}
+		firing = append(firing, alert)
+	}
+	return firing
+}

@@ -1,0 +1,62 @@
+package api
+
+import (
+	"time"
+
+	"leat/eventstore/domain"
+)
+
+// Overview says whether anything is stuck.
+type Overview struct {
+	Alerts   []Alert     `json:"alerts" nullable:"false" doc:"the rules of docs/monitoring/alerts.yml whose condition holds now"`
+	Queues   int         `json:"queues" doc:"number of queues"`
+	Ready    int64       `json:"ready" doc:"ready messages of all queues"`
+	Delayed  int64       `json:"delayed"`
+	InFlight int64       `json:"inFlight"`
+	Dead     int64       `json:"dead"`
+	Backlogs []Backlog   `json:"backlogs" nullable:"false" doc:"up to 10 queues that hold messages: the longest wait first, then the most dead letters"`
+	Lags     []ReaderLag `json:"lags" nullable:"false" doc:"up to 10 replication points and mirrors that are behind, the oldest unread message first"`
+	At       time.Time   `json:"at" doc:"time by the database's clock"`
+}
+
+// Alert is an alert rule whose condition holds.
+type Alert struct {
+	Name     string    `json:"name" doc:"name of the rule in Prometheus"`
+	Title    string    `json:"title"`
+	Notice   bool      `json:"notice,omitempty" doc:"true: consumers have failed messages, but the broker is healthy, and leat doctor passes"`
+	Count    int       `json:"count" doc:"number of all findings"`
+	Findings []Finding `json:"findings" nullable:"false" doc:"up to 10, the worst first"`
+}
+
+// Finding is something to which an alert applies.
+type Finding struct {
+	Labels map[string]string `json:"labels,omitempty" doc:"labels of the alert in Prometheus, such as queue, or stream and point"`
+	Detail string            `json:"detail"`
+	Fix    string            `json:"fix,omitempty" doc:"SQL, or a command of leat, that fixes the problem or shows its cause"`
+}
+
+// Backlog says whether the messages of a queue are being consumed.
+type Backlog struct {
+	Queue           string           `json:"queue"`
+	Ready           int64            `json:"ready"`
+	Delayed         int64            `json:"delayed"`
+	InFlight        int64            `json:"inFlight"`
+	Dead            int64            `json:"dead"`
+	OldestMessageID domain.MessageID `json:"oldestMessageId,omitempty" doc:"the ready message that has waited longest"`
+	WaitSeconds     Seconds          `json:"waitSeconds" doc:"time since that message was published, or since its delay or backoff ended"`
+	Consumers       int64            `json:"consumers" doc:"consumers that are connected to any broker; polls do not count"`
+	IdleSeconds     *Seconds         `json:"idleSeconds,omitempty" doc:"time since a consumer last took or settled a message; absent if none has, or if no message is ready"`
+	Paused          bool             `json:"paused,omitempty"`
+}
+
+// ReaderLag is the consumer lag of a replication point or a mirror.
+type ReaderLag struct {
+	Stream     string  `json:"stream,omitempty" doc:"absent for a mirror of the log"`
+	Point      string  `json:"point,omitempty"`
+	Mirror     string  `json:"mirror,omitempty"`
+	Lag        int64   `json:"lag" doc:"number of messages, or positions of the log, that wait"`
+	LagSeconds Seconds `json:"lagSeconds" doc:"age of the oldest of them"`
+	Readers    int     `json:"readers" doc:"members that read with the point now"`
+	Paused     bool    `json:"paused,omitempty"`
+	Failed     bool    `json:"failed,omitempty" doc:"whether the mirror cannot write to its target"`
+}

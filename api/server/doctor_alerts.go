@@ -1,0 +1,45 @@
+package server
+
+import (
+	"context"
+	"fmt"
+
+	"leat/api"
+	"leat/api/internal/alerts"
+)
+
+// observe reads what the alert rules look at, apart from the disk.
+func (d *doctor) observe(ctx context.Context) {
+	state, err := alerts.Read(ctx, d.queries)
+	if err != nil {
+		d.wrong("alerts", "", "the alert rules cannot be evaluated: %v", err)
+		return
+	}
+	d.state, d.observed = *state, true
+	d.state.Tasks = d.tasks.List()
+	d.state.Status.Now = d.state.Status.Now.Add(d.ahead)
+}
+
+// alerted adds the alerts of a check, and reports whether there are any.
+func (d *doctor) alerted(name string) bool {
+	firing := d.state.Firing(name)
+	for _, alert := range firing {
+		for _, f := range alert.Findings {
+			d.checks = append(d.checks, api.Check{Name: name, OK: alert.Notice, Alert: alert.Name, Detail: f.Detail, Mend: f.Fix})
+		}
+		if more := alert.Count - len(alert.Findings); more > 0 {
+			d.checks = append(d.checks, api.Check{Name: name, OK: alert.Notice, Alert: alert.Name, Detail: fmt.Sprintf("and %d more like these", more)})
+		}
+	}
+	return len(firing) > 0
+}
+
+// consumers looks for queues and readers that are stuck.
+func (d *doctor) consumers() {
+	if d.observed && d.state.Rebuilding == nil && !d.alerted("queues") {
+		d.ok("queues", "")
+	}
+	if d.observed && !d.alerted("readers") {
+		d.ok("readers", "")
+	}
+}

@@ -1,0 +1,85 @@
+package queries
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// Backlog says whether the messages of a queue are being consumed.
+type Backlog struct {
+	Queue                          string
+	Ready, Delayed, InFlight, Dead int64
+	NewDead                        int64                // dead letters that died recently
+	Oldest                         eventstore.MessageID // the message that has waited longest; 0 if none waits
+	Wait                           time.Duration        // since it was published, or since its delay or backoff ended
+	Consumers                      int64                // connected to any broker
+	Idle                           *time.Duration       // since a consumer last took or settled a message; nil: none has, or none waits
+	Paused                         bool
+	Full                           *float64 // share of the limit that is used; nil: there is no limit
+	OpenCircuits                   int64
+}
+
+// A run keeps its due_at when it becomes ready. The messages of a delay queue do not wait for a consumer: it forwards
+// them when they expire, and has never had one.
+const backlogsSQL = `-- queries.Backlogs
+with counts as materialized (
+    select r.channel_id, ` + countsSQL + `,
+           sum(cardinality(r.ids)) filter (where r.state = 3 and r.died_at > statement_timestamp() - $1::interval) as new_dead,
+           min(r.first_id) filter (where r.state = 0 and r.due_at is null) as first_ready,
+           min(array[(date_part('epoch', r.due_at) * 1000)::bigint, r.first_id])
+               filter (where r.state <= 1 and r.due_at <= statement_timestamp()) as first_due
+    from leat.queue_runs r
+    group by r.channel_id
+)
+select c.name,
+       coalesce(n.ready, 0),
+       coalesce(n.delayed, 0),
+       coalesce(n.in_flight, 0),
+       coalesce(n.dead, 0),
+       coalesce(n.new_dead, 0),
+       coalesce(w.id, 0),
+       greatest(clock_timestamp() - w.since, interval '0'),
+       coalesce(u.consumers, 0),
+       clock_timestamp() - a.last_seen,
+       c.paused <> '',
+       case when c.limit_messages + c.limit_bytes > 0 then ` + fullSQL + ` end,
+       coalesce(k.circuits, 0)
+from leat.channels c
+left join counts n on n.channel_id = c.id
+left join (select u.channel_id, sum(u.consumers) as consumers from leat.queue_uses u group by 1) u on u.channel_id = c.id
+left join (select k.channel_id, count(*) as circuits from leat.circuits k where k.state <> 'closed' group by 1) k on k.channel_id = c.id
+left join lateral (
+    select max(a.last_seen) as last_seen
+    from leat.consumer_activity a
+    where n.ready > 0
+      and a.generation = (select p.generation from leat.projections p where p.name = 'consumers' and p.state = 'live')
+      and a.channel_id = c.id
+) a on true
+left join lateral (
+    select o.id,
+           greatest(o.due_at, (select e.at from leat.events e where e.position >= o.id order by e.position limit 1)) as since
+    from (values (n.first_ready, null), (n.first_due[2], to_timestamp(n.first_due[1] / 1000.0))) o (id, due_at)
+    where o.id is not null
+      and not (c.dead_letter_expired and c.dead_letter_to is not null and a.last_seen is null)
+    order by 2
+    limit 1
+) w on true
+where c.kind = 'queue'
+  and c.deleted_at is null
+order by c.id`
+
+// Backlogs describes all queues, the oldest first. A dead letter is new for the time recent.
+func (q *Queries) Backlogs(ctx context.Context, recent time.Duration) (list []Backlog, err error) {
+	err = q.readViews(ctx, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, aggregatePlansSQL); err != nil {
+			return err
+		}
+		list, err = collect(ctx, tx, pgx.RowToStructByPos[Backlog], backlogsSQL, recent)
+		return err
+	})
+	return list, wrap(err, "read the backlogs of queues")
+}

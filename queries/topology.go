@@ -1,0 +1,189 @@
+package queries
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// edgesPerChannel bounds the edges of a topology, in proportion to its limit.
+const edgesPerChannel = 4
+
+// TopologyFilter selects the channels from which a topology spreads, upstream and downstream.
+type TopologyFilter struct {
+	Channels []eventstore.ChannelID // all others are left out; nil selects all
+	Search   string                 // part of the name, in any case; "" selects all
+	Around   string                 // a whole name; "" selects all
+	Limit    int                    // of channels: 1 to MaxLimit; 0 is DefaultLimit
+}
+
+// Edge stands for all links from one channel to another, or for the forwarding of dead letters.
+type Edge struct {
+	Source, Target string
+	Links          int64  // 0: the edge carries dead letters
+	Match          string // type of the first link's match
+	Pattern        *string
+	Enabled        bool // whether any link is
+	SourceID       eventstore.ChannelID
+	TargetID       eventstore.ChannelID
+}
+
+// Topology is a part of the graph of channels. Channels without an edge are not in the graph.
+type Topology struct {
+	Channels []ChannelStatus
+	Edges    []Edge
+	Hidden   map[string]int // for each of Channels that has any, the number of its edges that are left out
+	Total    int            // channels in the whole graph
+	Complete bool           // false: the limit has cut the selection short
+}
+
+const edgesSQL = `-- queries.edges
+select s.name,
+       t.name,
+       e.links,
+       coalesce(l.match, ''),
+       l.pattern,
+       e.enabled,
+       s.id,
+       t.id
+from (
+    select l.source_id, l.target_id, count(*) as links, min(l.id) as first, bool_or(l.enabled) as enabled
+    from leat.links l
+    group by 1, 2
+    union all
+    select c.id, c.dead_letter_to, 0, null, true
+    from leat.channels c
+    where c.dead_letter_to is not null
+) e
+join leat.channels s on s.id = e.source_id and s.deleted_at is null
+join leat.channels t on t.id = e.target_id and t.deleted_at is null
+left join leat.links l on l.id = e.first
+where $1::integer[] is null or (s.id = any ($1) and t.id = any ($1))
+order by s.name, t.name, e.links`
+
+// Topology returns the selected channels with what is upstream and downstream of them, the nearest first.
+func (q *Queries) Topology(ctx context.Context, f TopologyFilter) (Topology, error) {
+	limit, err := checkLimit(f.Limit)
+	if err != nil {
+		return Topology{}, err
+	}
+	edges, err := collect(ctx, q.pool, pgx.RowToStructByPos[Edge], edgesSQL, int32s(f.Channels))
+	if err != nil {
+		return Topology{}, wrap(err, "read the topology")
+	}
+	graph := graphOf(edges)
+	search := strings.ToLower(f.Search)
+	var seeds []*node
+	for _, n := range graph {
+		if (f.Around == "" || n.name == f.Around) && strings.Contains(strings.ToLower(n.name), search) {
+			seeds = append(seeds, n)
+		}
+	}
+	slices.SortFunc(seeds, func(a, b *node) int {
+		return cmp.Or(cmp.Compare(distance(a.name, search), distance(b.name, search)), cmp.Compare(a.name, b.name))
+	})
+	chosen := selection{limit: limit, ids: []eventstore.ChannelID{}}
+	topology := Topology{Complete: chosen.spread(seeds), Total: len(graph), Hidden: map[string]int{}}
+	for _, e := range edges {
+		switch from, to := graph[e.SourceID].chosen, graph[e.TargetID].chosen; {
+		case from && to:
+			topology.Edges = append(topology.Edges, e)
+		case from:
+			topology.Hidden[e.Source]++
+		case to:
+			topology.Hidden[e.Target]++
+		}
+	}
+	page, err := q.Channels(ctx, ChannelsFilter{Channels: chosen.ids})
+	topology.Channels = page.Channels
+	return topology, err
+}
+
+// distance is how many bytes of a name a search leaves open.
+func distance(name, search string) int {
+	if search == "" {
+		return 0
+	}
+	return len(name) - len(search)
+}
+
+// node is a channel in the graph. Its arrays have an element for each direction: downstream, and upstream.
+type node struct {
+	id      eventstore.ChannelID
+	name    string
+	next    [2][]*node
+	reached [2]bool
+	chosen  bool
+}
+
+func graphOf(edges []Edge) map[eventstore.ChannelID]*node {
+	graph := map[eventstore.ChannelID]*node{}
+	at := func(id eventstore.ChannelID, name string) *node {
+		if graph[id] == nil {
+			graph[id] = &node{id: id, name: name}
+		}
+		return graph[id]
+	}
+	for _, e := range edges {
+		from, to := at(e.SourceID, e.Source), at(e.TargetID, e.Target)
+		from.next[0], to.next[1] = append(from.next[0], to), append(to.next[1], from)
+	}
+	return graph
+}
+
+// selection collects channels until there are too many of them, or of the edges between them.
+type selection struct {
+	limit int
+	ids   []eventstore.ChannelID
+	edges int
+}
+
+func (s *selection) add(n *node) bool {
+	if n.chosen {
+		return true
+	}
+	if len(s.ids) == s.limit || s.edges >= edgesPerChannel*s.limit {
+		return false
+	}
+	n.chosen, s.ids = true, append(s.ids, n.id)
+	for _, other := range slices.Concat(n.next[0], n.next[1]) {
+		if other.chosen {
+			s.edges++
+		}
+	}
+	return true
+}
+
+// spread walks breadth first, and reports whether it got to the end. It takes only some seeds at a time, so that they
+// leave room for their neighbours.
+func (s *selection) spread(seeds []*node) bool {
+	type step struct {
+		*node
+		direction int
+	}
+	for some := range slices.Chunk(seeds, max(1, s.limit/4)) {
+		var steps []step
+		for _, n := range some {
+			steps = append(steps, step{n, 1}, step{n, 0})
+		}
+		for ; len(steps) > 0; steps = steps[1:] {
+			at := steps[0]
+			if at.reached[at.direction] {
+				continue
+			}
+			if !s.add(at.node) {
+				return false
+			}
+			at.reached[at.direction] = true
+			for _, next := range at.next[at.direction] {
+				steps = append(steps, step{next, at.direction})
+			}
+		}
+	}
+	return true
+}
