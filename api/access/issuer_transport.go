@@ -8,6 +8,8 @@ import (
 	"os"
 	"strings"
 	"time"
+
+	"leat/eventstore/literal"
 )
 
 // Check reports whether the files for the connection to the issuer are usable.
@@ -32,7 +34,7 @@ func (i Issuer) transport() (http.RoundTripper, error) {
 	if err != nil {
 		roots = x509.NewCertPool()
 	}
-	if !roots.AppendCertsFromPEM(pem) {
+	if !roots.AppendCertsFromPEM(literal.Text(pem)) {
 		return nil, fmt.Errorf("read the issuer's CA: %s has no PEM certificate", i.CAFile)
 	}
 	return &http.Transport{
@@ -48,7 +50,7 @@ func (i Issuer) bearer() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read the token for the issuer: %w", err)
 	}
-	return strings.TrimSpace(string(token)), nil
+	return strings.TrimSpace(string(literal.Text(token))), nil
 }
 
 // keyTransport fetches the discovery document and the keys. It is rate-limited, because each wrong token causes a

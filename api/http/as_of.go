@@ -29,9 +29,9 @@ func (s *server) asOf(c *call) (*queries.Moment, error) {
 	}
 	text := c.query.text("asOf")
 	var m queries.Moment
-	p, err := eventstore.ParsePosition(text)
+	p, err := literal.Int(text)
 	if err == nil && p > 0 {
-		m, err = s.Queries.MomentAt(c.ctx(), p)
+		m, err = s.Queries.MomentAt(c.ctx(), eventstore.Position(p))
 	} else {
 		at, bad := literal.Time(text, time.UTC)
 		if bad != nil {

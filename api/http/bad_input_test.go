@@ -197,7 +197,7 @@ func TestBadInput(t *testing.T) {
 
 		"peek into nothing":      {"GET", "/v1/queues/nope/messages", ``, nil, "channel_not_found", "", none},
 		"peek at a state":        {"GET", "/v1/queues/q/messages?state=gone", ``, nil, "invalid_field", "state", none},
-		"peek at in_flight":      {"GET", "/v1/queues/q/messages?state=in_flight", ``, nil, "invalid_field", "state", none},
+		"peek at flying":         {"GET", "/v1/queues/q/messages?state=flying", ``, nil, "invalid_field", "state", none},
 		"peek at 0":              {"GET", "/v1/queues/q/messages?limit=0", ``, nil, "invalid_field", "limit", none},
 		"peek at 1001":           {"GET", "/v1/queues/q/messages?limit=1001", ``, nil, "invalid_field", "limit", none},
 		"peek at 2^64":           {"GET", "/v1/queues/q/messages?limit=18446744073709551616", ``, nil, "invalid_field", "limit", none},

@@ -25,7 +25,8 @@ var listChannelsDoc = operation{
 func (s *server) listChannels(c *call) error {
 	q := &c.query
 	filter := queries.ChannelsFilter{
-		Search: q.filter("search"), Kind: q.filter("kind"), Sort: q.filter("sort"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit),
+		Search: q.filter("search"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit),
+		Kind: q.keyword("kind", "queue", "stream", "exchange"), Sort: q.keyword("sort", "name", "dead", "ready", "oldest"),
 	}
 	paged := len(q.given) > 0 && !q.has("asOf")
 	if q.has("asOf") && len(q.given) > 1 {

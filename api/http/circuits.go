@@ -5,6 +5,7 @@ import (
 
 	"leat/api"
 	"leat/commands"
+	"leat/eventstore/literal"
 	"leat/queries"
 )
 
@@ -31,7 +32,7 @@ func (s *server) listCircuits(c *call) error {
 		Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit),
 	}
 	if q.has("state") {
-		if filter.State = circuitStates[q.text("state")]; filter.State == "" {
+		if filter.State = circuitStates[literal.Keyword(q.text("state"), "open", "halfOpen", "closing")]; filter.State == "" {
 			q.note("state", "must be open, halfOpen or closing")
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 	"leat/queries"
 )
 
@@ -127,7 +128,7 @@ func checkFollow(q *values, filter *queries.EventsFilter) {
 }
 
 func backwards(q *values) bool {
-	switch text := q.text("order"); {
+	switch text := literal.Keyword(q.text("order"), "asc", "desc"); {
 	case !q.has("order") || text == "asc":
 		return false
 	case text == "desc":
@@ -149,8 +150,12 @@ func kinds(q *values) (list []eventstore.Kind) {
 	if !q.has("kind") {
 		return nil
 	}
-	for name := range strings.SplitSeq(q.text("kind"), ",") {
-		kind, err := eventstore.ParseKind(strings.ToLower(strings.TrimSpace(name)))
+	known, names := literal.List(kindNames()), literal.List(q.text("kind"))
+	if len(names) == 0 {
+		q.note("kind", "must not be empty")
+	}
+	for _, name := range names {
+		kind, err := eventstore.ParseKind(literal.Keyword(name, known...))
 		if err != nil {
 			q.note("kind", "has the unknown kind %.100q; the kinds are %s", name, kindNames())
 			return nil

@@ -25,7 +25,7 @@ var peekDoc = operation{
 func (s *server) peek(c *call) error {
 	q := &c.query
 	filter := queries.MessagesFilter{
-		State:      stateFrom(q.filter("state")),
+		State:      stateFrom(q.keyword("state", "ready", "delayed", inFlight, "dead")),
 		RoutingKey: q.optional("routingKey"),
 		Cursor:     q.text("cursor"),
 		Limit:      q.limit(queries.MaxLimit),
@@ -162,14 +162,10 @@ func messageID(c *call) (eventstore.MessageID, error) {
 const inFlight = "inFlight"
 
 func stateFrom(text string) queries.State {
-	switch text {
-	case inFlight:
+	if text == inFlight {
 		return queries.InFlight
-	case string(queries.InFlight):
-		return queries.State("?") // the query refuses this state, because clients must write inFlight
-	default:
-		return queries.State(text)
 	}
+	return queries.State(text)
 }
 
 func stateOf(s queries.State) string {

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -25,11 +24,11 @@ var rawFields = []struct {
 		return nil
 	}},
 	{"priority", "Leat-Priority", "priority, 0 to 9", func(m *api.Message, text string) error {
-		n, err := strconv.Atoi(text)
-		if err != nil {
+		n, err := literal.Int(text)
+		if err != nil || int64(int(n)) != n {
 			return fmt.Errorf("must be a whole number from 0 to 9, not %.100q", text)
 		}
-		m.Priority = n
+		m.Priority = int(n)
 		return nil
 	}},
 	{"delay", "Leat-Delay", "time from now before which the message is not delivered", func(m *api.Message, text string) error {

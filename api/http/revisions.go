@@ -23,7 +23,7 @@ var configurationHistoryDoc = operation{
 func (s *server) configurationHistory(c *call) error {
 	q := &c.query
 	filter := queries.RevisionsFilter{Channel: q.filter("channel"), Actor: q.filter("actor"), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit)}
-	kind := q.filter("kind")
+	kind := q.keyword("kind", "channel", "link", "relay", "mirror", "schedule", "user", "vhost", "token", "config")
 	if q.err != nil {
 		return q.err
 	}

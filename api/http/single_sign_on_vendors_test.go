@@ -139,12 +139,12 @@ func TestKubernetesIssuer(t *testing.T) {
 	issuer := access.Issuer{URL: v.server.URL, CAFile: filepath.Join(t.TempDir(), "ca.crt"), TokenFile: filepath.Join(t.TempDir(), "token")}
 	require.NoError(t, os.WriteFile(issuer.CAFile, []byte("text"), 0o600))
 	require.ErrorContains(t, issuer.Check(), "no PEM certificate")
-	require.NoError(t, os.WriteFile(issuer.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: v.server.Certificate().Raw}), 0o600))
+	require.NoError(t, os.WriteFile(issuer.CAFile, append([]byte("\ufeff"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: v.server.Certificate().Raw})...), 0o600))
 	require.NoError(t, os.WriteFile(issuer.TokenFile, []byte("expired"), 0o600))
 	token := v.signer.Token(claims{"iss": v.server.URL})
 	pod := trusting(t, issuer, "sub=4711").with(token)
 	pod.must(503, "GET", "/v1/session", "")
-	require.NoError(t, os.WriteFile(issuer.TokenFile, []byte("current\n"), 0o600))
+	require.NoError(t, os.WriteFile(issuer.TokenFile, []byte("\ufeffcurrent\r\n"), 0o600))
 	pod.must(200, "GET", "/v1/session", "")
 
 	issuer.CAFile = ""

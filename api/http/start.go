@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"strings"
 	"time"
 
 	"leat/eventstore"
@@ -11,15 +10,15 @@ import (
 // startOf reads a place in a stream: earliest, latest, an offset or a time. "" means latest.
 func startOf(from string, epoch eventstore.Position) (eventstore.Start, error) {
 	start := eventstore.Start{Epoch: epoch}
-	switch strings.ToLower(from) {
+	switch literal.Keyword(from, "earliest", "latest") {
 	case "", "latest":
 		return start, nil
 	case "earliest":
 		start.Kind = eventstore.StartEarliest
 		return start, nil
 	}
-	if offset, err := eventstore.ParseOffset(from); err == nil {
-		start.Kind, start.Offset = eventstore.StartOffset, offset
+	if offset, err := literal.Int(from); err == nil && offset >= 0 {
+		start.Kind, start.Offset = eventstore.StartOffset, eventstore.Offset(offset)
 		return start, nil
 	}
 	at, err := literal.Time(from, time.UTC)

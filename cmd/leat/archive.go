@@ -11,6 +11,7 @@ import (
 	"leat/api/client"
 	"leat/eventstore"
 	"leat/eventstore/archive"
+	"leat/eventstore/literal"
 )
 
 func archiveCommand(c *cli) *cobra.Command {
@@ -67,7 +68,7 @@ func archiveFormat(cmd *cobra.Command, name string) (archive.Format, error) {
 	if !cmd.Flags().Changed("format") {
 		return "", nil
 	}
-	format, err := archive.ParseFormat(name)
+	format, err := archive.ParseFormat(literal.Keyword(name, string(archive.NDJSON), string(archive.Parquet)))
 	if err != nil {
 		return "", wrongUsage(cmd, "--format must be %s or %s", archive.NDJSON, archive.Parquet)
 	}

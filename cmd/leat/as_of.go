@@ -4,6 +4,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // asOfFlag is a flag for a moment in the past: a position of the log, a time, or an age.
@@ -29,8 +30,8 @@ func (f *asOfFlag) String() string {
 
 // Set parses the value.
 func (f *asOfFlag) Set(text string) error {
-	if p, err := eventstore.ParsePosition(text); err == nil && p > 0 {
-		*f = asOfFlag{position: p}
+	if p, err := literal.Int(text); err == nil && p > 0 {
+		*f = asOfFlag{position: eventstore.Position(p)}
 		return nil
 	}
 	f.position = 0

@@ -12,6 +12,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // logFlags select events of the log.
@@ -80,7 +81,7 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 	}
 	kinds := make([]eventstore.Kind, len(f.kinds))
 	for i, name := range f.kinds {
-		kind, err := eventstore.ParseKind(name)
+		kind, err := eventstore.ParseKind(literal.Keyword(name, literal.List(kindNames())...))
 		if err != nil {
 			return client.EventsFilter{}, wrongUsage(cmd, "%w; there are: %s", err, kindNames())
 		}

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"strconv"
-
 	"github.com/spf13/cobra"
 
 	"leat/api"
@@ -80,11 +78,11 @@ func mirrorSkipCommand(c *cli) *cobra.Command {
 		Short: "Skip the next message if the target rejects it",
 		Long:  "Skip the next message if the target rejects it. The mirror stops at such a message, and its failure names\nthe offset.",
 		RunE: c.remote(func(c *call) error {
-			offset, err := strconv.ParseInt(c.args[1], 10, 64)
+			offset, err := c.offset(1)
 			if err != nil {
-				return wrongUsage(c.cmd, "%q is not an offset", c.args[1])
+				return err
 			}
-			mirror, err := c.broker.SkipMirror(c.ctx(), c.args[0], offset)
+			mirror, err := c.broker.SkipMirror(c.ctx(), c.args[0], int64(offset))
 			return c.mirror(&mirror, err)
 		}),
 	}

@@ -77,9 +77,9 @@ func pointCommitCommand(c *cli) *cobra.Command {
 	}
 	epoch := cmd.Flags().Int64("epoch", 0, "refuse the commit if the stream has another epoch now")
 	cmd.RunE = c.remote(func(c *call) error {
-		offset, err := eventstore.ParseOffset(c.args[2])
+		offset, err := c.offset(2)
 		if err != nil {
-			return wrongUsage(cmd, "%q is not an offset", c.args[2])
+			return err
 		}
 		point, err := c.broker.CommitPoint(c.ctx(), c.args[0], c.args[1], api.PointCommit{Epoch: eventstore.Position(*epoch), Offset: &offset})
 		return c.point(&point, err)

@@ -6,7 +6,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/eventstore"
 )
 
 func pointAlterCommand(c *cli) *cobra.Command {
@@ -34,9 +33,9 @@ func pointWaitCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "wait <stream> <point> <offset>", Short: "Wait until a point has committed an offset"}
 	wait := cmd.Flags().Duration("wait", 5*time.Second, "how long to wait, at most 30s")
 	cmd.RunE = c.remote(func(c *call) error {
-		offset, err := eventstore.ParseOffset(c.args[2])
+		offset, err := c.offset(2)
 		if err != nil {
-			return wrongUsage(cmd, "%q is not an offset", c.args[2])
+			return err
 		}
 		point, err := c.broker.WaitForPoint(c.ctx(), c.args[0], c.args[1], offset, *wait)
 		return c.point(&point, err)

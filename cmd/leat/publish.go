@@ -184,7 +184,7 @@ func (f *publishFlags) message(payload []byte) (api.Message, error) {
 		return api.Message{}, err
 	}
 	contentType := f.contentType
-	if text := literal.Text(payload); api.IsJSON(contentType) && json.Valid(text) {
+	if text := literal.Text(payload); (contentType == "" || api.IsJSON(contentType)) && json.Valid(text) {
 		payload = text // JSON has no byte order mark
 	}
 	if contentType == "" {

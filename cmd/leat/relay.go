@@ -1,7 +1,6 @@
 package main
 
 import (
-	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -82,11 +81,11 @@ func relaySkipCommand(c *cli) *cobra.Command {
 		Long: "Skip the next row if its channel rejects it. The relay stops at such a row, and its failure names the\n" +
 			"offset. A relay that deletes rows also deletes this one.",
 		RunE: c.remote(func(c *call) error {
-			offset, err := strconv.ParseInt(c.args[1], 10, 64)
+			offset, err := c.offset(1)
 			if err != nil {
-				return wrongUsage(c.cmd, "%q is not an offset", c.args[1])
+				return err
 			}
-			relay, err := c.broker.SkipRelay(c.ctx(), c.args[0], offset)
+			relay, err := c.broker.SkipRelay(c.ctx(), c.args[0], int64(offset))
 			return c.relay(relay, err)
 		}),
 	}
