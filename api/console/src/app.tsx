@@ -1,7 +1,7 @@
 import { QueryClientProvider } from '@tanstack/preact-query'
 import { lazy, Suspense } from 'preact/compat'
 import { useEffect, useRef } from 'preact/hooks'
-import { Link, Route, Router, Switch, useLocation } from 'wouter-preact'
+import { Link, Redirect, Route, Router, Switch, useLocation } from 'wouter-preact'
 import { useBrowserLocation, useSearch } from 'wouter-preact/use-browser-location'
 import { address, call, type Schemas } from './api'
 import { queries, useGet } from './live'
@@ -18,19 +18,22 @@ const pages = {
   '/find': lazy(() => import('./pages/find')),
   '/log': lazy(() => import('./pages/log')),
   '/republish': lazy(() => import('./pages/republish')),
-  '/proof': lazy(() => import('./pages/proof')),
-  '/people': lazy(() => import('./pages/people')),
+  '/audit': lazy(() => import('./pages/audit')),
+  '/users': lazy(() => import('./pages/users')),
 }
+
+/** Addresses of earlier releases. */
+const moved = { '/proof': '/audit', '/people': '/users' }
 
 const menu: [keyof typeof pages, string][] = [
   ['/', 'Overview'],
   ['/channels', 'Channels'],
   ['/dead-letters', 'Dead letters'],
   ['/find', 'Messages'],
-  ['/log', 'Log'],
-  ['/republish', 'Replays'],
-  ['/proof', 'Proof'],
-  ['/people', 'People'],
+  ['/log', 'Event log'],
+  ['/republish', 'Republish'],
+  ['/audit', 'Audit'],
+  ['/users', 'Users'],
 ]
 
 /** The router decodes an address before it looks for names in it. Encoded twice, a name such as a/b or 100% stays whole. */
@@ -110,6 +113,11 @@ function Shell({ session }: { session: Schemas['Session'] }) {
             {Object.entries(pages).map(([at, component]) => (
               <Route key={at} path={at} component={component} />
             ))}
+            {Object.entries(moved).map(([from, to]) => (
+              <Route key={from} path={from}>
+                <Redirect to={to + location.search} replace />
+              </Route>
+            ))}
             <Route>
               <Page title="There is no such page">
                 <p>
@@ -164,7 +172,7 @@ function Search() {
 function Person({ session }: { session: Schemas['Session'] }) {
   if (session.user === '') {
     return (
-      <Link href="/people" class="person" title="Everybody who reaches the broker may do everything.">
+      <Link href="/users" class="person" title="Everybody who reaches the broker may do everything.">
         No users yet
       </Link>
     )

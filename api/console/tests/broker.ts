@@ -99,6 +99,17 @@ export class Broker {
     return published.map((m: { messageId: number }) => m.messageId)
   }
 
+  /** Moves all that has happened so far into the past, by an interval such as 10 min. */
+  async age(interval: string): Promise<void> {
+    await this.sql(`set session_replication_role = replica;
+      update leat.events set at = at - '${interval}'::interval;
+      update leat.queue_runs set died_at = died_at - '${interval}'::interval;
+      update leat.point_cursors set committed_at = committed_at - '${interval}'::interval;
+      update leat.consumer_activity set last_seen = last_seen - '${interval}'::interval;
+      update leat.channel_minutes set minute = minute - '${interval}'::interval - '100 years'::interval;
+      update leat.channel_minutes set minute = minute + '100 years'::interval`)
+  }
+
   /** Takes the next messages of a queue, and settles them, as in fail('orders', 2, { action: 'deadLetter', reason: 'no stock' }). */
   async fail(queue: string, max: number, how: object): Promise<void> {
     const { deliveries } = await this.api('POST', `/v1/queues/${queue}/poll`, { max })
@@ -118,20 +129,20 @@ function freePort(): Promise<number> {
   })
 }
 
+// biome-ignore lint/correctness/noEmptyPattern: Playwright wants a pattern
+async function running({}, use: (broker: Broker) => Promise<void>): Promise<void> {
+  const broker = await Broker.start()
+  await use(broker)
+  await broker.remove()
+}
+
 /**
  * A test with a browser page on a broker. Tests of a worker share its broker: use channels with names of their
- * own. A test fails if its page breaks the content policy, or throws.
+ * own, or the broker own, which no other test sees. A test fails if its page breaks the content policy, or throws.
  */
-export const test = base.extend<{ page: Page }, { broker: Broker }>({
-  broker: [
-    // biome-ignore lint/correctness/noEmptyPattern: Playwright wants a pattern
-    async ({}, use) => {
-      const broker = await Broker.start()
-      await use(broker)
-      await broker.remove()
-    },
-    { scope: 'worker', timeout: 90_000 },
-  ],
+export const test = base.extend<{ page: Page; own: Broker }, { broker: Broker }>({
+  own: [running, { timeout: 90_000 }],
+  broker: [running, { scope: 'worker', timeout: 90_000 }],
   baseURL: async ({ broker }, use) => use(broker.url),
   page: async ({ page }, use) => {
     const faults: string[] = []
@@ -141,6 +152,17 @@ export const test = base.extend<{ page: Page }, { broker: Broker }>({
     expect(faults).toEqual([])
   },
 })
+
+/** The window of a small phone. */
+export const phone = { width: 360, height: 740 }
+
+/** Checks that nothing of the page has to be scrolled sideways, apart from the menu. */
+export async function expectFits(page: Page): Promise<void> {
+  const wide = await page
+    .locator('html, .table, dialog[open]')
+    .evaluateAll((all) => all.filter((box) => box.scrollWidth > box.clientWidth).map((box) => box.outerHTML.slice(0, 150)))
+  expect(wide).toEqual([])
+}
 
 /** Checks the page as it is now for barriers, by the rules of WCAG 2.2 AA. */
 export async function expectAccessible(page: Page): Promise<void> {

@@ -40,16 +40,39 @@ test('a name may have any characters', async ({ page, broker }) => {
   await expect(page.getByRole('row', { name: /message .* published/ })).toBeVisible()
 })
 
-test('the overview says what is wrong, and leads there', async ({ page, broker }) => {
-  await broker.api('PUT', '/v1/channels/ailing', {})
-  await broker.publish('ailing', { payload: 1 })
-  await broker.fail('ailing', 1, { action: 'deadLetter', reason: 'no stock' })
-  await page.goto('/')
-  await expect(page.getByRole('row', { name: /ailing/ })).toBeVisible()
-  await expect(page.getByRole('img', { name: /Messages per minute/ })).toBeVisible()
+test('a graph of 1,500 channels is explored by search and neighbourhood', async ({ page, own: broker }) => {
+  // A hub feeds 15 regions, and each of them 100 queues. The queues are copies of the first, which is quick.
+  const exchange = { kind: 'exchange', type: 'fanout' }
+  const regions = Array.from({ length: 15 }, (_, n) => `region.${n}`)
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { 'shop.1000': {}, ...Object.fromEntries(['hub', ...regions].map((name) => [name, exchange])) },
+    links: regions.map((target) => ({ source: 'hub', target })),
+  })
+  await broker.sql(`set session_replication_role = replica;
+    insert into leat.channels overriding system value
+    select copy.* from leat.channels c, generate_series(1001, 2499) n,
+      jsonb_populate_record(c, jsonb_build_object('id', n, 'name', 'shop.' || n)) copy
+    where c.name = 'shop.1000';
+    insert into leat.links (source_id, target_id, match, enabled, declared_at)
+    select r.id, c.id, 'all', true, now() from generate_series(1000, 2499) n
+    join leat.channels c on c.name = 'shop.' || n
+    join leat.channels r on r.name = 'region.' || (n - 1000) / 100`)
+
+  await page.goto(`${broker.url}/channels?view=graph`)
+  await expect(page.getByText('300 of 1,516 channels with links')).toBeVisible()
+  await page.getByLabel('Part of the name').fill('SHOP.2499')
+  const graph = page.getByRole('region', { name: 'Channels and their links' })
+  await expect(graph.locator('.name')).toHaveText(['hub', 'region.14', 'shop.2499'])
   await expectAccessible(page)
-  await page.getByRole('link', { name: /See why/ }).click()
-  await expect(page.getByText('no stock').first()).toBeVisible()
+
+  await graph.getByRole('link', { name: '+99 neighbours of region.14' }).click()
+  await expect(page.getByText('102 of 1,516 channels with links')).toBeVisible()
+  await graph.getByRole('button', { name: 'shop.2400 and 99 like it' }).click()
+  await expect(graph.locator('.name')).toHaveCount(102)
+  await graph.getByRole('link', { name: /^shop.2450/ }).click()
+  await page.getByRole('link', { name: 'Settings' }).click()
+  await page.getByRole('link', { name: 'Show in the graph' }).click()
+  await expect(graph.locator('.name')).toHaveText(['hub', 'region.14', 'shop.2450'])
 })
 
 test('the history of a channel tells who changed what', async ({ page, broker }) => {

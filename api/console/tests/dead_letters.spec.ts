@@ -1,4 +1,4 @@
-import { expect, expectAccessible, test } from './broker'
+import { expect, expectAccessible, expectFits, phone, test } from './broker'
 
 test('all that failed for the same reason: one, some, and the rest go back', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/bills', {})
@@ -41,12 +41,53 @@ test('all that failed for the same reason: one, some, and the rest go back', asy
   await broker.api('PUT', '/v1/channels/bills.repair', {})
   await page.getByRole('link', { name: 'Show every reason' }).click()
   await page.getByRole('button', { name: 'Recover all' }).click()
-  await dialog.getByLabel('Where to').fill('bills.repair')
+  await dialog.getByLabel('Target channel').fill('bills.repair')
   await dialog.getByRole('button', { name: 'Recover all' }).click()
   await expect(dialog).toContainText('1 dead letter recovered.')
   expect(await counts()).toMatchObject({ ready: 2, dead: 0 })
   const { messages } = await broker.api('GET', '/v1/queues/bills.repair/messages')
   expect(messages).toMatchObject([{ originMessageId: ids[3], payload: { order: 4714 } }])
+})
+
+test('on a phone, 300 times "order N not found" is one group, and is recovered as one', async ({ page, broker }) => {
+  const queue = 'a-queue-with-a-rather-long-name.orders.fulfilment'
+  await broker.api('PUT', `/v1/channels/${queue}`, { policy: { lease: '10m' } })
+  const failures = [
+    ...Array.from({ length: 300 }, (_, n) => ({ reason: `order ${4000 + n} not found`, errorClass: 'NotFound' })),
+    ...[1, 2].map(() => ({ reason: `customer ${crypto.randomUUID()} not found`, errorClass: 'NotFound' })),
+    { reason: 'order 1 not found', errorClass: 'Timeout' },
+  ]
+  await broker.publish(queue, ...failures.map((_, n) => ({ payload: { order: 4000 + n, note: 'long '.repeat(50) } })))
+  const { deliveries } = await broker.api('POST', `/v1/queues/${queue}/poll`, { max: failures.length })
+  for (const [n, failure] of failures.entries()) {
+    await broker.api('POST', `/v1/queues/${queue}/nack`, { receipts: [deliveries[n].receipt], action: 'deadLetter', ...failure })
+  }
+
+  await page.setViewportSize(phone)
+  await page.goto(`/dead-letters?channel=${queue}&by=errorClass`)
+  const groups = page.getByRole('table', { name: 'Groups of dead letters' }).locator('tbody tr')
+  await expect(groups).toHaveText([/^NotFound.*fulfilment302/, /^Timeout.*fulfilment1/])
+  await page.getByRole('link', { name: 'By reason' }).click()
+  await expect(groups).toHaveText([
+    /^order \* not found NotFound.*300/,
+    /^customer \* not found.*fulfilment2/,
+    /^order 1 not found Timeout/,
+  ])
+  await expectFits(page)
+  await groups.first().getByRole('link').first().click()
+  await expect(page.getByText('300 dead letters', { exact: true })).toBeVisible()
+  await expect(page.getByText('order 4001 not found')).toBeVisible()
+  await page.getByRole('button', { name: /"order":4000/ }).click()
+  await expect(page.getByRole('figure')).toBeVisible()
+  await expectFits(page)
+  await expectAccessible(page)
+
+  await page.getByRole('button', { name: 'Recover all' }).click()
+  const dialog = page.getByRole('dialog')
+  await expectFits(page)
+  await dialog.getByRole('button', { name: 'Recover all' }).click()
+  await expect(dialog).toContainText('300 dead letters recovered.')
+  expect((await broker.api('GET', `/v1/channels/${queue}`)).counts).toMatchObject({ ready: 300, dead: 3 })
 })
 
 test('a circuit holds back a routing key until somebody closes it', async ({ page, broker }) => {
@@ -101,7 +142,7 @@ test('the broker goes away in the middle of a recovery', async ({ page, broker }
   await page.getByRole('link', { name: 'First page' }).click()
   await page.getByRole('button', { name: 'Recover all' }).click()
   const dialog = page.getByRole('dialog')
-  await dialog.getByLabel('Where to').fill('basin')
+  await dialog.getByLabel('Target channel').fill('basin')
   await dialog.getByRole('button', { name: 'Recover all' }).click()
   await expect(dialog.getByRole('progressbar')).toBeVisible()
   await broker.kill()

@@ -10,6 +10,14 @@ test('every page of the menu opens, has a title, and has no barriers', async ({ 
   }
 })
 
+test('the addresses of earlier releases lead to their pages', async ({ page }) => {
+  for (const [from, name] of Object.entries({ '/people': 'Users', '/proof': 'Audit' })) {
+    await page.goto(from)
+    await expect(page.getByRole('heading', { level: 1 })).toHaveText(name)
+    await expect(page.getByRole('link', { name, exact: true })).toHaveAttribute('aria-current', 'page')
+  }
+})
+
 test('the broker goes away, and comes back', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/away', {})
   await page.goto('/channels')

@@ -17,9 +17,9 @@ test('a queue now: what it holds, who works on it, and the commands', async ({ p
   })
   const messages = page.getByRole('region', { name: 'Messages', exact: true })
   await expect(messages).toContainText(/Ready2.*Delayed0.*In flight1.*Dead letters1.*1 open circuit.*Limit20 %/)
-  await expect(page.getByRole('img', { name: /Messages in the queue.* Now: waiting 3, dead 1/ })).toBeVisible()
+  await expect(page.getByRole('img', { name: /Queue depth.* Now: waiting 3, dead 1/ })).toBeVisible()
   await expect(page.getByRole('table', { name: 'Consumers' })).toContainText(/shop127\.0\.0\.1:\d+7.*test.*201$/)
-  await expect(page.getByRole('table', { name: 'Keys that fail most' })).toContainText('no such customer')
+  await expect(page.getByRole('table', { name: 'Failing keys' })).toContainText('no such customer')
   await expect(page.getByRole('table', { name: /Circuits/ })).toContainText('rejected')
   await expectAccessible(page)
 
@@ -54,7 +54,7 @@ test('the messages of a queue, in pages, by state and key', async ({ page, broke
   )
   await page.goto('/channels/look.mails')
   await page.getByRole('navigation', { name: 'Views of look.mails' }).getByRole('link', { name: 'Messages' }).click()
-  const rows = page.getByRole('table', { name: 'Messages of look.mails' }).getByRole('row')
+  const rows = page.getByRole('table', { name: 'Source look.mails' }).getByRole('row')
   await expect(rows).toHaveCount(51)
   await expect(rows.nth(1)).toContainText('<script>alert(1)</script>')
   await expect(rows.nth(2)).toContainText('900 kB')
@@ -95,7 +95,7 @@ test('a queue as it was, event by event, at a time, and without commands', async
   await expectAccessible(page)
 
   await page.getByRole('navigation', { name: 'Views of past.jobs' }).getByRole('link', { name: 'Messages' }).click()
-  const rows = page.getByRole('table', { name: 'Messages of past.jobs' }).getByRole('row')
+  const rows = page.getByRole('table', { name: 'Source past.jobs' }).getByRole('row')
   await expect(rows.nth(2)).toContainText(/ready.*purged/)
   await page.reload() // the address has the time
   await expect(rows).toHaveCount(3)

@@ -35,34 +35,44 @@ async function fill(broker: Broker): Promise<void> {
     dedupId: `order-${n}`,
     payload: {
       order: n,
-      customer: { id: n % 40, country: n % 9 ? 'DE' : 'XI' },
+      customer: { id: n % 40, country: n % 29 ? 'DE' : 'XI' },
       lines: [{ sku: `A-${n % 12}`, price: 12.5 }],
       total: 12.5,
     },
   })
-  for (let n = 4300; n < 4720; n += 60) {
-    await broker.api(
-      'POST',
-      '/v1/channels/orders/messages',
-      { messages: Array.from({ length: 60 }, (_, i) => order(n + i)) },
-      'shop@web-2',
-    )
+  await broker.leat('point', 'create', 'orders.history', 'search-index')
+  for (let minute = 0, n = 4300; minute < 58; minute++) {
+    const length = Math.round(42 + 14 * Math.sin(minute / 7) + 6 * Math.sin(minute * 1.7))
+    await broker.api('POST', '/v1/channels/orders/messages', { messages: Array.from({ length }, () => order(n++)) }, 'shop@web-2')
     for (const [queue, client] of [
       ['payments', 'payments@web-1'],
       ['invoices', 'billing@web-1'],
-    ] as const) {
-      const { deliveries } = await broker.api('POST', `/v1/queues/${queue}/poll`, { max: 50 }, client)
+      ...(minute < 54 ? [['emails', 'mailer@web-1']] : []),
+    ]) {
+      const { deliveries } = await broker.api('POST', `/v1/queues/${queue}/poll`, { max: 55 }, client)
       const bad = (d: { payload: { customer: { country: string } } }) =>
         queue === 'invoices' && d.payload.customer.country === 'XI'
       const receipts = (wanted: boolean) =>
         deliveries.filter((d: never) => bad(d) === wanted).map((d: { receipt: string }) => d.receipt)
       await broker.api('POST', `/v1/queues/${queue}/ack`, { receipts: receipts(false) }, client)
       if (receipts(true).length > 0) {
-        const failure = { action: 'deadLetter', reason: 'no VAT rate for the country XI', errorClass: 'UnknownCountry' }
+        const failure =
+          minute % 4
+            ? { action: 'deadLetter', reason: `order ${n - 20} not found`, errorClass: 'OrderNotFound' }
+            : { action: 'deadLetter', reason: 'no VAT rate for the country XI', errorClass: 'UnknownCountry' }
         await broker.api('POST', `/v1/queues/${queue}/nack`, { receipts: receipts(true), ...failure }, client)
       }
     }
+    if (minute === 54) {
+      await broker.leat('point', 'reset', 'orders.history', 'search-index', '--from', 'latest') // then its reader dies
+    }
+    const { lastPosition } = await broker.api('GET', '/v1/status')
+    for (const projection of ['stats', 'consumers']) {
+      await broker.api('GET', `/v1/${projection}?minPosition=${lastPosition}&wait=1m`)
+    }
+    await broker.age('1 min')
   }
+  await broker.publish('payments', order(1))
   await broker.fail('payments', 1, { action: 'deadLetter', reason: 'card declined' })
 }
 
@@ -73,7 +83,11 @@ test('pictures', async ({ browser, broker }) => {
     const address = broker.url + (await find(broker))
     for (const colorScheme of ['light', 'dark'] as const) {
       for (const [size, width] of Object.entries({ wide: 1200, narrow: 360 })) {
-        const page = await browser.newPage({ colorScheme, viewport: { width, height: 760 }, reducedMotion: 'reduce' })
+        const page = await browser.newPage({
+          colorScheme,
+          viewport: { width, height: name === 'overview' && size === 'wide' ? 1100 : 760 },
+          reducedMotion: 'reduce',
+        })
         await page.goto(address)
         await page.waitForLoadState('networkidle')
         await expect(page.locator('.loading')).toHaveCount(0)

@@ -39,7 +39,7 @@ test('the tail of a stream goes on, is filtered, opens messages, and loses nothi
   await publish(broker, 'tail', 4, 8)
   await expect(page.getByText('4 more messages')).toBeVisible()
   expect(await shown(page)).toEqual(numbers(0, 4))
-  await page.getByRole('button', { name: 'Go on' }).click()
+  await page.getByRole('button', { name: 'Resume' }).click()
   await expect.poll(() => shown(page)).toEqual(numbers(0, 8))
 
   // An open message stays where it is, while others come.
@@ -112,7 +112,7 @@ test('a fast stream does not freeze the page, and a hidden page reads nothing', 
   // The buttons work meanwhile.
   for (let times = 0; times < 3; times++) {
     await page.getByRole('button', { name: 'Pause' }).click()
-    await page.getByRole('button', { name: 'Go on' }).click()
+    await page.getByRole('button', { name: 'Resume' }).click()
   }
   await flood
   // A page that has kept up needs no jump to the end.
@@ -201,7 +201,7 @@ test('a replication point is made, paused, moved with a look at the effect, and 
   await command('Resume', 'billing.v2 delivers messages again.')
   expect((await broker.api('GET', path)).paused).toBeUndefined()
 
-  await command('Move', 'The point is at offset 10 now.', async () => {
+  await command('Reset', 'The point is at offset 10 now.', async () => {
     await dialog.getByLabel('To').selectOption('the end')
     // Partitions without messages are ahead of the others.
     await expect(dialog.getByText(/^The readers miss (up to )?60 messages\.$/)).toBeVisible()

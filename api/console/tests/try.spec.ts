@@ -42,7 +42,7 @@ async function openTry(page: Page, channel: string) {
   await page.goto(`/channels/${channel}?tab=try`)
   return {
     publish: page.getByRole('region', { name: 'Publish a message' }),
-    take: page.getByRole('region', { name: 'Take a message' }),
+    take: page.getByRole('region', { name: 'Poll' }),
   }
 }
 
@@ -57,7 +57,7 @@ test('a message is published by hand, and the lines beside it publish the same',
   await publish.getByLabel('Priority').fill('7')
   await publish.getByLabel('Delay').fill('1h30m')
   await publish.getByLabel('Expires after').fill('48h')
-  await publish.getByLabel('Dedup id').fill(nasty)
+  await publish.getByLabel('Dedup ID').fill(nasty)
   await publish.getByRole('button', { name: 'Publish' }).click()
   const id = await publish.getByRole('status').getByRole('link').textContent()
   await expect(publish.getByText('comes in 1h30m')).toBeVisible()
@@ -71,7 +71,7 @@ test('a message is published by hand, and the lines beside it publish the same',
   // The dedup id makes the broker compare: only the same content gets the same message id.
   expect(await run(broker, publish, 'curl')).toContain(`"messageId":${id}`)
   for (const language of languages) {
-    await publish.getByLabel('Dedup id').fill(nasty + language)
+    await publish.getByLabel('Dedup ID').fill(nasty + language)
     await run(broker, publish, language)
   }
   const { messages } = await broker.api('GET', '/v1/queues/try.publish/messages')

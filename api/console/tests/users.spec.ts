@@ -4,6 +4,7 @@ test('an administrator lets people in, and each sees only what he may', async ({
   const broker = await Broker.start() // of its own: other tests need one without users
   try {
     await broker.api('PUT', '/v1/channels/secret', {})
+    await broker.publish('secret', { payload: 1 })
     await broker.api('PUT', '/v1/channels/shop.orders', {})
     await page.goto(`${broker.url}/people`)
     const dialog = page.getByRole('dialog')
@@ -21,7 +22,7 @@ test('an administrator lets people in, and each sees only what he may', async ({
     await expect(page.getByRole('alert')).toBeVisible()
     await page.getByLabel('Password or token').fill('correct horse')
     await page.getByRole('button', { name: 'Log in', exact: true }).click()
-    await expect(page.getByRole('heading', { name: 'People' })).toBeVisible()
+    await expect(page.getByRole('heading', { name: 'Users', exact: true })).toBeVisible()
 
     await page.getByRole('button', { name: 'Create a user' }).click()
     await dialog.getByLabel('Name', { exact: true }).fill('shop')
@@ -37,12 +38,14 @@ test('an administrator lets people in, and each sees only what he may', async ({
     await page.getByRole('button', { name: 'Log out' }).click()
     await page.getByLabel('Password or token').fill(broker.token)
     await page.getByRole('button', { name: 'Log in', exact: true }).click()
-    await page.getByRole('link', { name: 'Channels' }).click()
+    await broker.publish('shop.orders', { payload: 1 })
+    await page.getByRole('link', { name: 'Channels', exact: true }).click()
     await expect(page.getByRole('link', { name: 'shop.orders' })).toBeVisible()
     await expect(page.getByRole('link', { name: 'secret' })).toBeHidden()
     await page.getByRole('link', { name: 'Overview' }).click()
-    await expect(page.getByText('These are the queues on which you have a right.')).toBeVisible()
-    await expect(page.getByRole('link', { name: 'shop.orders' })).toBeVisible()
+    await expect(page.getByText('These are the channels on which you have a permission.')).toBeVisible()
+    await expect(page.getByRole('row', { name: /shop.orders/ })).toBeVisible()
+    await expect(page.getByText('secret')).toBeHidden()
     await expect(page.getByRole('alert')).toBeHidden()
   } finally {
     await broker.remove()

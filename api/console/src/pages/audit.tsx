@@ -25,19 +25,19 @@ const keepers: Record<string, string> = {
 }
 
 /** Proves that nobody has changed the log, and shows what it is made of. */
-export default function Proof() {
+export default function Audit() {
   const log = useGet('/v1/log', {}, { every: 30 })
   return (
-    <Page title="Proof" about="A seal has a digest of all events before it. So a change of the past breaks the chain of seals.">
+    <Page title="Audit" about="A seal has a digest of all events before it. So a change of the past breaks the chain of seals.">
       <Answer of={log}>
         {({ begin, partitions, seal }) => (
           <>
             <LastSeal of={seal} />
             <Verify />
-            <Section title="The log">
+            <Section title="Log partitions">
               <Table
                 label="Partitions of the log"
-                head={['#From', '#To', 'Events since', '#Size', 'Sealed', 'Archived', 'Kept for']}
+                head={['#From', '#To', 'Events since', '#Size', 'Sealed', 'Archived', 'Pinned by']}
                 empty="The log is empty."
               >
                 {partitions.map((p) => (
@@ -76,10 +76,10 @@ function LastSeal({ of: seal }: { of?: Schemas['Seal'] }) {
     </Command>
   )
   return (
-    <Section title="The last seal" actions={command}>
+    <Section title="Latest seal" actions={command}>
       {seal ? (
         <>
-          <Facts of={{ Made: <Ago at={seal.at} />, 'Covers the log up to': count(seal.to) }} />
+          <Facts of={{ Created: <Ago at={seal.at} />, 'Covers the log up to': count(seal.to) }} />
           <p>
             Write this digest down in another system. Later it proves that nobody has rewritten the chain:
             <br />

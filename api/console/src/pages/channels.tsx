@@ -33,7 +33,7 @@ export default function Channels() {
       </Filters>
       {graph ? (
         <Suspense fallback={<p class="loading">Loading…</p>}>
-          <Topology search={query.get('search') ?? ''} />
+          <Topology search={query.get('search') || undefined} around={query.get('around') || undefined} />
         </Suspense>
       ) : (
         <List />

@@ -46,6 +46,7 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
         {({ circuits, nextCursor }) => (
           <>
             <Table
+              stacked
               label="Circuits that are not closed"
               head={[
                 ...(asOf ? [] : [box('Select all circuits', circuits)]),
@@ -53,30 +54,30 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
                 'Queue',
                 'Circuit',
                 'Since',
-                'Why',
+                'Reason',
                 '#Dead letters',
-                'Next try',
+                'Next probe',
               ]}
-              empty="No circuit is open. When a message of a FIFO queue dies, the rest of its routing key waits here until it is safe to go on."
+              empty="No circuit breaker is open. A dead letter in a FIFO queue opens that of its routing key, so that no later message overtakes it."
             >
               {circuits.map((circuit) => {
                 const { channel, routingKey, state, openedAt, reason, messageId, deadLetters, probeAt } = circuit
                 return (
                   <tr key={keyOf(circuit)}>
-                    {!asOf && <td>{box(`Select ${routingKey || 'no key'} of ${channel}`, [circuit])}</td>}
-                    <td>
+                    {!asOf && <td class="pick">{box(`Select ${routingKey || 'no key'} of ${channel}`, [circuit])}</td>}
+                    <td data-label="Routing key">
                       <KeyName of={routingKey} />
                     </td>
-                    <td>
+                    <td data-label="Queue">
                       <ChannelLink name={channel} />
                     </td>
-                    <td>
+                    <td data-label="Circuit">
                       <State of={state} />
                     </td>
-                    <td>
+                    <td data-label="Since">
                       <Ago at={openedAt} />
                     </td>
-                    <td>
+                    <td class="whole">
                       {messageId ? (
                         <>
                           message <MessageLink id={messageId} /> <Why of={{ reason }} />
@@ -85,12 +86,12 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
                         reason
                       )}
                     </td>
-                    <td class="number">
+                    <td data-label="Dead letters" class="number">
                       <Link href={address('/dead-letters', { query: { channel, routingKey, asOf } })}>
                         {deadLetters === undefined ? 'show' : count(deadLetters)}
                       </Link>
                     </td>
-                    <td>{probeAt ? <Ago at={probeAt} /> : state === 'open' ? 'never' : 'now'}</td>
+                    <td data-label="Next probe">{probeAt ? <Ago at={probeAt} /> : state === 'open' ? 'never' : 'now'}</td>
                   </tr>
                 )
               })}

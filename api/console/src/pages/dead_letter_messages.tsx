@@ -44,6 +44,7 @@ export function Messages({ queue, chosen, counted }: Selection) {
     { every: asOf ? 0 : 10 },
   )
   const { selected, box, clear } = useSelection((letter: DeadLetter) => letter.messageId)
+  const why = !chosen.reason || chosen.detail === undefined || chosen.detail.includes('*') // the reasons differ
   const selection = { queue, chosen, counted, picked: selected, done: clear }
   return (
     <Section
@@ -59,10 +60,11 @@ export function Messages({ queue, chosen, counted }: Selection) {
         {({ deadLetters, nextCursor }) => (
           <>
             <Table
+              stacked
               label="Dead letters"
               head={[
                 ...(asOf ? [] : [box('Select all on this page', deadLetters)]),
-                ...['Message', 'Routing key', 'Died', '#Attempts', ...(chosen.reason ? [] : ['Why']), 'Payload'],
+                ...['Message', 'Routing key', 'Failed', '#Attempts', ...(why ? ['Reason'] : []), 'Payload'],
               ]}
               empty="There are none now."
             >
@@ -70,7 +72,7 @@ export function Messages({ queue, chosen, counted }: Selection) {
                 <Row
                   key={letter.messageId}
                   of={letter}
-                  why={!chosen.reason}
+                  why={why}
                   select={asOf ? undefined : box(`Select message ${letter.messageId}`, [letter])}
                 />
               ))}
@@ -89,21 +91,23 @@ function Row({ of, why, select }: { of: DeadLetter; why: boolean; select?: VNode
   return (
     <>
       <tr>
-        {select && <td>{select}</td>}
-        <td>
+        {select && <td class="pick">{select}</td>}
+        <td data-label="Message">
           <MessageLink id={of.messageId} />
         </td>
-        <td>
+        <td data-label="Routing key">
           <KeyName of={of.routingKey} />
         </td>
-        <td>{of.diedAt && <Ago at={of.diedAt} />}</td>
-        <td class="number">{of.attempts}</td>
+        <td data-label="Failed">{of.diedAt && <Ago at={of.diedAt} />}</td>
+        <td data-label="Attempts" class="number">
+          {of.attempts}
+        </td>
         {why && (
-          <td>
+          <td class="whole">
             <Why of={of} />
           </td>
         )}
-        <td class="rest">
+        <td class="rest whole">
           <button type="button" class="fold" aria-expanded={open} onClick={() => setOpen(!open)}>
             <Beginning of={of} />
           </button>
@@ -111,7 +115,7 @@ function Row({ of, why, select }: { of: DeadLetter; why: boolean; select?: VNode
       </tr>
       {open && (
         <tr>
-          <td colSpan={why ? 7 : 6}>
+          <td class="whole" colSpan={why ? 7 : 6}>
             <Answer of={whole}>{(message) => <Content of={message} />}</Answer>
           </td>
         </tr>
@@ -179,7 +183,7 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
         <HowMany picked={picked} counted={counted} />{' '}
         {to ? `will become new messages of ${to}.` : 'will be delivered again, before newer messages of the same routing key.'}
       </p>
-      <Field name="Where to" hint="Leave it empty to send them back to where they came from.">
+      <Field name="Target channel" hint="Leave it empty to send them back to where they came from.">
         <ChannelInput value={to} placeholder={`back to ${queue}`} onInput={setTo} />
       </Field>
       {stopped.length > 0 && !to && (

@@ -19,7 +19,7 @@ export default function DeadLetters() {
   const chosen: Chosen = Object.fromEntries(names.filter((name) => query.has(name)).map((name) => [name, query.get(name)]))
   const { channel, routingKey } = chosen
   const asOf = query.get('asOf') ?? undefined
-  const view = (['routingKey', 'circuits'] as const).find((v) => v === query.get('by'))
+  const view = (['errorClass', 'routingKey', 'circuits'] as const).find((v) => v === query.get('by'))
   const circuits = view === 'circuits'
   const by = circuits ? undefined : view
   const input = { query: { ...chosen, by, limit: most } }
@@ -33,13 +33,16 @@ export default function DeadLetters() {
           label="Groups"
           of={[
             { text: 'By reason', to: pathOf(chosen), here: !view },
+            { text: 'By error class', to: pathOf(chosen, 'errorClass'), here: view === 'errorClass' },
             { text: 'By routing key', to: pathOf(chosen, 'routingKey'), here: view === 'routingKey' },
             { text: 'Circuits', to: pathOf(chosen, 'circuits'), here: circuits },
           ]}
         />
       )}
       <Filters chosen={chosen} by={view} />
-      {!asOf && !circuits && <Answer of={groups}>{(data) => <Groups of={data} chosen={chosen} />}</Answer>}
+      {!asOf && !circuits && (
+        <Answer of={groups}>{(data) => <Groups of={data} chosen={chosen} byClass={by === 'errorClass'} />}</Answer>
+      )}
       {channel && !circuits && <Messages key={query.toString()} queue={channel} chosen={chosen} counted={input} />}
       {(channel || circuits) && <Circuits channel={channel} routingKey={routingKey} />}
     </Page>
@@ -78,7 +81,7 @@ function Filters({ chosen, by }: { chosen: Chosen; by?: string }) {
   )
 }
 
-function Groups({ of, chosen }: { of: Schemas['DeadLetterGroups']; chosen: Chosen }) {
+function Groups({ of, chosen, byClass }: { of: Schemas['DeadLetterGroups']; chosen: Chosen; byClass: boolean }) {
   const [only] = of.groups
   if (only && of.groups.length === 1 && chosen.channel && chosen.reason) {
     return <OneGroup of={only} />
@@ -90,34 +93,33 @@ function Groups({ of, chosen }: { of: Schemas['DeadLetterGroups']; chosen: Chose
   return (
     <>
       <Table
+        stacked
         label="Groups of dead letters"
-        head={[...(keys ? ['Routing key'] : []), 'Why', 'Queue', '#Messages', 'Last']}
-        empty={
-          Object.keys(chosen).length > 0
-            ? 'There are no such dead letters now.'
-            : 'No message has died. Messages come here when a queue gives them up.'
-        }
+        head={[...(keys ? ['Routing key'] : []), 'Reason', 'Queue', '#Messages', 'Latest']}
+        empty={Object.keys(chosen).length > 0 ? 'There are no such dead letters now.' : 'There are no dead letters.'}
       >
         {of.groups.map((group) => {
           const { channel, reason, detail = '', errorClass = '', routingKey } = group
-          const to = pathOf({ channel, reason, detail, errorClass, routingKey })
+          const to = pathOf({ channel, reason, detail: byClass ? chosen.detail : detail, errorClass, routingKey })
           return (
             <tr key={to}>
               {keys && (
-                <td>
+                <td data-label="Routing key">
                   <KeyName of={routingKey} />
                 </td>
               )}
-              <td>
+              <td class="lead">
                 <Link href={to}>
                   <Why of={group} />
                 </Link>
               </td>
-              <td>
+              <td data-label="Queue">
                 <ChannelLink name={channel} />
               </td>
-              <td class="number">{count(group.messages)}</td>
-              <td>
+              <td data-label="Messages" class="number">
+                {count(group.messages)}
+              </td>
+              <td data-label="Latest">
                 <Ago at={group.lastAt} />
               </td>
             </tr>

@@ -43,7 +43,7 @@ function Exact({ open }: { open: boolean }) {
       <div class="cards">
         <Filter name="channels" label="Channels" placeholder="orders.#" />
         <Filter name="routingKey" label="Routing key" />
-        <Filter name="dedupId" label="Dedup id" />
+        <Filter name="dedupId" label="Dedup ID" />
         <Filter name="header" label="Header" placeholder="customer=42" pattern="[^=]+=.*" />
         <Filter name="payload" label="Field of the payload" placeholder="order.id=4711" pattern="[^=]+=.*" />
         <Filter name="since" label="From" type="datetime-local" />

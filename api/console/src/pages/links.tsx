@@ -1,5 +1,6 @@
 import { useState } from 'preact/hooks'
-import { call, type Schemas } from '../api'
+import { Link } from 'wouter-preact'
+import { address, call, type Schemas } from '../api'
 import { useGet } from '../live'
 import { Command, Field } from '../ui/command'
 import { Answer, Section } from '../ui/page'
@@ -12,7 +13,15 @@ export function Links({ of: name }: { of: string }) {
   const from = useGet('/v1/links', { query: { source: name, limit: 1000 } }, { every: 30 })
   const to = useGet('/v1/links', { query: { target: name, limit: 1000 } }, { every: 30 })
   return (
-    <Section title="Links" actions={<Declare of={name} />}>
+    <Section
+      title="Links"
+      actions={
+        <>
+          <Link href={address('/channels', { query: { view: 'graph', around: name } })}>Show in the graph</Link>
+          <Declare of={name} />
+        </>
+      }
+    >
       <Answer of={from}>
         {(from) => (
           <Answer of={to}>

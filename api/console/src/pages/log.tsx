@@ -68,7 +68,7 @@ export default function Log() {
   const today = `${moment(new Date()).slice(0, 10)} `
   return (
     <Page
-      title="Log"
+      title="Event log"
       about={live ? 'New events appear by themselves.' : 'Newer events are left out.'}
       actions={
         live ? (
@@ -99,7 +99,7 @@ export default function Log() {
           })}
         </Filter>
         <Filter name="channel" label="Channel" />
-        <Filter name="actor" label="Who" placeholder="ann" />
+        <Filter name="actor" label="Actor" placeholder="ann" />
         <Filter name="routingKey" label="Routing key" />
         <Filter name="messageId" label="Message" type="number" />
         <Filter name="until" label="Before" type="datetime-local" />

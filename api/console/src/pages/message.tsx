@@ -55,10 +55,10 @@ export default function MessagePage() {
             )}
             {message.state === 'dead' && <Trace of={message.detail} />}
             <div class="beside">
-              <Section title="Life">
+              <Section title="History">
                 <Life of={events} parent={own?.parentMessageId} />
                 {own?.nextEvents && <Link href={`/log?messageId=${own.messageId}`}>The log has more events of it</Link>}
-                {members.length > 1 && <h3>Family</h3>}
+                {members.length > 1 && <h3>Lineage</h3>}
                 {members.length > 1 && <Family of={members} here={message.messageId} />}
                 {alone && (
                   <p class="quiet">Its origin and copies are not here, because you may not read all of their channels.</p>
@@ -114,7 +114,7 @@ function Now({ of, events, copies }: { of: Message; events: Event[]; copies: Mem
     case 'routed':
       return (
         <>
-          The exchange <ChannelLink name={of.channel} /> has sent copies of it along its links. Its family shows what became of
+          The exchange <ChannelLink name={of.channel} /> has sent copies of it along its links. Its lineage shows what became of
           them.
         </>
       )
@@ -264,14 +264,14 @@ function Life({ of, parent }: { of: Event[]; parent?: number }) {
 const causes: Record<string, string> = {
   link: 'copy along a link',
   deadLetter: 'copy of the dead letter',
-  redrive: 'recovered to here',
-  republish: 'published again',
+  redrive: 'redriven here',
+  republish: 'republished',
 }
 
 /** The origin of a message and all copies, as a tree. */
 function Family({ of: members, here }: { of: Member[]; here: number }) {
   return (
-    <ul class="plain" aria-label="Family">
+    <ul class="plain" aria-label="Lineage">
       {members.map((m) => (
         <li key={m.messageId} style={{ paddingInlineStart: `${Math.min(m.depth, 8) * 1.5}rem` }}>
           <Link href={`/messages/${m.messageId}`} aria-current={m.messageId === here ? 'page' : undefined}>
@@ -303,7 +303,7 @@ function Stored({ of, published }: { of: Message; published?: Event }) {
               {of.routingKey}
             </Link>
           ),
-          'Dedup id': dataOf(published).dedupId,
+          'Dedup ID': dataOf(published).dedupId,
           Published: moment(of.publishedAt),
           Expires: of.expiresAt && moment(of.expiresAt),
           Attempts: of.attempts || undefined,

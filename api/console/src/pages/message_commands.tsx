@@ -116,7 +116,7 @@ function TakeAway({ of, over }: Props) {
   return (
     <Command
       over={over}
-      label="Take away"
+      label="Revoke lease"
       title={`Take message ${of.messageId} away from ${of.owner || 'its consumer'}`}
       run={async () => {
         const path = { name: of.channel }

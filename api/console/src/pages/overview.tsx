@@ -2,137 +2,88 @@ import { Link } from 'wouter-preact'
 import type { Schemas } from '../api'
 import { brief, bytes, many, moment, span } from '../format'
 import { useGet } from '../live'
-import { ChannelTable } from '../ui/channels'
 import { Chart, overTime } from '../ui/chart'
-import { Answer, Note, Page, Section } from '../ui/page'
+import { Answer, Page, Section } from '../ui/page'
+import { SpanChoice, useTime } from '../ui/past'
 import { Facts } from '../ui/table'
-import { Ago, Card, ChannelLinks } from '../ui/value'
+import { Ago, Card, ChannelLink } from '../ui/value'
+import { Verdict } from './overview_alerts'
+import { Backlogs, Lags } from './overview_tables'
 
-/** One look says whether all is well, and if not, what to do. */
+/** One look says whether anything is stuck, and if so, what to do. */
 export default function Overview() {
-  const status = useGet('/v1/status', {}, { every: 5 })
+  const overview = useGet('/v1/overview', {}, { every: 5 })
+  const status = useGet('/v1/status', {}, { every: 15 })
+  const limited = status.error?.status === 403
   const enabled = status.data !== undefined // otherwise the user may not read these either
   const examination = useGet('/v1/doctor', {}, { every: 60, enabled })
-  const queues = useGet('/v1/channels', { query: { kind: 'queue', sort: 'dead', limit: 10 } }, { every: 5 })
-  const stats = useGet('/v1/stats', { query: { total: true, step: '1m' } }, { every: 15, enabled })
-  const list = (
-    <Section title="Queues" actions={<Link href="/channels">All channels</Link>}>
-      <Answer of={queues}>
-        {({ channels }) => (
-          <ChannelTable
-            label="Queues, those with the most dead letters first"
-            of={channels}
-            empty="There is no queue yet. Declare one under Channels."
-          />
+  return (
+    <Page title="Overview" about={limited && 'These are the channels on which you have a permission.'}>
+      <Answer of={overview}>
+        {(overview) => (
+          <>
+            <Verdict of={overview} examination={limited ? undefined : examination} paused={status.data?.paused ?? []} />
+            <Numbers of={overview} />
+          </>
         )}
       </Answer>
-    </Section>
-  )
-  if (status.error?.status === 403) {
-    return (
-      <Page title="Overview" about="These are the queues on which you have a right.">
-        <Answer of={queues}>{(queues) => <Numbers queues={queues} />}</Answer>
-        {list}
-      </Page>
-    )
-  }
-  return (
-    <Page title="Overview">
-      <Answer of={status}>{(status) => <Verdict status={status} examination={examination.data} queues={queues.data} />}</Answer>
-      <Answer of={queues}>{(queues) => <Numbers queues={queues} />}</Answer>
-      <Section title="Messages per minute">
-        <Answer of={stats}>
-          {(stats) => {
-            const { times, values } = overTime(stats, 60)
-            return (
-              <Chart
-                label="Messages per minute in the last hour"
-                times={times}
-                series={[
-                  { name: 'published', colour: 'ready', values: values((s) => s.published) },
-                  { name: 'acked', colour: 'done', values: values((s) => s.acked) },
-                  { name: 'dead letters', colour: 'dead', values: values((s) => s.deadLettered) },
-                ]}
-              />
-            )
-          }}
-        </Answer>
-      </Section>
-      {list}
-      <Answer of={status}>{(status) => <System of={status} />}</Answer>
+      {enabled && <Throughput />}
+      {overview.data && <Backlogs of={overview.data} />}
+      {overview.data && <Lags of={overview.data} />}
+      {!limited && <Answer of={status}>{(status) => <System of={status} />}</Answer>}
     </Page>
   )
 }
 
-function Numbers({ queues }: { queues: Schemas['ChannelList'] }) {
-  const counts = queues.counts
-  if (!counts) {
-    return null
-  }
+function Numbers({ of: { ready, delayed, inFlight, dead, backlogs } }: { of: Schemas['Overview'] }) {
+  const oldest = backlogs.find((backlog) => backlog.oldestMessageId)
   return (
     <div class="cards">
+      <Card name="Ready" value={brief(ready)} about={delayed > 0 && `and ${brief(delayed)} delayed`} />
+      <Card name="In flight" value={brief(inFlight)} about="not acked yet" />
       <Card
-        name="Waiting"
-        value={brief(counts.ready + counts.delayed)}
-        about={counts.delayed > 0 && `${brief(counts.delayed)} delayed`}
-      />
-      <Card name="In flight" value={brief(counts.inFlight)} about="with consumers now" />
-      <Card
-        name="Oldest message"
-        value={counts.oldestReadySeconds > 0 ? span(counts.oldestReadySeconds) : '–'}
-        about="that waits"
+        name="Oldest waiting message"
+        value={oldest ? <Link href={`/messages/${oldest.oldestMessageId}`}>{span(oldest.waitSeconds)}</Link> : '–'}
+        about={oldest && <ChannelLink name={oldest.queue} />}
       />
       <Card
         name="Dead letters"
-        value={brief(counts.dead)}
-        about={counts.dead > 0 && <Link href="/dead-letters">Look at them</Link>}
+        value={brief(dead)}
+        about={dead > 0 && <Link href="/dead-letters">See why {many(dead, 'message')} failed</Link>}
       />
     </div>
   )
 }
 
-/** Says that all is well, or what is not, and what to do about it. */
-function Verdict({
-  status: { openCircuits, fullQueues, paused },
-  examination,
-  queues,
-}: {
-  status: Schemas['Status']
-  examination?: Schemas['Examination']
-  queues?: Schemas['ChannelList']
-}) {
-  const faults = examination?.checks.filter((c) => !c.ok) ?? []
-  const { dead = 0, oldestReadySeconds: wait = 0 } = queues?.counts ?? {}
-  const links = Object.entries({
-    '/dead-letters': dead > 0 && `See why ${many(dead, 'message')} failed, and send them back`,
-    '/dead-letters?by=circuits':
-      openCircuits > 0 && `${many(openCircuits, 'routing key')} of FIFO queues stopped after a failure`,
-    '/channels?sort=oldest': wait > 300 && `A message has waited for ${span(wait)}: look whether its consumers run`,
-    '/channels?sort=ready': fullQueues > 0 && `${many(fullQueues, 'queue')} almost full`,
-  }).filter(([, text]) => text)
-  if (faults.length + links.length + paused.length === 0) {
-    return <Note kind="good">{examination ? 'All is well.' : 'Looking at the database…'}</Note>
-  }
+function Throughput() {
+  const { text, seconds, step } = useTime()
+  // The hour is the default of the broker. A longer time begins at a whole step, so that consoles can share the response.
+  const from = seconds > 3600 ? new Date((Math.ceil(Date.now() / 1000 / step) * step - seconds) * 1000).toISOString() : undefined
+  const stats = useGet('/v1/stats', { query: { total: true, from, step: `${step / 60}m` } }, { every: 15 })
   return (
-    <Note kind={faults.length > 0 ? 'bad' : 'warn'}>
-      <ul class="plain">
-        {faults.map(({ name, detail, mend }) => (
-          <li key={name}>
-            {detail} {mend && <code>{mend}</code>}
-          </li>
-        ))}
-        {links.map(([to, text]) => (
-          <li key={to}>
-            <Link href={to}>{text}</Link>
-          </li>
-        ))}
-        {paused.length > 0 && (
-          <li>
-            Somebody has paused <ChannelLinks names={paused} />
-          </li>
-        )}
-      </ul>
-    </Note>
+    <Section title="Messages per minute" actions={<SpanChoice />}>
+      <Answer of={stats}>
+        {(stats) => {
+          const [first] = stats.statistics
+          const size = first ? (Date.parse(first.to) - Date.parse(first.from)) / 1000 : step // the response may be of another span
+          const { times, values } = overTime(stats, size)
+          const rate = (pick: (s: Schemas['Statistics']) => number) =>
+            values((s) => (pick(s) * 60_000) / (Date.parse(s.to) - Date.parse(s.from)))
+          return (
+            <Chart
+              label={`Messages per minute, ${text}`}
+              times={times}
+              series={[
+                { name: 'published', colour: 'flight', values: rate((s) => s.published) },
+                { name: 'copied', colour: 'delayed', values: rate((s) => s.copied) },
+                { name: 'acked', colour: 'done', values: rate((s) => s.acked) },
+                { name: 'dead-lettered', colour: 'dead', values: rate((s) => s.deadLettered) },
+              ]}
+            />
+          )
+        }}
+      </Answer>
+    </Section>
   )
 }
 
@@ -142,11 +93,11 @@ function System({ of: { disk, brokers, database, projections, tail, version } }:
     <Section title="System">
       <Facts
         of={{
-          'The log': `${bytes(disk.logBytes)}, grows by ${bytes(disk.logBytesPerDay)} a day`,
+          'Event log': `${bytes(disk.logBytes)}, grows by ${bytes(disk.logBytesPerDay)} a day`,
           'Free space': disk.totalBytes > 0 ? `${bytes(disk.freeBytes)} of ${bytes(disk.totalBytes)}` : 'not known',
           'Disk full': disk.fullAt && moment(disk.fullAt),
-          'Statistics behind by': span(slowest),
-          'Streams behind by': tail.mode === 'wal' ? bytes(tail.lagBytes) : 'up to a second',
+          'Projection lag': span(slowest),
+          'WAL tail lag': tail.mode === 'wal' ? bytes(tail.lagBytes) : 'up to a second',
           Brokers: brokers.map((b) => (
             <div key={b.id}>
               <code>{b.id}</code>, started <Ago at={b.since} />

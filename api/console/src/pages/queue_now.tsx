@@ -152,9 +152,9 @@ function History({ of: channel }: { of: string }) {
           const rate = (pick: (s: Schemas['Statistics']) => number) => values(pick).map((n) => (n * 60) / step)
           return (
             <>
-              <Section title="Messages in the queue">
+              <Section title="Queue depth">
                 <Chart
-                  label={`Messages in the queue, ${text}`}
+                  label={`Queue depth, ${text}`}
                   times={times}
                   series={[
                     { name: 'waiting', colour: 'ready', values: values((s) => s.waiting) },
@@ -184,7 +184,7 @@ function History({ of: channel }: { of: string }) {
           const latency = (part: 'p50Seconds' | 'p99Seconds') =>
             values((s) => s.ack[part]).map((seconds, i) => (acked[i] ? seconds : null))
           return (
-            <Section title="From the publish to the ack">
+            <Section title="Latency from publish to ack">
               {acked.some((n) => n > 0) ? (
                 <Chart
                   label={`Time from the publish to the ack, ${text}`}
@@ -272,11 +272,11 @@ function Consumers({ of: channel }: { of: string }) {
 function Failures({ of: channel }: { of: string }) {
   const failures = useGet('/v1/failures', { query: { channel, limit: 10 } }, { every: 15 })
   return (
-    <Section title="Keys that fail most">
+    <Section title="Failing keys">
       <Answer of={failures}>
         {({ failures }) => (
           <Table
-            label="Keys that fail most"
+            label="Failing keys"
             head={['Routing key', 'Reason', '#Failed attempts', '#Dead letters', 'Last message', 'Last failure']}
             empty="No message has failed."
           >

@@ -15,17 +15,17 @@ export default function Republish() {
   const { source, target, since, until, key, rate } = Object.fromEntries(query)
   return (
     <Page
-      title="Replays"
-      about="Publish again what a channel held, settled or not: to test a consumer, or to repeat what a broken one lost."
+      title="Republish"
+      about="Replay the past messages of a channel, acked or not: to test a consumer, or to repeat what a broken one lost."
     >
-      <Section title="New replay">
-        <Filters label="Count first">
-          <Filter name="source" label="Messages of" placeholder="orders" required />
-          <Filter name="target" label="Into" placeholder="orders-check" required />
+      <Section title="New republish">
+        <Filters label="Preview">
+          <Filter name="source" label="Source" placeholder="orders" required />
+          <Filter name="target" label="Target" placeholder="orders-check" required />
           <Filter name="since" label="Published since" type="datetime-local" />
           <Filter name="until" label="Until" type="datetime-local" />
           <Filter name="key" label="Routing keys" placeholder="all, or orders.#" />
-          <Filter name="rate" label="Per second" type="number" placeholder="no limit" />
+          <Filter name="rate" label="Rate per second" type="number" placeholder="no limit" />
         </Filters>
         {source && target && <Plan of={{ source, target, since, until, key, rate: Number(rate) || undefined }} />}
       </Section>
@@ -53,15 +53,15 @@ function Plan({ of: body }: { of: Schemas['RepublishRequest'] }) {
           </p>
           {messages > 0 && (
             <Command
-              label="Publish them again"
+              label="Start the republish"
               run={async () => {
                 const done = await call('post', '/v1/republishes', { body })
-                return `${many(done.messages, 'message')} published again.`
+                return `${many(done.messages, 'message')} republished.`
               }}
             >
               <p>
                 {target} gets {many(messages, 'new message')}. Its consumers will process them like any other. Keep this page
-                open: if you close it, the replay stops, and you can resume it below.
+                open: if you close it, the republish stops, and you can resume it below.
               </p>
             </Command>
           )}
@@ -74,10 +74,14 @@ function Plan({ of: body }: { of: Schemas['RepublishRequest'] }) {
 function List() {
   const replays = useGet('/v1/republishes', {}, { every: 2 })
   return (
-    <Section title="Earlier replays">
+    <Section title="Earlier republishes">
       <Answer of={replays}>
         {({ republishes }) => (
-          <Table label="Replays" head={['From', 'Into', '#Messages', 'Progress', 'Started', '']} empty="There was none yet.">
+          <Table
+            label="Republishes"
+            head={['Source', 'Target', '#Messages', 'Progress', 'Started', '']}
+            empty="There was none yet."
+          >
             {republishes.map((r) => (
               <tr key={r.id}>
                 <td>
@@ -95,10 +99,10 @@ function List() {
                   {!r.finished && (
                     <Command
                       label="Resume"
-                      title={`Resume the replay of ${r.source}`}
+                      title={`Resume the republish of ${r.source}`}
                       run={async () => {
                         const done = await call('post', '/v1/republishes/{id}/resume', { path: { id: r.id as number } })
-                        return `${many(done.messages, 'message')} published again.`
+                        return `${many(done.messages, 'message')} republished.`
                       }}
                     >
                       <p>

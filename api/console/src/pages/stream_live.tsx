@@ -331,7 +331,7 @@ function Lines({ channel, filter }: { channel: Channel; filter: { from: string; 
               }
             }}
           >
-            {paused ? 'Go on' : 'Pause'}
+            {paused ? 'Resume' : 'Pause'}
           </button>
         </>
       }

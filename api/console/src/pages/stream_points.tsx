@@ -26,7 +26,7 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
             <Section title="Replication points" actions={<Create stream={channel.name} points={points} />}>
               <Table
                 label={`Replication points of ${channel.name}`}
-                head={['Name', '#Next offset', '#Messages behind', '#Oldest of them', '#Readers', 'Paused']}
+                head={['Name', '#Next offset', '#Lag', '#Oldest unread', '#Readers', 'Paused']}
                 empty="A replication point keeps the place of a consumer in this stream. Create one here, or let a consumer subscribe with a point."
               >
                 {points.map((p) => (
@@ -126,7 +126,7 @@ function Move({ point }: { point: Point }) {
   const [from, setFrom] = useState('earliest')
   return (
     <Command
-      label="Move"
+      label="Reset"
       title={`Move ${point.point}`}
       run={async () => {
         const path = { name: point.stream, point: point.point }

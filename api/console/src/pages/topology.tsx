@@ -1,13 +1,13 @@
 import { Graph, layout } from '@dagrejs/dagre'
-import { useMemo, useState } from 'preact/hooks'
+import { useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
-import type { Schemas } from '../api'
+import { address, type Schemas } from '../api'
 import { brief, count, many } from '../format'
 import { useGet } from '../live'
 import { Answer, Note } from '../ui/page'
-import { channelPath } from '../ui/value'
+import { ChannelLink, channelPath } from '../ui/value'
 
-const most = 1000
+const most = 300 // channels in a picture
 const width = 190
 const height = 46
 
@@ -20,73 +20,50 @@ interface Edge {
 }
 
 /**
- * Draws where messages go: along links, and as dead letters. Channels without either are left out. With a part of a
- * name, only the channels that it names are there, with all before and behind them.
+ * Draws where messages go: along links, and as dead letters. The broker chooses the part of the graph: the channels with
+ * search in their name, or else the one called around, and what is upstream and downstream of them.
  */
-export default function Topology({ search }: { search: string }) {
-  const channels = useGet('/v1/channels', { query: { limit: most } }, { every: 10 })
-  const links = useGet('/v1/links', { query: { limit: most } }, { every: 10 })
+export default function Topology({ search, around }: { search?: string; around?: string }) {
+  const query = search ? { search } : { around }
+  const graph = useGet('/v1/topology', { query: { ...query, limit: most } }, { every: 10 })
   return (
-    <Answer of={channels}>
-      {({ channels, total = 0 }) => (
-        <Answer of={links}>
-          {({ links, nextCursor }) => (
-            <>
-              {(total > most || nextCursor) && (
-                <Note kind="warn">
-                  The graph has the first {count(most)} of {many(total, 'channel')} only.
-                </Note>
-              )}
-              <Picture channels={channels} links={links} search={search} />
-            </>
-          )}
-        </Answer>
+    <>
+      {query.around && (
+        <p>
+          Upstream and downstream of <ChannelLink name={query.around} />. <Link href="/channels?view=graph">Show all</Link>
+        </p>
       )}
-    </Answer>
+      <Answer of={graph}>
+        {(graph) =>
+          graph.channels.length > 0 ? (
+            <Picture of={graph} search={search} around={query.around} />
+          ) : (
+            <p class="empty">
+              {graph.total > 0
+                ? 'No link leads to or from such a channel.'
+                : 'No channel has a link yet. leat link declare makes one.'}
+            </p>
+          )
+        }
+      </Answer>
+    </>
   )
 }
 
-function edgesOf(channels: Schemas['Channel'][], links: Schemas['Link'][]): Edge[] {
-  return [
-    ...links.map((l) => ({
-      from: l.source,
-      to: l.target,
-      text:
-        l.match.pattern ??
-        (l.match.type === 'headers' ? 'by headers' : l.match.type === 'unmatched' ? 'the rest' : 'all messages'),
-      off: !l.enabled,
-    })),
-    ...channels.flatMap((c) =>
-      c.policy?.deadLetterTo ? [{ from: c.name, to: c.policy.deadLetterTo, text: 'dead letters', dead: true }] : [],
-    ),
-  ]
-}
+const matches: Record<string, string> = { headers: 'by headers', unmatched: 'unmatched messages', all: 'all messages' }
 
-/** Returns all names before and behind some others. */
-function around(names: string[], edges: Edge[]): Set<string> {
-  const follow = (from: 'from' | 'to', to: 'from' | 'to') => {
-    const seen = new Set(names)
-    // A set can grow while a loop goes through it.
-    for (const name of seen) {
-      for (const edge of edges) {
-        if (edge[from] === name) {
-          seen.add(edge[to])
-        }
-      }
-    }
-    return seen
-  }
-  return new Set([...follow('from', 'to'), ...follow('to', 'from')])
+function edgeOf({ source, target, links, match = 'all', pattern, enabled }: Schemas['Edge']): Edge {
+  const text = links === 0 ? 'dead letters' : links > 1 ? many(links, 'link') : (pattern ?? matches[match] ?? match)
+  return { from: source, to: target, text, dead: links === 0, off: !enabled }
 }
 
 /** In a large graph, puts channels with the same links into one node, until somebody opens it. The first name stands for all. */
-function fold(edges: Edge[], opened: string[]) {
-  const links = new Map<string, string[]>()
+function fold(names: string[], edges: Edge[], opened: string[], wanted: (name: string) => boolean) {
+  const links = new Map(names.map((name) => [name, [`wanted ${wanted(name)}`]]))
   for (const { from, to, text } of edges) {
-    links.set(from, [...(links.get(from) ?? []), `to ${to} ${text}`])
-    links.set(to, [...(links.get(to) ?? []), `from ${from} ${text}`])
+    links.get(from)?.push(`to ${to} ${text}`)
+    links.get(to)?.push(`from ${from} ${text}`)
   }
-  const names = [...links.keys()].sort()
   const alike = Map.groupBy(names, (name) => (names.length > 40 ? links.get(name)?.sort().join('\n') : name))
   const nodes = new Map<string, string[]>()
   for (const group of alike.values()) {
@@ -100,36 +77,42 @@ function fold(edges: Edge[], opened: string[]) {
   return { nodes, edges: edges.filter((e) => nodes.has(e.from) && nodes.has(e.to)) }
 }
 
-function Picture({ channels, links, search }: { channels: Schemas['Channel'][]; links: Schemas['Link'][]; search: string }) {
+function Picture({ of: graph, search, around }: { of: Schemas['Topology']; search?: string; around?: string }) {
+  const { channels, total, complete } = graph
   const [zoom, setZoom] = useState(1)
   const [opened, setOpened] = useState<string[]>([])
-  const [deaths, setDeaths] = useState<boolean>()
-  const all = edgesOf(channels, links)
-  const linked = new Set(all.flatMap((e) => [e.from, e.to]))
-  const matches = (name: string) => name.toLowerCase().includes(search.toLowerCase())
-  const found = search ? around([...linked].filter(matches), all) : linked
-  const showDeaths = deaths ?? found.size <= 60
+  const [deaths, setDeaths] = useState(true)
+  const wanted = (name: string) => name === around || (!!search && name.toLowerCase().includes(search.toLowerCase()))
   const { nodes, edges } = fold(
-    all.filter((e) => found.has(e.from) && found.has(e.to) && (showDeaths || !e.dead)),
+    channels.map((c) => c.name),
+    graph.edges.map(edgeOf).filter((e) => deaths || !e.dead),
     opened,
+    wanted,
   )
   // The places change only with the shape of the graph, not with the numbers of messages.
   const shape = JSON.stringify([[...nodes.keys()], edges.map((e) => [e.from, e.to])])
   const places = useMemo(() => arrange(JSON.parse(shape)), [shape])
-  if (found.size === 0) {
-    return (
-      <p class="empty">
-        {search ? 'No link leads to or from such a channel.' : 'No channel has a link yet. leat link declare makes one.'}
-      </p>
-    )
-  }
+  const hidden = new Map(Object.entries(graph.hidden))
+  const box = useRef<HTMLElement>(null)
+  useEffect(() => {
+    // What somebody looks for may be anywhere in a large picture.
+    const [name] = [...nodes.keys()].filter(wanted)
+    const { x, y } = name ? places.at(name) : { x: 0, y: 0 }
+    box.current?.scrollTo(x * zoom - box.current.clientWidth / 2, y * zoom - box.current.clientHeight / 2)
+  }, [places])
   const byName = new Map(channels.map((c) => [c.name, c]))
   return (
     <>
+      {!complete && (
+        <Note>This is a part of the graph. Search for a channel, or follow the + beside one, to see its neighbourhood.</Note>
+      )}
       <div class="row quiet">
-        <span>{many(found.size, 'channel')} with links</span>
+        <span>
+          {channels.length < total && `${count(channels.length)} of `}
+          {many(total, 'channel')} with links
+        </span>
         <label>
-          <input type="checkbox" checked={showDeaths} onChange={(e) => setDeaths(e.currentTarget.checked)} /> Dead letters
+          <input type="checkbox" checked={deaths} onChange={(e) => setDeaths(e.currentTarget.checked)} /> Dead letters
         </label>
         <label>
           Size{' '}
@@ -144,7 +127,7 @@ function Picture({ channels, links, search }: { channels: Schemas['Channel'][]; 
         </label>
       </div>
       {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard can scroll only what has the focus */}
-      <section class="graph" aria-label="Channels and their links" tabIndex={0}>
+      <section ref={box} class="graph" aria-label="Channels and their links" tabIndex={0}>
         <svg width={places.width * zoom} height={places.height * zoom} viewBox={`0 0 ${places.width} ${places.height}`}>
           <title>Channels and their links</title>
           <defs>
@@ -163,7 +146,12 @@ function Picture({ channels, links, search }: { channels: Schemas['Channel'][]; 
             return (
               <foreignObject key={name} x={x - width / 2} y={y - height / 2} width={width} height={height}>
                 {group.length === 1 ? (
-                  <Node name={name} channel={byName.get(name)} />
+                  <Node
+                    name={name}
+                    channel={byName.get(name)}
+                    wanted={wanted(name)}
+                    hidden={name === around ? undefined : hidden.get(name)}
+                  />
                 ) : (
                   <button type="button" class="node" title={group.join('\n')} onClick={() => setOpened([...opened, name])}>
                     <span class="name">{name}</span>
@@ -179,16 +167,35 @@ function Picture({ channels, links, search }: { channels: Schemas['Channel'][]; 
   )
 }
 
-function Node({ name, channel }: { name: string; channel?: Schemas['Channel'] }) {
+interface NodeProps {
+  name: string
+  channel?: Schemas['Channel']
+  wanted: boolean
+  /** How many of its edges are not in the picture. */
+  hidden?: number
+}
+
+function Node({ name, channel, wanted, hidden }: NodeProps) {
   const { counts, kind = 'channel', type } = channel ?? {}
   return (
-    <Link href={channelPath(name)} class={`node ${kind}`} title={name}>
-      <span class="name">{name}</span>
-      <small>
-        {counts ? many(counts.ready + counts.delayed + counts.inFlight, 'message') : `${type ?? ''} ${kind}`}{' '}
-        {counts && counts.dead > 0 && <span class="state dead">{brief(counts.dead)} dead</span>}
-      </small>
-    </Link>
+    <div class={wanted ? 'place wanted' : 'place'}>
+      <Link href={channelPath(name)} class={`node ${kind}`} title={name}>
+        <span class="name">{name}</span>
+        <small>
+          {counts ? many(counts.ready + counts.delayed + counts.inFlight, 'message') : `${type ?? ''} ${kind}`}{' '}
+          {counts && counts.dead > 0 && <span class="state dead">{brief(counts.dead)} dead</span>}
+        </small>
+      </Link>
+      {hidden && (
+        <Link
+          href={address('/channels', { query: { view: 'graph', around: name } })}
+          class="more"
+          aria-label={`+${brief(hidden)} neighbours of ${name}`}
+        >
+          +{brief(hidden)}
+        </Link>
+      )}
+    </div>
   )
 }
 

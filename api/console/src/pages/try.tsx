@@ -121,7 +121,7 @@ function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
           <Field name="Routing key">
             <input {...field('routingKey')} maxLength={255} />
           </Field>
-          <Field name="Dedup id">
+          <Field name="Dedup ID">
             <input {...field('dedupId')} maxLength={255} />
           </Field>
           {channel.kind !== 'stream' && (
@@ -129,7 +129,7 @@ function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
               <Field name="Delay">
                 <input {...field('delay')} pattern={duration} placeholder="10s or 1h30m" />
               </Field>
-              <Field name="Expires after">
+              <Field name="TTL">
                 <input {...field('ttl')} pattern={duration} placeholder="never" />
               </Field>
             </>
@@ -210,7 +210,7 @@ function Take({ queue, secured }: { queue: Channel; secured: boolean }) {
   }
 
   return (
-    <Section title="Take a message">
+    <Section title="Poll">
       <div role="status">{settled}</div>
       {delivery ? (
         <Taken
@@ -224,7 +224,7 @@ function Take({ queue, secured }: { queue: Channel; secured: boolean }) {
           }}
         />
       ) : (
-        <Action label="Take the next message" lines={pollLines(queue.name, lease, routingKey, secured)} run={take}>
+        <Action label="Poll one message" lines={pollLines(queue.name, lease, routingKey, secured)} run={take}>
           <div class="fields">
             <Field name="Lease" hint="After this time another consumer gets the message.">
               <input value={lease} onInput={(e) => setLease(e.currentTarget.value)} required pattern={duration} />
@@ -241,13 +241,13 @@ function Take({ queue, secured }: { queue: Channel; secured: boolean }) {
 
 const settlements: Record<Settlement, [string, string]> = {
   ack: ['Ack: it is processed', 'is acked, and has left the queue.'],
-  release: ['Give it back: the attempt does not count', 'is in the queue again.'],
+  release: ['Release: the attempt does not count', 'is in the queue again.'],
   retry: [
     'Retry: it has failed, and comes again later',
     'comes again after a delay, or is a dead letter if this was its last attempt.',
   ],
   deadLetter: ['Dead-letter it', 'is a dead letter.'],
-  extend: ['Keep it longer: begin a new lease', ''],
+  extend: ['Extend the lease', ''],
 }
 
 /** A message that the reader has taken, until he settles it. */
@@ -298,7 +298,7 @@ function Taken({
           'Routing key': delivery.routingKey || undefined,
           Attempt: delivery.attempt,
           Published: moment(delivery.publishedAt),
-          'Yours for': <Left until={until} />,
+          'Lease ends in': <Left until={until} />,
         }}
       />
       <Content of={delivery} />

@@ -17,11 +17,11 @@ const roles = {
 type Role = keyof typeof roles
 
 /** The users of the broker, what they may do, and their tokens. */
-export default function People() {
+export default function UsersPage() {
   const session = useGet('/v1/session', {})
   if (session.data && session.data.role !== 'admin') {
     return (
-      <Page title="People">
+      <Page title="Users">
         <p>
           You are {session.data.user}, and may {roles[session.data.role as Role] ?? session.data.role}
           {session.data.permissions.map((p) => `; ${p.rights.join(', ')} on ${p.channels}`)}. Administrators see the other users
@@ -37,7 +37,7 @@ function Users() {
   const users = useGet('/v1/users', {}, { every: 30 })
   const tokens = useGet('/v1/tokens', {}, { every: 30 })
   return (
-    <Page title="People" about="Users are people and programs. The log has everything that they do." actions={<Create />}>
+    <Page title="Users" about="Accounts for people and applications. The event log records what they do." actions={<Create />}>
       <Answer of={users}>
         {({ users }) => (
           <Table
@@ -79,7 +79,7 @@ function Users() {
 
 function Tokens({ of }: { of: Schemas['Token'][] }) {
   return (
-    <Table label="Tokens" head={['User', 'For', 'Made', 'Last used', 'Ends', '']} empty="No user has a token.">
+    <Table label="Tokens" head={['User', 'Label', 'Created', 'Last used', 'Expires', '']} empty="No user has a token.">
       {of.map((token) => (
         <tr key={token.id}>
           <td>{token.user}</td>
@@ -264,10 +264,10 @@ function NewToken({ user }: { user: string }) {
         return <Secret token={token.token ?? ''} />
       }}
     >
-      <Field name="What it is for" hint="Such as the machine. So you can revoke it alone.">
+      <Field name="Label" hint="Such as the machine. So you can revoke it alone.">
         <input value={label} onInput={(e) => setLabel(e.currentTarget.value)} />
       </Field>
-      <Field name="Ends after, in days" hint="Empty: never.">
+      <Field name="Expires after, in days" hint="Empty: never.">
         <input type="number" min="1" max="3650" value={days} onInput={(e) => setDays(e.currentTarget.value)} />
       </Field>
     </Command>

@@ -82,7 +82,8 @@ export function Chart({
   useEffect(() => plot.current?.setData(data))
 
   const last = series.map((s) => `${s.name} ${write(s.values.findLast((v) => v !== null) ?? 0)}`).join(', ')
-  return <div class="chart" ref={box} role="img" aria-label={`${label}. Now: ${last}`} />
+  const peak = series.map((s) => `${s.name} ${write(Math.max(0, ...s.values.map((v) => v ?? 0)))}`).join(', ')
+  return <div class="chart" ref={box} role="img" aria-label={`${label}. Peak: ${peak}. Now: ${last}`} />
 }
 
 /** The statistics of one channel on an axis of time. An interval that the broker leaves out had no events. */

@@ -27,20 +27,20 @@ const kinds: Record<string, [what: string, by: string, colour: string]> = {
   'message.extended': ['lease extended', 'by', 'flight'],
   'message.acked': ['acked', 'by', 'done'],
   'message.retried': ['failed', 'at', 'dead'],
-  'message.lease_expired': ['not settled in time', '', 'dead'],
-  'message.released': ['given back untried', 'by', 'ready'],
+  'message.lease_expired': ['lease expired', '', 'dead'],
+  'message.released': ['released', 'by', 'ready'],
   'message.dead_lettered': ['dead-lettered', 'by', 'dead'],
   'message.expired': ['expired', '', 'gone'],
   'message.purged': ['removed', 'by', 'gone'],
   'message.discarded': ['discarded', 'by', 'gone'],
   'message.recovered': ['recovered', 'by', 'ready'],
-  'message.redriven': ['sent elsewhere', 'by', 'done'],
+  'message.redriven': ['redriven', 'by', 'done'],
   'message.erased': ['erased', 'by', 'gone'],
   // Copies were made, for one of these causes.
   link: ['copied along links', '', 'done'],
   dead_letter: ['copied to the dead-letter channel', '', 'done'],
   redrive: ['copied to another channel', 'by', 'done'],
-  republish: ['published again', 'by', 'ready'],
+  republish: ['republished', 'by', 'ready'],
 }
 
 function kindOf(event: Event): (typeof kinds)[string] {
@@ -60,7 +60,7 @@ const times: Record<string, string> = {
   'message.extended': 'until',
   'message.retried': 'next attempt',
   'message.lease_expired': 'next attempt',
-  'circuit.opened': 'tries a message at',
+  'circuit.opened': 'next probe',
 }
 
 /** Says what happened, who did it, and why. took is how long a consumer had the message, in seconds. */

@@ -30,6 +30,20 @@ export function useTime() {
   return { asOf, span, ...spans[span], set }
 }
 
+/** Chooses how far back the page looks. */
+export function SpanChoice() {
+  const { span, set } = useTime()
+  return (
+    <select aria-label="How far back" value={span} onChange={(e) => set('span', e.currentTarget.value)}>
+      {Object.entries(spans).map(([name, { text }]) => (
+        <option key={name} value={name}>
+          {text}
+        </option>
+      ))}
+    </select>
+  )
+}
+
 /** The first moment after a time. The log counts microseconds. */
 function after(at: string): string {
   const micros = Number((/\.(\d+)/.exec(at)?.[1] ?? '').padEnd(6, '0').slice(0, 6)) + 1
@@ -58,7 +72,7 @@ async function find(query: { channel: string; since?: string; until?: string; or
 
 /** Leads to the past of a queue, and says so while the page shows it. */
 export function Past({ of: channel }: { of: string }) {
-  const { asOf, span, seconds, set } = useTime()
+  const { asOf, seconds, set } = useTime()
   const [query] = useSearchParams()
   const [drag, setDrag] = useState<number>() // where the slider is while somebody moves it
   const now = Date.now()
@@ -96,13 +110,7 @@ export function Past({ of: channel }: { of: string }) {
         </div>
       )}
       <form class="row middle" aria-label="Moment" onSubmit={(e) => e.preventDefault()}>
-        <select aria-label="How far back" value={span} onChange={(e) => set('span', e.currentTarget.value)}>
-          {Object.entries(spans).map(([name, { text }]) => (
-            <option key={name} value={name}>
-              {text}
-            </option>
-          ))}
-        </select>
+        <SpanChoice />
         <input
           type="range"
           aria-label="Time"

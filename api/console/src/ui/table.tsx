@@ -4,7 +4,8 @@ import { Link, useSearchParams } from 'wouter-preact'
 
 /**
  * A table that scrolls by itself where the window is narrow. A heading that begins with # is for numbers. With
- * scroll, the table is as high as a part of the window, and scrolls there.
+ * scroll, the table is as high as a part of the window, and scrolls there. With stacked, each row is a card on a
+ * phone, where a cell shows its data-label, and the cell of the class lead is the title.
  */
 export function Table({
   label,
@@ -12,10 +13,12 @@ export function Table({
   children,
   empty,
   scroll,
+  stacked,
 }: {
   label: string
   head: (string | VNode)[]
   scroll?: { ref: RefObject<HTMLDivElement>; onScroll: () => void }
+  stacked?: boolean
   children: ComponentChildren[]
   empty: ComponentChildren
 }) {
@@ -24,7 +27,7 @@ export function Table({
   }
   return (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard can scroll only what has the focus
-    <div class={scroll ? 'table high' : 'table'} tabIndex={0} {...scroll}>
+    <div class={scroll ? 'table high' : stacked ? 'table stacked' : 'table'} tabIndex={0} {...scroll}>
       <table>
         <caption>{label}</caption>
         <thead>

@@ -85,10 +85,10 @@ const states: Record<string, [string, string]> = {
   acked: ['acked', 'done'],
   streamed: ['in the stream', 'ready'],
   routed: ['routed', 'done'],
-  redriven: ['sent elsewhere', 'done'],
+  redriven: ['redriven', 'done'],
   // Of a circuit.
   open: ['open', 'dead'],
-  halfOpen: ['trying a message', 'flight'],
+  halfOpen: ['half-open', 'flight'],
   closing: ['closing', 'done'],
 }
 
@@ -129,8 +129,8 @@ export function Trace({ of = '' }: { of?: string }) {
 
 const reasons: Record<string, string> = {
   rejected: 'rejected by its consumer',
-  non_retryable: 'an error that is not retried',
-  retries_exhausted: 'all attempts failed',
+  non_retryable: 'non-retryable error',
+  retries_exhausted: 'retries exhausted',
   expired: 'expired',
   circuit_open: 'waits behind an open circuit',
   queue_full: 'the queue was full',

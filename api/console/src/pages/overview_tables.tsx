@@ -1,0 +1,119 @@
+import { useMemo, useRef } from 'preact/hooks'
+import { Link } from 'wouter-preact'
+import type { Schemas } from '../api'
+import { brief, span } from '../format'
+import { Section } from '../ui/page'
+import { Table } from '../ui/table'
+import { ChannelLink } from '../ui/value'
+import { pointPath } from './overview_alerts'
+
+/** The queues whose messages have waited longest. */
+export function Backlogs({ of: { backlogs, queues } }: { of: Schemas['Overview'] }) {
+  return (
+    <Section title="Queues" actions={<Link href="/channels?sort=oldest">All channels</Link>}>
+      <Table
+        stacked
+        label="Queues, the longest wait first"
+        head={['Queue', 'Consumers', '#Longest wait', '#Ready', '#In flight', '#Dead letters']}
+        empty={queues === 0 ? 'There is no queue yet. Declare one under Channels.' : 'All queues are empty.'}
+      >
+        {backlogs.map((b) => (
+          <tr key={b.queue}>
+            <td class="lead">
+              <ChannelLink name={b.queue} /> {b.paused && <span class="quiet">paused</span>}
+            </td>
+            <td data-label="Consumers">{consumersOf(b)}</td>
+            <td data-label="Longest wait" class="number">
+              {b.oldestMessageId ? span(b.waitSeconds) : '–'}
+            </td>
+            <td data-label="Ready" class="number">
+              {brief(b.ready)}
+            </td>
+            <td data-label="In flight" class="number">
+              {brief(b.inFlight)}
+            </td>
+            <td data-label="Dead letters" class="number">
+              {brief(b.dead)}
+            </td>
+          </tr>
+        ))}
+      </Table>
+    </Section>
+  )
+}
+
+/** Consumers that poll are not connected: only their messages show them. */
+function consumersOf({ consumers, inFlight, idleSeconds, ready }: Schemas['Backlog']): string {
+  if (consumers > 0) {
+    return `${brief(consumers)} connected`
+  }
+  if (inFlight > 0) {
+    return 'polling'
+  }
+  if (idleSeconds !== undefined) {
+    return `seen ${span(Math.max(1, idleSeconds))} ago`
+  }
+  return ready > 0 ? 'none' : '–'
+}
+
+const keyOf = ({ stream, point, mirror }: Schemas['ReaderLag']) => JSON.stringify([stream, point, mirror])
+
+/** Compares each lag with that of half a minute ago, or with the first one since. */
+function useTrend({ at, lags }: Schemas['Overview']): (of: Schemas['ReaderLag']) => string {
+  const seen = useRef<{ at: number; lags: Map<string, number> }[]>([])
+  const earlier = useMemo(() => {
+    const now = Date.parse(at)
+    const before = seen.current.filter((look, i, all) => now - look.at < 30_000 || i === all.length - 1)
+    seen.current = [...before, { at: now, lags: new Map(lags.map((lag) => [keyOf(lag), lag.lag])) }]
+    return before
+  }, [at])
+  return (of) => {
+    const then = earlier.map((look) => look.lags.get(keyOf(of))).find((lag) => lag !== undefined)
+    return then === undefined ? '–' : of.lag > then ? 'growing' : of.lag < then ? 'shrinking' : 'steady'
+  }
+}
+
+/** The replication points and mirrors that are furthest behind. */
+export function Lags({ of }: { of: Schemas['Overview'] }) {
+  const trendOf = useTrend(of)
+  return (
+    <Section title="Consumer lag">
+      <Table
+        stacked
+        label="Replication points and mirrors, the oldest unread message first"
+        head={['Point or mirror', 'Stream', 'Readers', '#Oldest unread', '#Lag', 'Trend']}
+        empty="No replication point or mirror is behind."
+      >
+        {of.lags.map((lag) => {
+          const { stream, point, mirror, readers, paused, failed } = lag
+          const trend = trendOf(lag)
+          return (
+            <tr key={keyOf(lag)}>
+              <td class="lead">
+                {stream && point ? (
+                  <Link href={pointPath(stream, point)} class="name">
+                    {point}
+                  </Link>
+                ) : (
+                  <span class="name">{mirror}</span>
+                )}{' '}
+                <span class="quiet">{mirror ? 'mirror' : paused && 'paused'}</span>
+              </td>
+              <td data-label="Stream">{stream ? <ChannelLink name={stream} /> : 'event log'}</td>
+              <td data-label="Readers">
+                {mirror ? (failed ? 'failed' : 'running') : readers > 0 ? `${readers} connected` : 'none'}
+              </td>
+              <td data-label="Oldest unread" class="number">
+                {span(lag.lagSeconds)}
+              </td>
+              <td data-label="Lag" class="number">
+                {brief(lag.lag)}
+              </td>
+              <td data-label="Trend">{trend === 'growing' ? <span class="state dead">growing</span> : trend}</td>
+            </tr>
+          )
+        })}
+      </Table>
+    </Section>
+  )
+}

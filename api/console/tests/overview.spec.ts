@@ -1,0 +1,79 @@
+import { once } from 'node:events'
+import { type AddressInfo, createServer } from 'node:net'
+import { expect, expectAccessible, expectFits, phone, test } from './broker'
+
+test("a stream's dead reader is not well, until it has caught up", async ({ page, own: broker }) => {
+  await broker.leat('channel', 'declare', 'prices', '--kind', 'stream')
+  await broker.leat('point', 'create', 'prices', 'cache')
+  await page.goto(broker.url)
+  await expect(page.getByText('All is well.')).toBeVisible()
+
+  await broker.publish('prices', { payload: 1 }, { payload: 2 })
+  await broker.age('2 min')
+  const alert = page.getByRole('region', { name: 'Replication points without readers' })
+  await expect(alert).toContainText(/Point cache of stream prices is 2 messages behind, and has had no reader for \d minutes/)
+  await expect(page.getByText('All is well.')).toBeHidden()
+  await expect(broker.leat('doctor')).rejects.toMatchObject({
+    stdout: expect.stringContaining('WRONG: point cache of stream prices'),
+  })
+
+  await broker.publish('prices', { payload: 3 })
+  await expect(page.getByRole('row', { name: /^cache prices none \d min.* 3 growing$/ })).toBeVisible()
+  await expectAccessible(page)
+  await alert.getByRole('link').click()
+  await expect(page.getByText('Nobody reads with this point now.')).toBeVisible()
+
+  await broker.leat('point', 'reset', 'prices', 'cache', '--from', 'latest')
+  await page.getByRole('link', { name: 'Overview' }).click()
+  await expect(page.getByText('All is well.')).toBeVisible()
+})
+
+test('on a phone, the overview shows what is stuck, and leads there', async ({ page, own: broker }) => {
+  const noNATS = createServer((socket) => socket.destroy())
+    .listen(0, '127.0.0.1')
+    .unref()
+  await once(noNATS, 'listening')
+  const forgotten = 'a-queue-with-a-rather-long-name.that-nobody-consumes'
+  await broker.api('POST', '/v1/config/apply', { channels: { [forgotten]: {}, busy: {}, prices: { kind: 'stream' } } })
+  await broker.leat(
+    'mirror',
+    'declare',
+    'edge',
+    '--stream',
+    'prices',
+    '--to',
+    `nats://127.0.0.1:${(noNATS.address() as AddressInfo).port}/S`,
+  )
+  const [oldest] = await broker.publish(forgotten, { payload: 1 })
+  await broker.publish('prices', { payload: 1 })
+  await broker.publish('busy', ...[1, 2, 3, 4].map((payload) => ({ payload })))
+  const { deliveries } = await broker.api('POST', '/v1/queues/busy/poll', { max: 3 })
+  const { position } = await broker.api('POST', '/v1/queues/busy/ack', {
+    receipts: deliveries.map((d: { receipt: string }) => d.receipt),
+  })
+  await broker.api('GET', `/v1/stats?minPosition=${position}&wait=1m`)
+  await broker.age('3 hours')
+  await broker.fail('busy', 1, { action: 'deadLetter', reason: 'no stock' })
+
+  await page.setViewportSize(phone)
+  await page.goto(broker.url)
+  const alert = (name: string) => page.getByRole('region', { name, exact: true }).getByRole('listitem')
+  await expect(alert('Queues without consumers')).toHaveText([
+    `Queue ${forgotten} has 1 ready message, and has had no consumer for 3 hours`,
+  ])
+  await expect(alert('Mirrors lag')).toHaveText([/Mirror edge is 3 hours behind leat mirror show edge/])
+  await expect(page.getByRole('row', { name: /^edge mirror/ })).toBeVisible()
+  await page.getByLabel('How far back').selectOption('Last day')
+  await expect(
+    page.getByRole('img', { name: /Messages per minute, Last day. Peak: published 0\.\d+, copied 0, acked 0\.2,/ }),
+  ).toBeVisible()
+  await expectFits(page)
+  await expectAccessible(page)
+
+  await page.locator('.card', { hasText: 'Oldest waiting message' }).getByRole('link', { name: /^3 h/ }).click()
+  await expect(page).toHaveURL(new RegExp(`/messages/${oldest}$`))
+  await page.goBack()
+  await alert('New dead letters').getByRole('link').click()
+  await expect(page.getByText('no stock').first()).toBeVisible()
+  noNATS.close()
+})
