@@ -41,13 +41,13 @@ async function fill(broker: Broker): Promise<void> {
     },
   })
   await broker.leat('point', 'create', 'orders.history', 'search-index')
-  for (let minute = 0, n = 4300; minute < 58; minute++) {
-    const length = Math.round(42 + 14 * Math.sin(minute / 7) + 6 * Math.sin(minute * 1.7))
+  for (let minute = 0, n = 4300; minute < 6; minute++) {
+    const length = [44, 58, 49, 61, 52, 47][minute] ?? 0
     await broker.api('POST', '/v1/channels/orders/messages', { messages: Array.from({ length }, () => order(n++)) }, 'shop@web-2')
     for (const [queue, client] of [
       ['payments', 'payments@web-1'],
       ['invoices', 'billing@web-1'],
-      ...(minute < 54 ? [['emails', 'mailer@web-1']] : []),
+      ...(minute < 3 ? [['emails', 'mailer@web-1']] : []),
     ]) {
       const { deliveries } = await broker.api('POST', `/v1/queues/${queue}/poll`, { max: 55 }, client)
       const bad = (d: { payload: { customer: { country: string } } }) =>
@@ -57,13 +57,13 @@ async function fill(broker: Broker): Promise<void> {
       await broker.api('POST', `/v1/queues/${queue}/ack`, { receipts: receipts(false) }, client)
       if (receipts(true).length > 0) {
         const failure =
-          minute % 4
+          minute % 3
             ? { action: 'deadLetter', reason: `order ${n - 20} not found`, errorClass: 'OrderNotFound' }
             : { action: 'deadLetter', reason: 'no VAT rate for the country XI', errorClass: 'UnknownCountry' }
         await broker.api('POST', `/v1/queues/${queue}/nack`, { receipts: receipts(true), ...failure }, client)
       }
     }
-    if (minute === 54) {
+    if (minute === 2) {
       await broker.leat('point', 'reset', 'orders.history', 'search-index', '--from', 'latest') // then its reader dies
     }
     const { lastPosition } = await broker.api('GET', '/v1/status')
@@ -72,27 +72,30 @@ async function fill(broker: Broker): Promise<void> {
     }
     await broker.age('1 min')
   }
+  // The rest of the hour was like the first minute, with more or fewer orders.
+  await broker.sql(`insert into leat.channel_minutes
+    select earlier.* from leat.channel_minutes m, generate_series(1, 55) n,
+      lateral (select 1 + 0.3 * sin(n / 6.0) + 0.1 * sin(n * 1.7) as f) s,
+      jsonb_populate_record(m, jsonb_build_object('minute', m.minute - n * interval '1 min', 'waiting', 0, 'dead', 0, 'dead_lettered', 0,
+        'published', round(m.published * f), 'copied', round(m.copied * f), 'acked', round(m.acked * f))) earlier
+    where m.minute = (select min(minute) from leat.channel_minutes)`)
   await broker.publish('payments', order(1))
   await broker.fail('payments', 1, { action: 'deadLetter', reason: 'card declined' })
 }
 
-test('pictures', async ({ browser, broker }) => {
-  test.setTimeout(300_000)
+test('pictures', async ({ page, broker }) => {
+  test.setTimeout(900_000)
   await fill(broker)
   for (const [name, find] of Object.entries(pages)) {
-    const address = broker.url + (await find(broker))
+    const address = await find(broker)
     for (const colorScheme of ['light', 'dark'] as const) {
+      await page.emulateMedia({ colorScheme, reducedMotion: 'reduce' })
+      await page.goto(address, { waitUntil: 'networkidle' })
+      await expect(page.getByRole('heading', { level: 1 })).toBeVisible()
+      await expect(page.locator('.loading')).toHaveCount(0)
       for (const [size, width] of Object.entries({ wide: 1200, narrow: 360 })) {
-        const page = await browser.newPage({
-          colorScheme,
-          viewport: { width, height: name === 'overview' && size === 'wide' ? 1100 : 760 },
-          reducedMotion: 'reduce',
-        })
-        await page.goto(address)
-        await page.waitForLoadState('networkidle')
-        await expect(page.locator('.loading')).toHaveCount(0)
+        await page.setViewportSize({ width, height: name === 'overview' && size === 'wide' ? 1160 : 760 })
         await page.screenshot({ path: join(import.meta.dirname, '../../../docs/console', `${name}-${size}-${colorScheme}.png`) })
-        await page.close()
       }
     }
   }
