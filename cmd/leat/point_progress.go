@@ -47,9 +47,9 @@ func pointFailCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "fail <stream> <point> <offset>", Short: "Report a failed attempt at the next message of a point"}
 	reason := cmd.Flags().String("reason", "", "why the message failed")
 	cmd.RunE = c.remote(func(c *call) error {
-		offset, err := eventstore.ParseOffset(c.args[2])
+		offset, err := c.offset(2)
 		if err != nil {
-			return wrongUsage(cmd, "%q is not an offset", c.args[2])
+			return err
 		}
 		result, err := c.broker.FailPoint(c.ctx(), c.args[0], c.args[1], offset, *reason)
 		if err != nil {

@@ -51,8 +51,8 @@ func publishLines(c *call, in io.Reader, partial bool) error {
 			break
 		}
 		if err := publishBatch(c, b, partial, &sum); err != nil {
-			return fmt.Errorf("publish lines %d to %d, after %d messages were published: %w",
-				b.lines[0], b.lines[len(b.lines)-1], sum.published, err)
+			return fmt.Errorf("publish lines %d to %d, after %d messages were published%s: %w",
+				b.lines[0], b.lines[len(b.lines)-1], sum.published, b.likelyCause(), err)
 		}
 		add(len(b.lines))
 	}
@@ -91,6 +91,18 @@ func readBatch(r *bufio.Reader, line *int) (batch, error) {
 		}
 	}
 	return b, nil
+}
+
+// likelyCause names a layout that is not one message per line.
+func (b batch) likelyCause() string {
+	switch {
+	case b.lines[0] == 1 && b.text[0] == '[':
+		return " (the input is a JSON array, which jq -c '.[]' turns into lines)"
+	case bytes.Contains(b.text, []byte("}\r{")):
+		return " (the lines end with a carriage return alone)"
+	default:
+		return ""
+	}
 }
 
 func publishBatch(c *call, b batch, partial bool, sum *total) error {

@@ -50,5 +50,8 @@ func TestOtherSpellings(t *testing.T) {
 			require.Equal(t, first, got, "%s: %s", line, spelling)
 		}
 	}
+	for input, cause := range map[string]string{"[\n{\"payload\":1}\n]": "JSON array", "{\"payload\":1}\r{\"payload\":2}": "carriage return"} {
+		require.Contains(t, broker.exits(1, input, "publish", "q", "--ndjson", "-").errs, cause)
+	}
 	require.Equal(t, broker.get("/v1/events?channel=q&order=desc&to="+last), broker.get("/v1/events?channel=q&order=DESC&to=0"+last))
 }
