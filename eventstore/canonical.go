@@ -9,9 +9,10 @@ import (
 	"strconv"
 
 	"github.com/jackc/pgx/v5"
+	"golang.org/x/mod/sumdb/tlog"
 )
 
-// canonicalColumns are the columns of the log, in the order in which they are digested.
+// canonicalColumns are the columns of the log, in the order in which unsaltedAlgorithm digests them.
 // Each value is its length in 4 bytes, and then its binary form on PostgreSQL's wire. The
 // length of null is -1.
 //
@@ -38,15 +39,27 @@ const canonicalColumns = `e.position,
        e.payload,
        e.message_ranges`
 
-// Columns of canonicalColumns that Go code reads.
+// The columns of canonicalColumns.
 const (
-	positionColumn = 0
-	channelColumn  = 6
-	kindColumn     = 7
-	headersColumn  = 12
-	dataColumn     = 15
-	payloadColumn  = 16
-	columnCount    = 18
+	positionColumn = iota
+	atColumn
+	deliveryColumn
+	offsetColumn
+	dueAtColumn
+	expiresAtColumn
+	channelColumn
+	kindColumn
+	priorityColumn
+	routingKeyColumn
+	contentTypeColumn
+	actorColumn
+	headersColumn
+	messagesColumn
+	originsColumn
+	dataColumn
+	payloadColumn
+	rangesColumn
+	columnCount
 )
 
 const readRangeSQL = `-- eventstore.readRange
@@ -106,9 +119,6 @@ type hasher struct {
 
 // add digests an event, and returns its size in bytes, with its payload and headers.
 func (h *hasher) add(row [][]byte, c contents) (size int64) {
-	if h.hash == nil {
-		h.hash = sha256.New()
-	}
 	for column, value := range row {
 		size += 4 + int64(len(value))
 		switch column {
@@ -130,16 +140,35 @@ func (h *hasher) add(row [][]byte, c contents) (size int64) {
 	return size
 }
 
+// addLeaf digests an event by its leaf hash, and by what a leaf leaves out because archives lack it:
+// the id of the channel, and which fixed columns are null rather than empty.
+func (h *hasher) addLeaf(row [][]byte, leaf tlog.Hash) (size int64) {
+	for _, value := range row {
+		size += 4 + int64(len(value))
+	}
+	var nulls byte
+	for bit, column := range [...]int{deliveryColumn, channelColumn, priorityColumn, actorColumn, messagesColumn, originsColumn, rangesColumn} {
+		if row[column] == nil {
+			nulls |= 1 << bit
+		}
+	}
+	h.buffer = append(append(append(h.buffer, leaf[:]...), nulls), row[channelColumn]...)
+	if len(h.buffer) >= flushAt {
+		h.flush()
+	}
+	return size
+}
+
 func (h *hasher) flush() {
+	if h.hash == nil {
+		h.hash = sha256.New()
+	}
 	h.hash.Write(h.buffer)
 	h.buffer = h.buffer[:0]
 }
 
 // sum returns the digest of the events since the last sum.
 func (h *hasher) sum() (d Digest) {
-	if h.hash == nil {
-		h.hash = sha256.New()
-	}
 	h.flush()
 	h.hash.Sum(d[:0])
 	h.hash.Reset()

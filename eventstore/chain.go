@@ -5,12 +5,19 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
+
+	"golang.org/x/mod/sumdb/tlog"
+
+	"leat/eventstore/internal/tree"
 )
 
 // sealAlgorithm names the way in which digests are made. If that changes, for example by a
 // new column of the log, the new way gets another name. Old seals are still verified in the
 // old way.
-const sealAlgorithm = "leat-sha256-1"
+const (
+	sealAlgorithm     = "leat-rfc6962-1" // blocks digest the leaves of the Merkle tree
+	unsaltedAlgorithm = "leat-sha256-1"  // of earlier releases
+)
 
 // sealDigest computes the value that Digest must have.
 func sealDigest(s *Seal) Digest {
@@ -23,6 +30,9 @@ func sealDigest(s *Seal) Digest {
 		text = binary.BigEndian.AppendUint64(text, uint64(b.To))
 		text = binary.BigEndian.AppendUint64(text, uint64(b.Events))
 		text = append(text, b.Digest[:]...)
+	}
+	if s.Algorithm == sealAlgorithm {
+		text = append(binary.BigEndian.AppendUint64(text, uint64(s.Size)), s.Root[:]...)
 	}
 	return sha256.Sum256(text)
 }
@@ -38,7 +48,7 @@ func parseSeal(data []byte) (Seal, error) {
 
 // Bounds of a seal and of its blocks. A change is located within blockEvents.
 const (
-	sealEvents  = 65_536
+	sealEvents  = tree.MaxLeaves
 	sealBytes   = 64 << 20
 	blockEvents = 1024
 )
@@ -53,6 +63,12 @@ type blockHasher struct {
 // add adds an event to the block.
 func (b *blockHasher) add(row [][]byte, c contents) {
 	b.bytes += b.hasher.add(row, c)
+	b.events++
+}
+
+// addLeaf adds an event of the Merkle tree to the block.
+func (b *blockHasher) addLeaf(row [][]byte, leaf tlog.Hash) {
+	b.bytes += b.hasher.addLeaf(row, leaf)
 	b.events++
 }
 

@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/internal/tree"
 )
 
 // errNoCompaction rolls back a compaction that has nothing to do, or that another session has outdated.
@@ -24,6 +26,10 @@ type compaction struct {
 	previous droppedData
 	next     droppedData
 	parts    []replacement
+
+	segments []expiredSegment // that change
+	records  []Position       // log.resealed events that go, although kept events need them
+	carried  []tree.Stored    // their contents
 }
 
 // replacement is a row of leat_core.plan_compaction.
@@ -41,7 +47,7 @@ func (r *replacement) keeps(from, to Position) bool {
 
 func (c *compaction) run(ctx context.Context, tx pgx.Tx) error {
 	c.tx = tx
-	for _, step := range []func(context.Context) error{c.lock, c.plan, c.verify, c.stage, c.swap} {
+	for _, step := range []func(context.Context) error{c.lock, c.plan, c.planTree, c.verify, c.plant, c.stage, c.prune, c.swap} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -92,7 +98,8 @@ func (c *compaction) replaces(p Position) bool {
 }
 
 func (c *compaction) copies(from, to Position) bool {
-	return slices.ContainsFunc(c.parts, func(r replacement) bool { return r.keeps(from, to) })
+	return slices.ContainsFunc(c.parts, func(r replacement) bool { return r.keeps(from, to) }) ||
+		slices.ContainsFunc(c.records, func(p Position) bool { return p >= from && p <= to })
 }
 
 // verify compares the events to copy with their current digests. New digests must not hide a change.
@@ -152,7 +159,7 @@ func (c *compaction) stagePartition(ctx context.Context, part replacement) error
 	if err := c.tx.QueryRow(ctx, stagePartitionSQL, part.Low, part.High).Scan(&table); err != nil {
 		return err
 	}
-	erased, err := readErasures(ctx, c.tx, part.Low-1, part.High-1)
+	d, err := readDigester(ctx, c.tx, part.Low-1, part.High-1)
 	if err != nil {
 		return err
 	}
@@ -163,16 +170,17 @@ func (c *compaction) stagePartition(ctx context.Context, part replacement) error
 			if last, err = positionOf(row); err != nil || int64(last) != rest[0] {
 				return cmp.Or(err, fmt.Errorf("event %d is missing", rest[0]))
 			}
-			content, _ := erased.contentsOf(last, row) // a verification reports the fault
-			b.add(row, content)
+			d.add(&b, last, row) // a verification reports a fault
 			rest = rest[1:]
+			// An archive file ends with a block, and must have whole segments.
+			s := d.segments.At(last)
+			if len(rest) == 0 || (b.events >= sealEvents || b.bytes >= sealBytes) && (s == nil || Position(rest[0]) > s.To) {
+				c.next.Kept, b.bytes = append(c.next.Kept, b.end(last)), 0
+			}
 			return nil
 		})
 		if err != nil || last == 0 {
 			return cmp.Or(err, errors.New("needed events are missing"))
-		}
-		if len(rest) == 0 || b.events >= sealEvents || b.bytes >= sealBytes {
-			c.next.Kept, b.bytes = append(c.next.Kept, b.end(last)), 0
 		}
 	}
 	return nil
@@ -244,9 +252,9 @@ func (c *compaction) swap(ctx context.Context) error {
 	}
 	return exclusive(ctx, c.tx, retentionWait, tables, func(tx pgx.Tx) error {
 		var event *Position
-		if err := tx.QueryRow(ctx, dropLogSQL, c.next.To, c.state.pinnedAt, lows, string(data), base).Scan(&event); err != nil || event != nil {
-			return err
+		if err := tx.QueryRow(ctx, dropLogSQL, c.next.To, c.state.pinnedAt, lows, string(data), base).Scan(&event); err != nil || event == nil {
+			return cmp.Or(err, errNoCompaction)
 		}
-		return errNoCompaction
+		return c.carry(ctx, tx)
 	})
 }

@@ -110,7 +110,7 @@ where exists (select from leat.format1_log)
   and e.position > coalesce((
       select (r.data ->> 'seal')::bigint
       from leat.events r
-      where r.channel_id is null and r.message_ids is not null and r.kind = 'log.resealed'
+      where r.channel_id is null and r.message_ids is not null and r.kind = 'log.resealed' and r.data ? 'seal'
       order by r.channel_id desc, r.position desc
       limit 1), 0)
 order by e.channel_id, e.position

@@ -15,6 +15,7 @@ type ImportedLog struct {
 	Begin, End ChainPoint // as the manifest has them
 	Format1End Position   // seals up to here have the form of format 1; 0: none
 	SealEnds   []Position // of the seals before End whose events the archive lacks, if it states them
+	Seals      []Seal     // these seals themselves and that of End, if the archive has them
 	// Guessed lists the channels whose ids the archive does not state, by position.
 	Guessed []GuessedChannel
 	// Progress gets the position up to which the log is verified.
@@ -32,6 +33,11 @@ func (l *ImportedLog) VerifyTx(ctx context.Context, tx pgx.Tx) ([]ChainFault, er
 	}
 	if _, err := tx.Exec(ctx, markFormat1SQL, l.Format1End); err != nil {
 		return nil, err
+	}
+	for _, seal := range l.Seals {
+		if err := insertSeal(ctx, tx, seal); err != nil {
+			return nil, err
+		}
 	}
 	var last Seal
 	if err := tx.QueryRow(ctx, lastSealSQL).Scan(nil, nil, &last); err != nil && !errors.Is(err, pgx.ErrNoRows) {
@@ -90,15 +96,20 @@ func (l *ImportedLog) sealTail(ctx context.Context, tx pgx.Tx, tail Seal) error 
 		}
 	}
 	for i, seal := range seals {
-		data, err := json.Marshal(seal)
-		if err != nil {
-			return err
-		}
-		if _, err := tx.Exec(ctx, insertSealSQL, tail.Position-Position(len(seals)-1-i), string(data)); err != nil {
+		seal.Position = tail.Position - Position(len(seals)-1-i)
+		if err := insertSeal(ctx, tx, seal); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func insertSeal(ctx context.Context, tx pgx.Tx, seal Seal) error {
+	data, err := json.Marshal(seal)
+	if err == nil {
+		_, err = tx.Exec(ctx, insertSealSQL, seal.Position, string(data))
+	}
+	return err
 }
 
 // resealRange computes the seals of whole's range. They end at ends, and where they are full.
@@ -106,8 +117,8 @@ func resealRange(whole Seal, ends []Position, rows rowSource, erased erasures, f
 	last := Seal{To: whole.From - 1, Digest: whole.Previous}
 	for _, end := range append(slices.Clip(ends), whole.To) {
 		for last.To < min(end, whole.To) {
-			last = Seal{From: last.To + 1, Previous: last.Digest, Algorithm: sealAlgorithm}
-			if err := cover(&last, rows, erased, format1, end); err != nil {
+			last = Seal{From: last.To + 1, Previous: last.Digest, Algorithm: unsaltedAlgorithm}
+			if err := cover(&last, rows, unsalted(erased, format1), end); err != nil {
 				return nil, err
 			}
 			seals = append(seals, last)

@@ -69,6 +69,9 @@ func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) erro
 		} else if err != nil {
 			return err
 		}
+		if s.seal.Algorithm == sealAlgorithm { // its segment states the ids
+			break
+		}
 		s.format1, s.budget = s.seal.Position <= l.Format1End, searchBudget
 		if err := s.load(ctx, tx); err != nil {
 			return err

@@ -12,10 +12,13 @@ import (
 
 // SealAll appends log.sealed events until there is nothing to seal. Each has a digest of the events
 // since the last seal. An event may stay without a seal until it has that age, unless there are many new
-// events. Many brokers may seal the log of one database.
+// events. Many brokers may seal the log of one database. With a KeyFile, each seal gets a signed checkpoint.
 func (s *Store) SealAll(ctx context.Context, age time.Duration) error {
 	for {
 		seal, err := s.Seal(ctx, age)
+		if err == nil {
+			err = s.sign(ctx)
+		}
 		if err != nil || seal == nil {
 			return err
 		}
@@ -39,7 +42,8 @@ const newestSealSQL = `
 
 // The range to seal, and the age of its first event. The range begins after the last seal, or
 // where the log begins. It ends at the settled position, or at the end of a partition. The age is null if there
-// are only new seals and archives, which need no seal of their own.
+// are only new seals and archives, which need no seal of their own. A partition with other events is due
+// when it ends, because retention waits for its last seal.
 const unsealedSQL = `-- eventstore.unsealed
 with sealed as materialized (
     select coalesce(max((l.data ->> 'to')::bigint), 0) as to_position, max(l.data ->> 'digest') as digest
@@ -52,15 +56,19 @@ with sealed as materialized (
 )
 select s.to_position,
        s.digest,
-       least($1, (select min(p.high) - 1 from leat.partitions p where p.high > s.to_position + 1)),
+       least($1, p.high - 1),
        (
            select clock_timestamp() - e.at
            from leat.events e
-           where e.position > s.to_position and e.position <= $1 and e.kind not in ('log.sealed', 'log.archived')
+           where e.position > s.to_position and e.position <= $1
+             and (e.kind not in ('log.sealed', 'log.archived') or e.data ? 'erased')
            order by e.position
            limit 1
-       )
-from sealed s`
+       ),
+       coalesce(p.high - 1 <= $1 and exists (
+           select from leat.events e where e.position >= p.low and e.position < p.high and e.kind not in ('log.sealed', 'log.archived')), false)
+from sealed s
+left join lateral (select p.low, p.high from leat.partitions p where p.high > s.to_position + 1 order by p.high limit 1) p on true`
 
 const appendSealSQL = `-- eventstore.appendSeal
 select set_config('synchronous_commit', replace(current_setting('synchronous_commit'), 'off', 'on'), true),
@@ -83,6 +91,7 @@ func (s *Store) Seal(ctx context.Context, age time.Duration) (seal *Seal, err er
 func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 	var (
 		ours     bool
+		ended    bool
 		to, high Position
 		previous *string
 		oldest   *time.Duration
@@ -94,10 +103,10 @@ func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := tx.QueryRow(ctx, unsealedSQL, settled).Scan(&to, &previous, &high, &oldest); err != nil {
+	if err := tx.QueryRow(ctx, unsealedSQL, settled).Scan(&to, &previous, &high, &oldest, &ended); err != nil {
 		return nil, err
 	}
-	if oldest == nil || (*oldest < age && high-to < sealEvents) {
+	if !ended && (oldest == nil || (*oldest < age && high-to < sealEvents)) {
 		return nil, nil
 	}
 	seal := &Seal{From: to + 1, Algorithm: sealAlgorithm}
@@ -117,14 +126,24 @@ func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 	return seal, tx.QueryRow(ctx, appendSealSQL, string(data)).Scan(&level, &seal.Position)
 }
 
-// readSeal makes blocks of the events from the seal's beginning up to a position, or of as many
+// readSeal makes blocks and a segment of the events from the seal's beginning up to a position, or of as many
 // events as a seal can have.
 func readSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) error {
-	erased, err := readErasures(ctx, tx, s.From-1, high)
+	names, err := channelNames(ctx, tx, s.From-1, high, new(sealEvents))
 	if err != nil {
 		return err
 	}
-	return cover(s, logRows(ctx, tx), erased, false, high)
+	g := grower{names: names}
+	if err := g.begin(ctx, tx, s.From); err != nil {
+		return err
+	}
+	if err := cover(s, logRows(ctx, tx), g.add, high); err != nil {
+		return err
+	}
+	err = g.end(ctx, tx, s.To)
+	s.Size, s.Root = g.segment.Size, g.segment.Root
+	s.Digest = sealDigest(s)
+	return err
 }
 
 // rowSource visits events as readRange does.
@@ -136,18 +155,25 @@ func logRows(ctx context.Context, tx pgx.Tx) rowSource {
 	}
 }
 
-// cover is readSeal for any source of events, and either digest form.
-func cover(s *Seal, rows rowSource, erased erasures, format1 bool, high Position) error {
+// unsalted returns how earlier releases added an event to a block.
+func unsalted(erased erasures, format1 bool) func(*blockHasher, [][]byte) {
+	if format1 {
+		return (*blockHasher).addFormat1
+	}
+	return func(b *blockHasher, row [][]byte) {
+		c, _ := erased.contentsOf(Position(number(row[positionColumn])), row) // a verification tells the fault
+		b.add(row, c)
+	}
+}
+
+// cover makes the blocks of a seal, for any source of events and any digest form.
+func cover(s *Seal, rows rowSource, add func(*blockHasher, [][]byte), high Position) error {
 	var b blockHasher
 	for to := s.From - 1; to < high; {
 		last := to
 		err := rows(to, high, blockEvents, func(row [][]byte) (err error) {
-			if last, err = positionOf(row); format1 {
-				b.addFormat1(row)
-			} else {
-				c, _ := erased.contentsOf(last, row) // a verification tells the fault
-				b.add(row, c)
-			}
+			last, err = positionOf(row)
+			add(&b, row)
 			return err
 		})
 		if err != nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"leat/eventstore/evidence"
 	"leat/eventstore/supervise"
 )
 
@@ -19,12 +20,15 @@ type Store struct {
 	// PartitionAge is how long new events go to the same partition of the log. Default:
 	// until it is full.
 	PartitionAge time.Duration
+	// KeyFile has the keys that sign checkpoints. It is read for each signature. Default: none are signed.
+	KeyFile string
 
 	pool *pgxpool.Pool
 	gaps atomic.Pointer[string] // the gaps that were found last
 
 	durable, replicated atomic.Int64 // the last results of DurablePosition and ReplicatedPosition
 	witness             atomic.Pointer[witness]
+	signed              atomic.Pointer[evidence.Checkpoint] // the last one
 }
 
 // New makes a Store for a migrated database.

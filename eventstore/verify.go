@@ -33,6 +33,19 @@ limit $2`
 const keepLogSQL = `-- eventstore.keepLog
 lock table leat.events in access share mode`
 
+// inSnapshot is inLog where all statements see the same erasures. The lock comes before their snapshot.
+func (s *Store) inSnapshot(ctx context.Context, do func(tx pgx.Tx) error) error {
+	return pgx.BeginTxFunc(ctx, s.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, keepLogSQL); err != nil {
+			return err
+		}
+		if _, err := tx.Exec(ctx, logSettingsSQL); err != nil {
+			return err
+		}
+		return do(tx)
+	})
+}
+
 // ChainStart returns where the chain begins: before the first event that is still in the log.
 func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
 	dropped, err := readDropped(ctx, s.pool, nil)
@@ -51,15 +64,7 @@ func (s *Store) ChainStart(ctx context.Context) (start ChainPoint, err error) {
 // is a digest that the chain must have. nil means none.
 func (s *Store) VerifyChain(ctx context.Context, after ChainPoint, expect *Digest) (ChainPage, error) {
 	page := ChainPage{Begin: after, End: after, Met: expect != nil && after.Digest == *expect}
-	// All statements see the same erasures. The lock comes before their snapshot.
-	err := pgx.BeginTxFunc(ctx, s.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, keepLogSQL); err != nil {
-			return err
-		}
-		if _, err := tx.Exec(ctx, logSettingsSQL); err != nil {
-			return err
-		}
-		var err error
+	err := s.inSnapshot(ctx, func(tx pgx.Tx) (err error) {
 		if page.Settled, err = settledPosition(ctx, tx); err != nil {
 			return err
 		}
@@ -115,6 +120,9 @@ func (p *chainCheck) verify(ctx context.Context, tx pgx.Tx, expect *Digest) erro
 		if _, err := p.verifyBlocks(ctx, tx, blocksOf(seals[:n])); err != nil {
 			return err
 		}
+		if err := p.verifyRoots(ctx, tx, seals[:n]); err != nil {
+			return err
+		}
 		for i := range seals[:n] {
 			p.Met = p.Met || (expect != nil && seals[i].Digest == *expect)
 		}
@@ -164,7 +172,7 @@ func (p *chainCheck) fits(s *Seal, last ChainPoint) bool {
 		return false // the seal covers events that have left the log
 	case s.From <= last.To:
 		fault.Detail = fmt.Sprintf("a second seal of positions up to %d", min(last.To, s.To))
-	case s.Algorithm != sealAlgorithm:
+	case s.Algorithm != sealAlgorithm && s.Algorithm != unsaltedAlgorithm:
 		fault.Detail = fmt.Sprintf("the algorithm %q is not known", s.Algorithm)
 	case s.Position <= s.To || !isWhole(s):
 		fault.Detail = "the blocks of the seal do not add up to its range and events"
@@ -215,11 +223,12 @@ func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []seal
 		pending = pending[1:]
 	}
 	after, to := pending[0].from-1, pending[len(pending)-1].To
-	erased, err := readErasures(ctx, tx, after, to)
+	faults := len(p.Faults)
+	d, err := readDigester(ctx, tx, after, to)
 	if err != nil {
 		return nil, err
 	}
-	if err := markFormat1(ctx, tx, pending, erased); err != nil {
+	if err := markFormat1(ctx, tx, pending, d.erased); err != nil {
 		return nil, err
 	}
 	err = readRange(ctx, tx, after, to, 0, func(row [][]byte) error {
@@ -230,14 +239,10 @@ func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []seal
 		for position > pending[0].To {
 			next()
 		}
-		c, fault := erased.contentsOf(position, row)
-		if fault != "" {
-			p.fault(ChainFault{Kind: FaultChanged, From: position, To: position, Seal: pending[0].seal, Sealed: 1, Found: 1, Detail: fault})
-		}
 		if pending[0].format1 {
 			b.addFormat1(row)
-		} else {
-			b.add(row, c)
+		} else if fault := d.add(&b, position, row); fault != "" {
+			p.fault(ChainFault{Kind: FaultChanged, From: position, To: position, Seal: pending[0].seal, Sealed: 1, Found: 1, Detail: fault})
 		}
 		p.Events++
 		return nil
@@ -249,6 +254,9 @@ func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []seal
 		next()
 	}
 	p.Bytes += b.bytes
+	if len(p.Faults) == faults { // otherwise the blocks locate the change better
+		p.checkSegments(d.segments)
+	}
 	return found, nil
 }
 

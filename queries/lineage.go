@@ -83,3 +83,25 @@ func (q *Queries) family(ctx context.Context, l *Lineage, path []beginning, afte
 	})
 	return nil
 }
+
+// FamilyHistory is Lineage for the largest family, with up to more events beyond the first ones of each member.
+func (q *Queries) FamilyHistory(ctx context.Context, id eventstore.MessageID, more int) (Lineage, error) {
+	l, err := q.Lineage(ctx, id, LineageFilter{Limit: MaxLimit})
+	if err != nil || !l.Truncated {
+		return l, err
+	}
+	l.Truncated = l.Members[0].ParentID != 0
+	for i := range l.Members {
+		m := &l.Members[i]
+		for m.NextEvents != "" && more > 0 {
+			var page History
+			if page, m.NextEvents, err = q.History(ctx, m.ID, HistoryFilter{Cursor: m.NextEvents, Limit: MaxLimit}); err != nil {
+				return l, err
+			}
+			m.Events = append(m.Events, page.Events...)
+			more -= max(len(page.Events), familyEvents) // a page may be empty
+		}
+		l.Truncated = l.Truncated || m.NextEvents != "" || m.NextCopies != ""
+	}
+	return l, nil
+}

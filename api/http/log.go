@@ -106,13 +106,22 @@ var logTransactionsDoc = operation{
 	answers: ok[api.LogTransactions]("The spans."),
 }
 
-func (s *server) logTransactions(c *call) error {
-	from, to := c.query.position("from"), c.query.position("to")
+// positionRange reads the required parameters from and to.
+func positionRange(c *call) (from, to eventstore.Position, err error) {
+	from, to = c.query.position("from"), c.query.position("to")
 	if from == 0 {
-		return invalid("from", "must be a position of the log")
+		return 0, 0, invalid("from", "must be a position of the log")
 	}
 	if to < from {
-		return invalid("to", "must be a position of the log, and not before from")
+		return 0, 0, invalid("to", "must be a position of the log, and not before from")
+	}
+	return from, to, nil
+}
+
+func (s *server) logTransactions(c *call) error {
+	from, to, err := positionRange(c)
+	if err != nil {
+		return err
 	}
 	spans, err := s.Log.Store.Transactions(c.ctx(), from, to)
 	if err != nil {

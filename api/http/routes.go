@@ -90,6 +90,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/messages/{id}", access.SignedIn, s.getMessage, getMessageDoc},
 		{get, "/v1/messages/{id}/history", access.SignedIn, s.getHistory, getHistoryDoc},
 		{get, "/v1/messages/{id}/lineage", access.SignedIn, s.getLineage, getLineageDoc},
+		{get, "/v1/messages/{id}/proof", access.SignedIn, s.getProof, getProofDoc},
 		{get, "/v1/events", access.Read, s.listEvents, listEventsDoc},
 		{post, "/v1/find", access.SignedIn, s.find, findDoc},
 
@@ -103,6 +104,8 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/log", access.Read, s.getLog, getLogDoc},
 		{post, "/v1/log/seal", access.Operate, s.seal, sealDoc},
 		{get, "/v1/log/transactions", access.Operate, s.logTransactions, logTransactionsDoc},
+		{get, "/v1/log/segments", access.Operate, s.logSegments, logSegmentsDoc},
+		{get, "/v1/log/checkpoint", access.SignedIn, s.getCheckpoint, getCheckpointDoc},
 		{post, "/v1/log/archived", access.Operate, s.noteArchive, noteArchiveDoc},
 		{post, "/v1/log/verify", access.Read, s.verifyLog, verifyLogDoc},
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"iter"
@@ -54,6 +55,14 @@ func (s archiveSource) Transactions(ctx context.Context, from, to eventstore.Pos
 		return nil, nil
 	}
 	return got.Spans, err
+}
+
+func (s archiveSource) Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error) {
+	got, err := s.broker.LogSegments(ctx, after+1, to)
+	if p, ok := errors.AsType[*api.Problem](err); ok && (p.Status == http.StatusNotFound || p.Code == eventstore.UnknownField) { // an earlier release
+		return nil, nil
+	}
+	return got.Segments, err
 }
 
 func (s archiveSource) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[api.Event, error] {

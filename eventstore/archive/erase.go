@@ -2,12 +2,7 @@ package archive
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"os"
-	"path/filepath"
-	"slices"
 
 	"leat/eventstore"
 	"leat/eventstore/wire"
@@ -88,31 +83,13 @@ func (m *Manifest) rewrite(ctx context.Context, from Source, dir string, i int, 
 	if !found {
 		return err
 	}
-	if err := old.verify(dir); err != nil {
-		return err
-	}
-	f := old
-	f.Erased = last
-	f.Name = f.name()
-	err = f.pack(dir, old.Events, func(w io.Writer) error {
-		return old.each(dir, func(e *wire.Event, line []byte) error {
-			if gone.holds(e) {
-				e.Content = wire.NewContent(nil, e.ContentType, []byte(gone.headers(e)))
-				_, err := w.Write(e.AppendLine(nil))
-				return err
-			}
-			_, err := w.Write(append(slices.Clip(line), '\n'))
-			return err
-		})
+	return m.redact(ctx, from, dir, i, last, func(e *wire.Event, _ bool) bool {
+		if !gone.holds(e) {
+			return false
+		}
+		e.Content = wire.NewContent(nil, e.ContentType, []byte(gone.headers(e)))
+		return true
 	})
-	if err != nil {
-		return err
-	}
-	m.Files[i] = f
-	if err := m.save(dir); err != nil {
-		return fmt.Errorf("write the manifest: %w", err)
-	}
-	return errors.Join(note(ctx, from, &f), os.Remove(filepath.Join(dir, old.Name)))
 }
 
 // mayHold reports whether messages of the file's range were erased.

@@ -47,7 +47,7 @@ func begin(dir string) (m Manifest, err error) {
 	var left []string
 	for _, entry := range entries {
 		name := entry.Name()
-		switch f, finished := fileOf(name); {
+		switch f, finished := fileOf(strings.TrimSuffix(name, treeExtension)); {
 		case name == manifestName:
 			known = true
 		case finished && (f.From > m.last() || m.replaced(f)), isTemporary(name):

@@ -47,6 +47,8 @@ type File struct {
 	Transactions string `json:"transactions,omitempty"`
 	// Where the other seals end whose events come after the file. A restore computes them again.
 	SealEnds []eventstore.Position `json:"sealEnds,omitempty"`
+	// Whether a file with the further extension .tree has the salts and hashes of the events.
+	Tree bool `json:"tree,omitempty"`
 }
 
 // cursor returns the point of the chain after the file.

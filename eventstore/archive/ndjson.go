@@ -26,7 +26,26 @@ type ndjsonCodec struct {
 func (ndjsonCodec) extension() string { return ".ndjson.zst" }
 
 func (ndjsonCodec) write(to io.Writer) (io.WriteCloser, error) {
-	return zstd.NewWriter(to, zstd.WithEncoderConcurrency(1))
+	packed, err := zstd.NewWriter(to, zstd.WithEncoderConcurrency(1))
+	return ndjsonWriter{packed, to}, err
+}
+
+type ndjsonWriter struct {
+	*zstd.Encoder
+	to io.Writer
+}
+
+// Close ends the file with a nonce, in a frame that decoders skip.
+func (w ndjsonWriter) Close() error {
+	if err := w.Encoder.Close(); err != nil {
+		return err
+	}
+	text := nonce()
+	frame, err := (&zstd.Header{Skippable: true, SkippableSize: uint32(len(text))}).AppendTo(nil)
+	if err == nil {
+		_, err = w.to.Write(append(frame, text...))
+	}
+	return err
 }
 
 func (c ndjsonCodec) read(file *os.File, visit func(e *wire.Event, line []byte) error) error {

@@ -34,6 +34,7 @@ func (parquetCodec) write(to io.Writer) (io.WriteCloser, error) {
 		parquet.DataPageVersion(1),
 		parquet.DefaultEncodingFor(parquet.ByteArray, &parquet.Plain),
 		parquet.DataPageStatistics(false), // row groups have them
+		parquet.KeyValueMetadata("leat.nonce", nonce()),
 		parquet.DictionaryMaxBytes(1 << 20),
 		parquet.SortingWriterConfig(parquet.SortingColumns(parquet.Ascending("position"))),
 	}

@@ -42,6 +42,7 @@ type Restore struct {
 	events   int64
 	survey   *survey
 	guessed  []eventstore.GuessedChannel
+	seals    []eventstore.Seal // whose events come after the archive
 
 	pool   *pgxpool.Pool
 	result Restored
@@ -69,6 +70,13 @@ func NewRestore(ctx context.Context, config RestoreConfig) (r *Restore, err erro
 	r.survey, err = surveyOf(ctx, config.Dir, &r.manifest, func(done int64) { config.Progress("checking files", done, r.events) })
 	if err != nil {
 		return nil, err
+	}
+	for i := range r.manifest.Files {
+		_, open, err := r.manifest.Files[i].openTree(config.Dir)
+		if err != nil {
+			return nil, err
+		}
+		r.survey.identify(open)
 	}
 	r.guessed = r.survey.guess()
 	return r, nil
@@ -138,7 +146,7 @@ func (r *Restore) settle(ctx context.Context, tx pgx.Tx) error {
 	if _, err := tx.Exec(ctx, `alter table leat.events disable trigger append_only; analyze leat.events`); err != nil {
 		return err
 	}
-	for _, part := range []func(context.Context, pgx.Tx) error{r.verify, r.cut, r.anchor} {
+	for _, part := range []func(context.Context, pgx.Tx) error{r.loadTree, r.verify, r.cut, r.anchor} {
 		if err := part(ctx, tx); err != nil {
 			return err
 		}

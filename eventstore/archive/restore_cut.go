@@ -105,8 +105,10 @@ func (r *Restore) cut(ctx context.Context, tx pgx.Tx) error {
 		}
 	}
 	r.result.To = last
-	_, err := tx.Exec(ctx, cutSQL, last)
-	return err
+	if _, err := tx.Exec(ctx, cutSQL, last); err != nil {
+		return err
+	}
+	return r.dropSegments(ctx, tx, last+1)
 }
 
 // The log of an archive that was started after retention begins where it began then. It needs the

@@ -26,6 +26,7 @@ select exists (
     from leat.events e
     cross join lateral (select (e.headers ->> 'leat-erased')::bigint) h (event)
     where e.position between $1 and $2 and e.kind = 'message.published' and e.payload is null
+      and leat_core.has_unsalted_digest(e.position)
       and (h.event between $3 and $4 or exists (
           select from leat.events x
           where x.position = h.event and x.kind = 'message.erased' and x.data ? 'archived' and e.position = any (x.message_ids))))`
@@ -34,9 +35,33 @@ const dropSealsSQL = `-- archive.dropSeals
 delete from leat.events e
 where e.channel_id is null and e.message_ids is not null and e.kind = 'log.sealed' and (e.data ->> 'to')::bigint >= $1`
 
+const unappliedSQL = `-- archive.unapplied
+select e.position
+from leat.events e, leat.events x, unnest(x.message_ids) i (id)
+where x.kind = 'message.erased' and leat_core.is_rare(x.kind, x.data) and e.position = i.id and e.payload is not null`
+
+func applyErasures(ctx context.Context, tx pgx.Tx) error {
+	rows, err := tx.Query(ctx, unappliedSQL)
+	if err != nil {
+		return err
+	}
+	positions, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Position])
+	if err != nil {
+		return err
+	}
+	redaction, err := eventstore.BeginRedaction(ctx, tx, positions)
+	if err != nil {
+		return err
+	}
+	if _, err := tx.Exec(ctx, applyErasuresSQL); err != nil {
+		return err
+	}
+	return redaction.Finish(ctx, "leat")
+}
+
 // verify compares the loaded events with their seals and with the digest in the manifest.
 func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
-	if _, err := tx.Exec(ctx, applyErasuresSQL); err != nil {
+	if err := applyErasures(ctx, tx); err != nil {
 		return err
 	}
 	faults, err := r.faults(ctx, tx)
@@ -70,8 +95,10 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 	if len(r.guessed) > 0 {
 		r.notef("The ids of %d channels are unconfirmed. Check deadLetterTo in all policies.", len(r.guessed))
 	}
-	_, err = tx.Exec(ctx, dropSealsSQL, faults[0].From)
-	return err
+	if _, err := tx.Exec(ctx, dropSealsSQL, faults[0].From); err != nil {
+		return err
+	}
+	return r.dropSegments(ctx, tx, faults[0].From)
 }
 
 // faults verifies the chain in the digest form of the release that began the archive. If no event
@@ -80,7 +107,7 @@ func (r *Restore) faults(ctx context.Context, tx pgx.Tx) ([]eventstore.ChainFaul
 	begin, end := r.result.From-1, r.manifest.end()
 	current := eventstore.ImportedLog{
 		Begin: eventstore.ChainPoint{To: begin, Digest: r.manifest.Files[0].Previous}, End: end, Guessed: r.guessed,
-		SealEnds: r.manifest.Files[len(r.manifest.Files)-1].SealEnds,
+		SealEnds: r.manifest.Files[len(r.manifest.Files)-1].SealEnds, Seals: r.seals,
 		Progress: func(to eventstore.Position) { r.config.Progress("verifying", int64(to-begin), int64(end.To-begin)) },
 	}
 	format1 := current

@@ -10,6 +10,7 @@ import (
 	"io"
 	"iter"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"leat/eventstore"
@@ -63,33 +64,54 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 			return m, 0, err
 		}
 	}
+	if added, err = m.extend(ctx, from, dir, format, progress); err != nil {
+		return m, added, err
+	}
+	before := m.digest()
+	if err := m.erase(ctx, from, dir, since); err != nil || m.digest() == before {
+		return m, added, err
+	}
+	// The log.archived events about the rewritten files confirm them to a verification.
+	since = m.last()
+	if _, err := from.Seal(ctx); err != nil {
+		return m, added, err
+	}
+	more, err := m.extend(ctx, from, dir, format, progress)
+	if err == nil {
+		err = m.erase(ctx, from, dir, since)
+	}
+	return m, added + more, err
+}
+
+// extend adds files up to the last seal.
+func (m *Manifest) extend(ctx context.Context, from Source, dir string, format Format, progress func(done, end eventstore.Position)) (added int, err error) {
 	for cursor, more := m.end(), true; more; added++ {
 		page, err := from.Verify(ctx, cursor)
 		if err != nil {
-			return m, added, err
+			return added, err
 		}
 		if len(page.Faults) > 0 {
 			f := page.Faults[0]
-			return m, added, fmt.Errorf("the log differs from its seals, or the archive belongs to another log: positions %d to %d: %s", f.From, f.To, f.Detail)
+			return added, fmt.Errorf("the log differs from its seals, or the archive belongs to another log: positions %d to %d: %s", f.From, f.To, f.Detail)
 		}
 		if page.Seals == 0 {
 			break
 		}
-		f, err := writeFile(ctx, from, dir, format, &page)
+		f, err := writeFile(ctx, from, dir, format, &page, len(m.Files) == 0)
 		if err != nil {
-			return m, added, fmt.Errorf("archive positions %d to %d: %w", f.From, f.To, err)
+			return added, fmt.Errorf("archive positions %d to %d: %w", f.From, f.To, err)
 		}
 		m.Files = append(m.Files, f)
 		if err := m.save(dir); err != nil {
-			return m, added, fmt.Errorf("write the manifest: %w", err)
+			return added, fmt.Errorf("write the manifest: %w", err)
 		}
 		if err := note(ctx, from, &f); err != nil {
-			return m, added, err
+			return added, err
 		}
 		progress(f.To, page.Settled)
 		cursor, more = f.cursor(), page.More
 	}
-	return m, added, m.erase(ctx, from, dir, since)
+	return added, nil
 }
 
 // end returns the point of the chain after the archive, or the zero point for the beginning of the chain.
@@ -121,20 +143,40 @@ func left(err error) bool {
 }
 
 // writeFile copies the events of a page of the chain to a file.
-func writeFile(ctx context.Context, from Source, dir string, format Format, page *eventstore.ChainPage) (File, error) {
-	f := File{
+func writeFile(ctx context.Context, from Source, dir string, format Format, page *eventstore.ChainPage, first bool) (f File, err error) {
+	f = File{
 		Format: format, From: page.Begin.To + 1, To: page.End.To,
 		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest,
 	}
 	f.Name = f.name()
-	lines := func(w io.Writer) error { return from.Copy(ctx, w, f.From, f.To, f.kept()) }
-	if f.kept() {
-		err := f.pack(dir, page.Events, lines)
-		return f, err
+	var t treeFile
+	if !f.kept() {
+		if err := f.readEnds(ctx, from, &t); err != nil {
+			return f, err
+		}
 	}
-	spans, err := from.Transactions(ctx, f.From, f.To)
+	before, err := readSegments(ctx, from, &f, first)
 	if err != nil {
 		return f, err
+	}
+	if err := f.pack(dir, page.Events, func(w io.Writer) error { return from.Copy(ctx, w, f.From, f.To, f.kept()) }); err != nil {
+		return f, err
+	}
+	if t.Segments, err = readSegments(ctx, from, &f, first); err != nil {
+		return f, err
+	}
+	if !sameSalts(before, t.Segments) {
+		return f, errors.Join(errors.New("an erasure or retention has changed them meanwhile: run the command again"), os.Remove(filepath.Join(dir, f.Name)))
+	}
+	err = f.saveTree(dir, &t)
+	return f, err
+}
+
+// readEnds notes where the transactions and the last seals of the file end.
+func (f *File) readEnds(ctx context.Context, from Source, t *treeFile) error {
+	spans, err := from.Transactions(ctx, f.From, f.To)
+	if err != nil {
+		return err
 	}
 	if spans != nil {
 		ranges := make([]string, len(spans))
@@ -143,25 +185,21 @@ func writeFile(ctx context.Context, from Source, dir string, format Format, page
 		}
 		f.Transactions = "{" + strings.Join(ranges, ",") + "}"
 	}
-	if f.SealEnds, err = sealEnds(ctx, from, &f); err != nil {
-		return f, err
-	}
-	err = f.pack(dir, page.Events, lines)
-	return f, err
-}
-
-func sealEnds(ctx context.Context, from Source, f *File) (ends []eventstore.Position, err error) {
+	t.Seals = map[eventstore.Position]eventstore.Seal{}
 	for e, err := range from.Events(ctx, eventstore.LogSealed, f.To+1) {
-		if err != nil || e.Position >= f.Seal {
-			return ends, err
+		if err != nil {
+			return err
 		}
 		var seal eventstore.Seal
 		if err := json.Unmarshal(e.Data, &seal); err != nil {
-			return nil, err
+			return err
 		}
-		ends = append(ends, seal.To)
+		if t.Seals[e.Position] = seal; e.Position >= f.Seal {
+			break
+		}
+		f.SealEnds = append(f.SealEnds, seal.To)
 	}
-	return ends, nil
+	return nil
 }
 
 // pack writes the file. lines must write this number of events, each on a line.

@@ -55,6 +55,8 @@ type Seal struct {
 	Previous  Digest   `json:"previous"` // digest of the seal before; zeros for the first seal
 	Algorithm string   `json:"algorithm"`
 	Blocks    []Block  `json:"blocks"`
+	Size      int64    `json:"size,omitempty"` // of the Merkle tree at To; earlier releases have none
+	Root      Digest   `json:"root,omitzero"`  // of that tree
 
 	Position Position `json:"-"` // of the log.sealed event
 }

@@ -1,0 +1,24 @@
+package api
+
+import (
+	"encoding/json"
+
+	"leat/eventstore/domain"
+	"leat/eventstore/evidence"
+)
+
+// Proof shows that the events of a message's family are in the log.
+type Proof = evidence.Proof
+
+// LogCheckpoint is the last signed checkpoint of the log.
+type LogCheckpoint struct {
+	Checkpoint  string          `json:"checkpoint" doc:"a signed note in the format of c2sp.org/tlog-checkpoint"`
+	To          domain.Position `json:"to" doc:"last position that it covers"`
+	Consistency [][]byte        `json:"consistency,omitempty" nullable:"false" doc:"RFC 6962 consistency proof from the size since; absent unless the tree is larger"`
+	Keys        []string        `json:"keys,omitempty" nullable:"false" doc:"public keys of this broker, newest first"`
+}
+
+// LogSegments is a page of what an archive stores of the Merkle tree.
+type LogSegments struct {
+	Segments []json.RawMessage `json:"segments" nullable:"false" doc:"hashes and salts for each seal; to is its last position"`
+}

@@ -1,0 +1,92 @@
+package httpapi
+
+import (
+	"net/http"
+
+	"leat/api"
+	"leat/eventstore"
+)
+
+var sinceParameter = query[int64]("since", "size of an older checkpoint; the response then has a consistency proof")
+
+var getCheckpointDoc = operation{
+	id: "getCheckpoint", summary: "Get the last signed checkpoint of the log, and the broker's public keys",
+	query:   []parameter{sinceParameter},
+	answers: ok[api.LogCheckpoint]("The checkpoint of the last seal."),
+}
+
+func (s *server) getCheckpoint(c *call) error {
+	since := c.query.position("since")
+	if c.query.err != nil {
+		return c.query.err
+	}
+	last, err := s.Log.Store.Checkpoint(c.ctx(), int64(since))
+	if err != nil {
+		return err
+	}
+	return c.answer(http.StatusOK, api.LogCheckpoint{Checkpoint: last.Text, To: last.To, Consistency: last.Consistency, Keys: last.Keys})
+}
+
+var getProofDoc = operation{
+	id: "getProof", summary: "Get the history of a message's family with inclusion proofs, for leat verify --proof",
+	about:   "The broker seals the log if necessary. Events of channels that the caller may not read are left out.",
+	query:   []parameter{sinceParameter},
+	answers: ok[api.Proof]("The proof."),
+}
+
+// proofEvents bounds the events that a proof has beyond the first ones of each message.
+const proofEvents = 10_000
+
+func (s *server) getProof(c *call) error {
+	id, err := messageID(c)
+	if err != nil {
+		return err
+	}
+	req := eventstore.ProofRequest{MessageID: id, Since: int64(c.query.position("since"))}
+	if c.query.err != nil {
+		return c.query.err
+	}
+	family, err := s.Queries.FamilyHistory(c.ctx(), id, proofEvents)
+	if err != nil {
+		return err
+	}
+	s.hideForeignMembers(c, &family)
+	if err := s.allowRead(c, id, channelsOf(&family)...); err != nil {
+		return err
+	}
+	for _, m := range family.Members {
+		for _, e := range m.Events {
+			req.Events = append(req.Events, e.Position)
+			if e.Kind == eventstore.MessageRedriven && e.Data == nil { // it names a foreign channel
+				req.WithoutData = append(req.WithoutData, e.Position)
+			}
+		}
+	}
+	proof, err := s.Log.Store.Prove(c.ctx(), req)
+	if err != nil {
+		return err
+	}
+	proof.Truncated = proof.Truncated || family.Truncated
+	return c.answer(http.StatusOK, proof)
+}
+
+var logSegmentsDoc = operation{
+	id: "listLogSegments", summary: "List the hashes and salts of the seals in a range of the log; leat archive stores them",
+	query: []parameter{
+		query[eventstore.Position]("from", "first position; required"),
+		query[eventstore.Position]("to", "last position; required"),
+	},
+	answers: ok[api.LogSegments]("The first segments of the range. Continue after the last one until the list is empty."),
+}
+
+func (s *server) logSegments(c *call) error {
+	from, to, err := positionRange(c)
+	if err != nil {
+		return err
+	}
+	page, err := s.Log.Store.ExportSegments(c.ctx(), from-1, to)
+	if err != nil {
+		return err
+	}
+	return c.answer(http.StatusOK, api.LogSegments{Segments: page})
+}

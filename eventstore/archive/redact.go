@@ -1,0 +1,79 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"leat/eventstore"
+	"leat/eventstore/internal/tree"
+	"leat/eventstore/wire"
+)
+
+// redact writes a file anew, with the changes that edit makes, and destroys the salts of the old
+// values. An earlier release has sealed a limited event, so edit may only erase its payload and
+// headers. The old file stays until the manifest names the new one. The log gets the digest of the new file.
+func (m *Manifest) redact(ctx context.Context, from Source, dir string, i int, last eventstore.Position,
+	edit func(e *wire.Event, limited bool) (changed bool),
+) error {
+	old := m.Files[i]
+	if err := old.verify(dir); err != nil {
+		return err
+	}
+	t, open, err := old.openTree(dir)
+	if err != nil {
+		return err
+	}
+	f := old
+	f.Erased = max(last, old.Erased+1) // the name must change
+	f.Name = f.name()
+	err = f.pack(dir, old.Events, func(w io.Writer) error {
+		return old.each(dir, func(e *wire.Event, line []byte) error {
+			changed, err := redactEvent(open, e, edit)
+			if err != nil {
+				return err
+			}
+			if line = append(slices.Clip(line), '\n'); changed {
+				line = e.AppendLine(nil)
+			}
+			_, err = w.Write(line)
+			return err
+		})
+	})
+	if err != nil {
+		return err
+	}
+	for i, s := range open {
+		s.SaveSalts()
+		t.Segments[i] = s.Stored
+	}
+	if err := f.saveTree(dir, &t); err != nil {
+		return err
+	}
+	m.Files[i] = f
+	if err := m.save(dir); err != nil {
+		return fmt.Errorf("write the manifest: %w", err)
+	}
+	err = errors.Join(note(ctx, from, &f), os.Remove(filepath.Join(dir, old.Name)))
+	if old.Tree {
+		err = errors.Join(err, os.Remove(filepath.Join(dir, old.treeName())))
+	}
+	return err
+}
+
+func redactEvent(open tree.Segments, e *wire.Event, edit func(*wire.Event, bool) bool) (changed bool, err error) {
+	s, before := open.At(e.Position), *e
+	if !edit(e, s == nil) {
+		return false, nil
+	}
+	if s != nil {
+		if commitments, member := s.Current(&before); member {
+			err = s.Redact(commitments, e)
+		}
+	}
+	return true, err
+}

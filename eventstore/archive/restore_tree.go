@@ -1,0 +1,73 @@
+package archive
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+	"leat/eventstore/evidence"
+	"leat/eventstore/internal/tree"
+)
+
+// The next checkpoint begins a new origin, which names this one.
+const originSQL = `-- archive.origin
+insert into leat.log_origin (origin, restored) values ($1, -1)`
+
+// loadTree stores the segments of all files. The seals of this release cannot be verified without them.
+func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
+	var origin string
+	for i := range r.manifest.Files {
+		t, _, err := r.manifest.Files[i].openTree(r.config.Dir)
+		if err != nil {
+			return err
+		}
+		r.seals = r.seals[:0]
+		for position, seal := range t.Seals {
+			seal.Position = position
+			r.seals = append(r.seals, seal)
+		}
+		for _, s := range t.Segments {
+			if err := eventstore.ImportSegmentTx(ctx, tx, &s); err != nil {
+				return err
+			}
+			if c, err := evidence.ParseCheckpoint(s.Checkpoint); err == nil {
+				origin = c.Origin
+			}
+		}
+	}
+	if origin == "" {
+		return nil
+	}
+	_, err := tx.Exec(ctx, originSQL, origin)
+	return err
+}
+
+// A segment goes with its seal. Those of kept events have none.
+const dropSegmentsSQL = `-- archive.dropSegments
+delete from leat.tree_segments s where s.last_position >= $1 and s.last_position >= $2`
+
+// dropSegments removes the segments of the seals that end at a position or later.
+func (r *Restore) dropSegments(ctx context.Context, tx pgx.Tx, from eventstore.Position) error {
+	_, err := tx.Exec(ctx, dropSegmentsSQL, from, r.result.From)
+	return err
+}
+
+// identify gives channels their ids where only the tree states them.
+func (s *survey) identify(open tree.Segments) {
+	for _, c := range s.channels {
+		segment := open.At(c.first)
+		if c.id != 0 || segment == nil {
+			continue
+		}
+		var ids []eventstore.ChannelID
+		for id, name := range segment.Channels {
+			if name == c.name {
+				ids = append(ids, id)
+			}
+		}
+		if len(ids) == 1 {
+			c.id = ids[0]
+		}
+	}
+}

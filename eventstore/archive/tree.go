@@ -1,0 +1,121 @@
+package archive
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/klauspost/compress/zstd"
+
+	"leat/eventstore"
+	"leat/eventstore/internal/tree"
+)
+
+// TreeSource is a Source whose log has a Merkle tree.
+type TreeSource interface {
+	// Segments is eventstore.Store.ExportSegments. A broker that is too old for it returns none.
+	Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error)
+}
+
+const treeExtension = ".tree"
+
+// treeFile is what a file needs besides its events to be verified and restored. It is stored beside
+// the file, as JSON compressed with zstd.
+type treeFile struct {
+	// The first file also has the hashes of what retention had dropped before it.
+	Segments []tree.Stored `json:"segments"`
+	// The seals of the file whose events come after it, by the position of the event.
+	Seals map[eventstore.Position]eventstore.Seal `json:"seals,omitempty"`
+}
+
+// nonce makes the checksum of a file useless for guessing what an erasure has removed from it.
+func nonce() string { return rand.Text() }
+
+// readSegments asks the broker for the segments of a file. first is set for the archive's first file.
+func readSegments(ctx context.Context, from Source, f *File, first bool) (all []tree.Stored, err error) {
+	source, ok := from.(TreeSource)
+	after := f.From - 1
+	if first {
+		after = 0
+	}
+	for ok && after < f.To {
+		page, err := source.Segments(ctx, after, f.To)
+		if err != nil || len(page) == 0 {
+			return all, err
+		}
+		for _, text := range page {
+			var s tree.Stored
+			if err := json.Unmarshal(text, &s); err != nil {
+				return nil, err
+			}
+			open, err := tree.Open(s)
+			if err != nil {
+				return nil, err
+			}
+			// The range of a compacted segment may reach into the next file.
+			if after = s.To; (first || open.Start() >= f.From) && open.Start() <= f.To {
+				all = append(all, s)
+			}
+		}
+	}
+	return all, nil
+}
+
+func sameSalts(a, b []tree.Stored) bool {
+	return slices.EqualFunc(a, b, func(a, b tree.Stored) bool {
+		return slices.Equal(a.Salts, b.Salts) && len(a.Rewrites) == len(b.Rewrites)
+	})
+}
+
+func (f *File) treeName() string { return f.Name + treeExtension }
+
+func (f *File) saveTree(dir string, t *treeFile) error {
+	if f.Tree = len(t.Segments) > 0; !f.Tree {
+		return nil
+	}
+	return replace(dir, f.treeName(), func(file *os.File) error {
+		packed, err := zstd.NewWriter(file, zstd.WithEncoderConcurrency(1))
+		if err != nil {
+			return err
+		}
+		return errors.Join(json.NewEncoder(packed).Encode(t), packed.Close())
+	})
+}
+
+// openTree reads the tree file, and opens its segments. A file of an earlier release has none.
+func (f *File) openTree(dir string) (t treeFile, open tree.Segments, err error) {
+	if !f.Tree {
+		return t, nil, nil
+	}
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("read %s: %w", filepath.Join(dir, f.treeName()), err)
+		}
+	}()
+	file, err := os.Open(filepath.Join(dir, f.treeName()))
+	if err != nil {
+		return t, nil, err
+	}
+	defer func() { err = errors.Join(err, file.Close()) }()
+	packed, err := zstd.NewReader(file, zstd.WithDecoderConcurrency(1))
+	if err != nil {
+		return t, nil, err
+	}
+	defer packed.Close()
+	if err := json.NewDecoder(packed).Decode(&t); err != nil {
+		return t, nil, err
+	}
+	for i, stored := range t.Segments {
+		s, err := tree.Open(stored)
+		if err != nil || i > 0 && s.From <= open[i-1].To {
+			return t, nil, tree.ErrDamaged
+		}
+		open = append(open, s)
+	}
+	return t, open, nil
+}

@@ -1,0 +1,151 @@
+package eventstore
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/evidence"
+)
+
+// The last segment, unless the log was restored after it: the original may have another tree of that size.
+const unsignedSQL = `-- eventstore.unsigned
+select s.last_position, s.size, s.root, coalesce(s.checkpoint, ''),
+       case when o.restored = coalesce(h.restored, 0) then o.origin end, coalesce(o.previous, '')
+from (select s.last_position, s.size, s.root, s.checkpoint from leat.tree_segments s order by s.last_position desc limit 1) s
+left join leat.log_origin o on true
+left join leat.home h on true
+where s.last_position >= coalesce(h.restored, 0)`
+
+const beginOriginSQL = `-- eventstore.beginOrigin
+insert into leat.log_origin as o (origin, restored)
+values ($1, coalesce((select h.restored from leat.home h), 0))
+on conflict (singleton) do update set origin = excluded.origin, previous = o.origin, restored = excluded.restored
+where o.restored <> excluded.restored`
+
+const saveCheckpointSQL = `-- eventstore.saveCheckpoint
+update leat.tree_segments s set checkpoint = $2 where s.last_position = $1`
+
+// sign gives the last seal a checkpoint with the current keys. The seal is durable by now, so a
+// crash cannot take back what was signed.
+func (s *Store) sign(ctx context.Context) error {
+	if s.KeyFile == "" {
+		return nil
+	}
+	keys, err := evidence.ReadKeys(s.KeyFile)
+	if err == nil {
+		err = s.inLog(ctx, func(tx pgx.Tx) error { return s.signTx(ctx, tx, keys) })
+	}
+	if err != nil {
+		return fmt.Errorf("sign a checkpoint: %w", FromPg(err))
+	}
+	return nil
+}
+
+func (s *Store) signTx(ctx context.Context, tx pgx.Tx, keys evidence.Keys) error {
+	var (
+		c      evidence.Checkpoint
+		to     Position
+		root   []byte
+		stored string
+		origin *string
+		last   = s.signed.Load() // before the query, so that it is not the newer one
+	)
+	switch err := tx.QueryRow(ctx, unsignedSQL).Scan(&to, &c.Size, &root, &stored, &origin, &c.Previous); {
+	case errors.Is(err, pgx.ErrNoRows):
+		return nil
+	case err != nil:
+		return err
+	case origin == nil:
+		if _, err := tx.Exec(ctx, beginOriginSQL, keys.Name()+"/"+strings.ToLower(rand.Text()[:16])); err != nil {
+			return err
+		}
+		return s.signTx(ctx, tx, keys)
+	}
+	c.Origin = *origin
+	copy(c.Root[:], root)
+	if last != nil && last.Origin == c.Origin && *last != c {
+		proof, err := (&prover{ctx: ctx, tx: tx, size: c.Size}).consistency(last.Size)
+		if err == nil {
+			err = c.Extends(*last, proof)
+		}
+		if err != nil {
+			return fmt.Errorf("the log does not continue the last checkpoint of this broker: %w", err)
+		}
+	}
+	signed, err := c.Sign(keys)
+	if err == nil && signed != stored {
+		_, err = tx.Exec(ctx, saveCheckpointSQL, to, signed)
+	}
+	if err == nil {
+		s.signed.Store(&c)
+	}
+	return err
+}
+
+// SignedCheckpoint is the last checkpoint of the log.
+type SignedCheckpoint struct {
+	Text        string   // in the format of C2SP
+	To          Position // the last position that it covers
+	Consistency [][]byte // RFC 6962 consistency proof from the size that was asked for
+	Keys        []string // the public keys of this broker
+
+	parsed evidence.Checkpoint
+}
+
+const lastCheckpointSQL = `-- eventstore.lastCheckpoint
+select s.checkpoint, s.last_position
+from leat.tree_segments s
+where s.checkpoint is not null
+order by s.last_position desc
+limit 1`
+
+func lastCheckpoint(ctx context.Context, db session) (c SignedCheckpoint, err error) {
+	switch err := db.QueryRow(ctx, lastCheckpointSQL).Scan(&c.Text, &c.To); {
+	case errors.Is(err, pgx.ErrNoRows):
+		return c, nil
+	case err != nil:
+		return c, err
+	}
+	c.parsed, err = evidence.ParseCheckpoint(c.Text)
+	return c, err
+}
+
+func errNoCheckpoint() error {
+	return NewError(NotFound, "No signed checkpoint covers this. Run leat signing-key create FILE, and start the broker with --signing-key FILE --seal 1m.")
+}
+
+// Checkpoint returns the last signed checkpoint. If since is the size of an older one, the result
+// proves that the log has only grown. A broker with a key seals the log if there is no checkpoint yet.
+func (s *Store) Checkpoint(ctx context.Context, since int64) (c SignedCheckpoint, err error) {
+	if err = s.sign(ctx); err == nil {
+		c, err = lastCheckpoint(ctx, s.pool)
+	}
+	if err == nil && c.Text == "" && s.KeyFile != "" {
+		err = s.SealAll(ctx, 0)
+	}
+	if err == nil {
+		err = s.inSnapshot(ctx, func(tx pgx.Tx) (err error) {
+			if c, err = lastCheckpoint(ctx, tx); err != nil {
+				return err
+			}
+			c.Consistency, err = (&prover{ctx: ctx, tx: tx, size: c.parsed.Size}).consistency(since)
+			return err
+		})
+	}
+	if err == nil && c.Text == "" {
+		if err = errNoCheckpoint(); s.KeyFile != "" {
+			err = NewError(NotFound, "The log has no checkpoint yet, because it has no new event to seal.")
+		}
+	}
+	if err == nil && s.KeyFile != "" {
+		var keys evidence.Keys
+		keys, err = evidence.ReadKeys(s.KeyFile)
+		c.Keys = keys.Public()
+	}
+	return c, FromPg(err)
+}

@@ -1,0 +1,131 @@
+package eventstore
+
+import (
+	"context"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/internal/tree"
+)
+
+// expiredSegment is a segment that still has events before the new beginning of the log.
+type expiredSegment struct {
+	From, To Position
+	Resealed []Position
+}
+
+const expiredSegmentsSQL = `-- eventstore.expiredSegments
+select s.first_position, s.last_position, s.resealed
+from leat.tree_segments s
+where s.last_position <= $1 and s.members <> ''
+order by s.last_position`
+
+// planTree finds the segments that lose events or records of erasures.
+func (c *compaction) planTree(ctx context.Context) error {
+	rows, err := c.tx.Query(ctx, expiredSegmentsSQL, c.next.To)
+	if err != nil {
+		return err
+	}
+	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[expiredSegment])
+	for _, s := range all {
+		lost := slices.DeleteFunc(s.Resealed, func(p Position) bool { return !c.replaces(p) })
+		if !c.replaces(s.To) && len(lost) == 0 {
+			continue
+		}
+		if c.segments = append(c.segments, s); !c.replaces(s.To) || c.copies(s.From, s.To) {
+			c.records = append(c.records, lost...)
+		}
+	}
+	return err
+}
+
+const pruneSegmentSQL = `-- eventstore.pruneSegment
+update leat.tree_segments s
+set members = $2, hashes = $3, salts = $4, channels = case when $2 = ''::bytea then '{}' else s.channels end, resealed = '{}'
+where s.last_position = $1`
+
+// prune keeps the hashes that prove the remaining events, and destroys the salts of the others.
+func (c *compaction) prune(ctx context.Context) error {
+	for _, expired := range c.segments {
+		list, err := querySegments(ctx, c.tx, segmentsOfSQL, []int64{int64(expired.To)})
+		if err != nil {
+			return err
+		}
+		for _, s := range list {
+			if err := c.pruneSegment(ctx, s); err != nil {
+				return err
+			}
+			if _, err := c.tx.Exec(ctx, pruneSegmentSQL, s.To, s.Members, s.Hashes, s.Salts); err != nil {
+				return err
+			}
+			if len(s.Rewrites) > 0 {
+				c.carried = append(c.carried, tree.Stored{To: s.To, Salts: s.Salts, Rewrites: s.Rewrites})
+			}
+		}
+	}
+	return nil
+}
+
+func (c *compaction) pruneSegment(ctx context.Context, s *tree.Segment) error {
+	if !c.replaces(s.To) {
+		return nil
+	}
+	var (
+		kept   []Position
+		leaves []int64
+	)
+	for _, part := range c.parts {
+		i, _ := slices.BinarySearch(part.Positions, int64(s.From))
+		for ; i < len(part.Positions) && part.Positions[i] <= int64(s.To); i++ {
+			if index, member := s.Index(Position(part.Positions[i])); member {
+				kept, leaves = append(kept, Position(part.Positions[i])), append(leaves, index)
+			}
+		}
+	}
+	if err := hashGroups(ctx, c.tx, s, leaves); err != nil {
+		return err
+	}
+	return s.Prune(kept)
+}
+
+// carry appends the records of erasures again, because their events may be among the dropped ones.
+func (c *compaction) carry(ctx context.Context, tx pgx.Tx) error {
+	for i := range c.carried {
+		if err := recordRewrites(ctx, tx, &c.carried[i], c.carried[i].Rewrites, "leat"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// plant adds the newly kept events of a log without seals to the tree, so that their digests are salted, too.
+func (c *compaction) plant(ctx context.Context) error {
+	for _, part := range c.parts {
+		if c.state.chained || part.High <= c.state.Begin || len(part.Positions) == 0 {
+			continue
+		}
+		names, err := channelNames(ctx, c.tx, part.Low-1, part.High-1, nil)
+		if err != nil {
+			return err
+		}
+		for chunk := range slices.Chunk(part.Positions, tree.MaxLeaves) {
+			positions := make([]Position, len(chunk))
+			for i, p := range chunk {
+				positions[i] = Position(p)
+			}
+			g, unused := grower{names: names}, blockHasher{}
+			err := g.begin(ctx, c.tx, positions[0])
+			if err == nil {
+				err = readEvents(ctx, c.tx, positions, func(_ Position, row [][]byte) error { g.add(&unused, row); return nil })
+			}
+			if err == nil {
+				err = g.end(ctx, c.tx, positions[len(positions)-1])
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,124 @@
+package evidence
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"unicode"
+
+	"golang.org/x/mod/sumdb/note"
+
+	"leat/eventstore/literal"
+)
+
+const privatePrefix = "PRIVATE+KEY+"
+
+// Keys are the private keys of a key file, newest first. Each one signs every checkpoint, so that
+// auditors can move to a new key while the old one still works.
+type Keys []string
+
+// NewKey generates an Ed25519 key in the format of signed notes.
+func NewKey(name string) (string, error) {
+	key, _, err := note.GenerateKey(rand.Reader, name)
+	if err == nil {
+		_, err = note.NewSigner(key)
+	}
+	if err != nil || strings.ContainsFunc(name, unicode.IsControl) {
+		return "", fmt.Errorf("%q cannot name a key: use a name without spaces and plus signs, such as leat.example.com", name)
+	}
+	return key, nil
+}
+
+// ReadKeys reads a key file, which has a key on each line.
+func ReadKeys(path string) (Keys, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, fmt.Errorf("read the signing key: %w", err)
+	}
+	keys := Keys(strings.Fields(string(literal.Text(text))))
+	if _, err := keys.signers(); err != nil {
+		return nil, fmt.Errorf("%s %w: leat signing-key create makes one", path, err)
+	}
+	return keys, nil
+}
+
+func (k Keys) signers() ([]note.Signer, error) {
+	signers := make([]note.Signer, len(k))
+	for i, key := range k {
+		var err error
+		if signers[i], err = note.NewSigner(key); err != nil {
+			signers = nil
+			break
+		}
+	}
+	if len(signers) == 0 {
+		return nil, errors.New("is not a file of signing keys")
+	}
+	return signers, nil
+}
+
+// Create writes a key file that only its owner can read. It fails with fs.ErrExist if there is one.
+func (k Keys) Create(path string) error { return k.write(path, os.Link) }
+
+// Replace replaces a key file in one step.
+func (k Keys) Replace(path string) error { return k.write(path, os.Rename) }
+
+func (k Keys) write(path string, publish func(from, to string) error) error {
+	file, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.tmp")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.Remove(file.Name()) }() // a rename has removed it already
+	_, err = file.WriteString(strings.Join(k, "\n") + "\n")
+	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
+		return err
+	}
+	return publish(file.Name(), path)
+}
+
+// Name returns the name of the newest key.
+func (k Keys) Name() string {
+	name, _, _ := strings.Cut(strings.TrimPrefix(k[0], privatePrefix), "+")
+	return name
+}
+
+// Public returns the public key of each key that NewKey or ReadKeys has returned.
+func (k Keys) Public() (public []string) {
+	for _, key := range k {
+		parts := strings.SplitN(strings.TrimPrefix(key, privatePrefix), "+", 3) // name, hash, key
+		seed, _ := base64.StdEncoding.DecodeString(parts[2])
+		text, _ := note.NewEd25519VerifierKey(parts[0], ed25519.NewKeyFromSeed(seed[1:]).Public().(ed25519.PublicKey))
+		public = append(public, text)
+	}
+	return public
+}
+
+// Trusted are the public keys that an auditor trusts. One valid signature is enough.
+type Trusted struct{ verifiers note.Verifiers }
+
+// Trust parses public keys, which may be separated by white space.
+func Trust(keys ...string) (*Trusted, error) {
+	var list []note.Verifier
+	seen := map[string]bool{}
+	for key := range strings.FieldsSeq(strings.Join(keys, " ")) {
+		if strings.HasPrefix(key, privatePrefix) {
+			return nil, errors.New("this is a private key: leat signing-key show prints the public one")
+		}
+		verifier, err := note.NewVerifier(key)
+		if err != nil {
+			return nil, errors.New("a public key looks like NAME+8 hexadecimal digits+44 characters")
+		}
+		if !seen[key] {
+			list, seen[key] = append(list, verifier), true
+		}
+	}
+	if len(list) == 0 {
+		return nil, errors.New("there is no public key")
+	}
+	return &Trusted{note.VerifierList(list...)}, nil
+}

@@ -1,0 +1,192 @@
+package evidence
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/go-json-experiment/json"
+	"golang.org/x/mod/sumdb/tlog"
+
+	"leat/eventstore/domain"
+	"leat/eventstore/internal/tree"
+	"leat/eventstore/wire"
+)
+
+// ProofFormat is the Format of a Proof.
+const ProofFormat = "leat-proof-1"
+
+// Proof shows that the events of a message's family are in the log.
+type Proof struct {
+	Format      string           `json:"format" doc:"leat-proof-1"`
+	MessageID   domain.MessageID `json:"messageId"`
+	Checkpoint  string           `json:"checkpoint" doc:"a signed C2SP checkpoint"`
+	Since       int64            `json:"since,omitempty" doc:"size of the older checkpoint that consistency is about"`
+	Consistency [][]byte         `json:"consistency,omitempty" nullable:"false" doc:"RFC 6962 consistency proof from that size"`
+	Truncated   bool             `json:"truncated,omitempty" doc:"true: events were left out, because the family is very large or an earlier release sealed them"`
+	Events      []ProofEvent     `json:"events" nullable:"false" doc:"the history, the declarations of its channels, and the records of erasures"`
+}
+
+// ProofEvent is an event with its inclusion proof.
+type ProofEvent struct {
+	Event  wire.Event            `json:"event" doc:"the event without its erasable fields"`
+	Fields map[string]ProofField `json:"fields,omitempty" doc:"those of payload, routingKey, headers, data and contentType that the event has"`
+	Index  int64                 `json:"index" doc:"of the event's leaf"`
+	Path   [][]byte              `json:"path,omitempty" nullable:"false" doc:"RFC 6962 inclusion proof"`
+}
+
+// ProofField is a value with its salt, or only its commitment. Values are strings, so that they keep
+// their bytes when the file is reformatted.
+type ProofField struct {
+	Text     *string `json:"text,omitempty"`
+	Base64   []byte  `json:"base64,omitempty" doc:"the value, if it is not UTF-8"`
+	Salt     []byte  `json:"salt,omitempty"`
+	Withheld []byte  `json:"withheld,omitempty" doc:"the commitment to a value that the caller may not read"`
+}
+
+// Verified is what a proof shows.
+type Verified struct {
+	MessageID  domain.MessageID `json:"messageId"`
+	Checkpoint Checkpoint       `json:"checkpoint"`
+	Truncated  bool             `json:"truncated,omitempty"` // as the proof claims
+	Events     []VerifiedEvent  `json:"events"`
+}
+
+// VerifiedEvent is an event that is in the log.
+type VerifiedEvent struct {
+	wire.Event
+	Erased   []string `json:"erased,omitempty"`   // fields that an erasure has rewritten; the event has their new values
+	Withheld []string `json:"withheld,omitempty"` // fields whose values the proof lacks
+
+	Leaf []byte `json:"-"` // the leaf of the Merkle tree
+}
+
+// ParseProof parses a proof. It rejects unknown and repeated members, which a reader might take for verified.
+func ParseProof(text []byte) (*Proof, error) {
+	var p Proof
+	if err := json.Unmarshal(text, &p, json.RejectUnknownMembers(true)); err != nil {
+		return nil, fmt.Errorf("this is not a proof of leat trace --proof: %w", err)
+	}
+	return &p, nil
+}
+
+// Verify verifies the signature of the checkpoint, and that each event is in its tree. If older is
+// not nil, it also verifies that the log has only grown since then.
+func (p *Proof) Verify(keys *Trusted, older *Checkpoint) (v Verified, err error) {
+	if p.Format != ProofFormat {
+		return v, fmt.Errorf("the proof has the format %q, not %q", p.Format, ProofFormat)
+	}
+	v = Verified{MessageID: p.MessageID, Truncated: p.Truncated}
+	if v.Checkpoint, err = keys.Open(p.Checkpoint); err != nil {
+		return Verified{}, err
+	}
+	if older != nil {
+		if older.Size < v.Checkpoint.Size && older.Size != p.Since {
+			return Verified{}, errors.New("the proof does not refer to the given checkpoint: make it with leat trace --proof --checkpoint")
+		}
+		path := p.Consistency
+		if older.Size != p.Since {
+			path = nil
+		}
+		if err := v.Checkpoint.Extends(*older, path); err != nil {
+			return Verified{}, err
+		}
+	}
+	if v.Events, err = p.VerifyEvents(v.Checkpoint); err != nil {
+		return Verified{}, err
+	}
+	return v, nil
+}
+
+// VerifyEvents is Verify for a checkpoint that the caller trusts.
+func (p *Proof) VerifyEvents(c Checkpoint) (events []VerifiedEvent, err error) {
+	erasures, err := p.erasures()
+	if err != nil {
+		return nil, err
+	}
+	for i := range p.Events {
+		e := &p.Events[i]
+		opened, err := e.open(erasures)
+		if err != nil {
+			return nil, fmt.Errorf("event %d: %w", e.Event.Position, err)
+		}
+		path, ok := hashesOf(e.Path)
+		if !ok || tlog.CheckRecord(path, c.Size, tlog.Hash(c.Root), e.Index, tlog.RecordHash(opened.Leaf)) != nil {
+			return nil, fmt.Errorf("event %d differs from what was sealed", e.Event.Position)
+		}
+		if i > 0 && e.Index <= p.Events[i-1].Index {
+			return nil, fmt.Errorf("event %d is out of order", e.Event.Position)
+		}
+		events = append(events, opened)
+	}
+	if !slices.ContainsFunc(events, func(e VerifiedEvent) bool { return e.Names(p.MessageID) }) {
+		return nil, fmt.Errorf("the proof has no event of message %d", p.MessageID)
+	}
+	return events, nil
+}
+
+// Names reports whether the event concerns a message.
+func (e *VerifiedEvent) Names(id domain.MessageID) bool {
+	return slices.Contains(e.Messages, id) || slices.ContainsFunc(e.Ranges, func(r [2]domain.MessageID) bool { return r[0] <= id && id <= r[1] })
+}
+
+// erasures collects the rewrites of the proof's log.resealed events, which are verified like all others.
+func (p *Proof) erasures() (*tree.Segment, error) {
+	var all tree.Stored
+	for i := range p.Events {
+		if data := p.Events[i].Fields[tree.FieldNames[tree.Data]].Text; p.Events[i].Event.Kind == "log.resealed" && data != nil {
+			var resealed tree.Resealed
+			if err := json.Unmarshal([]byte(*data), &resealed); err != nil {
+				return nil, fmt.Errorf("event %d: %w", p.Events[i].Event.Position, err)
+			}
+			all.Rewrites = append(all.Rewrites, resealed.Rewrites...)
+		}
+	}
+	return tree.Open(all)
+}
+
+// open puts the fields back into the event, and computes its leaf.
+func (e *ProofEvent) open(erasures *tree.Segment) (v VerifiedEvent, err error) {
+	v.Event = e.Event
+	if c := v.Content; c.Payload != nil || c.PayloadBase64 != nil || c.ContentType != "" || c.Headers != nil || v.Data != nil || v.RoutingKey != nil {
+		return v, errors.New("it has a value outside of fields")
+	}
+	var (
+		values      tree.Values
+		commitments tree.Commitments
+		known       int
+	)
+	for i, name := range tree.FieldNames {
+		if field, present := e.Fields[name]; present {
+			if values[i], commitments[i], err = field.open(); err != nil {
+				return v, fmt.Errorf("its %s %w", name, err)
+			}
+			if known++; values[i] == nil {
+				v.Withheld = append(v.Withheld, name)
+			}
+		}
+		// A record cannot vouch for itself, or for another record.
+		if r, found := erasures.Rewritten(v.Position, i, commitments[i]); found && v.Kind != "log.resealed" {
+			commitments[i], v.Erased = r.Sealed, append(v.Erased, name)
+		}
+	}
+	if known != len(e.Fields) {
+		return v, errors.New("it has an unknown field")
+	}
+	v.Leaf = tree.AppendLeaf(nil, &v.Event, &commitments)
+	values.Into(&v.Event)
+	return v, nil
+}
+
+func (f *ProofField) open() (value []byte, commitment domain.Digest, err error) {
+	switch {
+	case len(f.Withheld) == len(commitment) && f.Text == nil && f.Base64 == nil && domain.Digest(f.Withheld) != commitment:
+		return nil, domain.Digest(f.Withheld), nil
+	case f.Withheld != nil || len(f.Salt) != len(tree.Salt{}) || (f.Text == nil) == (f.Base64 == nil):
+		return nil, commitment, errors.New("must have one value and a salt")
+	}
+	if value = f.Base64; f.Text != nil {
+		value = append([]byte{}, *f.Text...)
+	}
+	return value, tree.Commit(tree.Salt(f.Salt), value), nil
+}

@@ -1,0 +1,174 @@
+package tree
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"iter"
+	"maps"
+	"math/bits"
+	"slices"
+
+	"golang.org/x/mod/sumdb/tlog"
+
+	"leat/eventstore/domain"
+)
+
+const (
+	groupLevel = 4 // hashes below this level are computed from events
+	maxLevel   = 61
+)
+
+// ErrMismatch is the error for events or hashes that do not have the root of their segment.
+var ErrMismatch = errors.New("the events do not have the root hash that was sealed")
+
+type leaf struct {
+	index int64
+	hash  tlog.Hash
+}
+
+// subtrees yields the level and number of the largest subtrees, up to a level, that make up the
+// leaves from low on, below high.
+func subtrees(low, high int64, top int) iter.Seq2[int, int64] {
+	return func(yield func(int, int64) bool) {
+		for at := low; at < high; {
+			level := min(top, bits.TrailingZeros64(uint64(at)), bits.Len64(uint64(high-at))-1)
+			if !yield(level, at>>level) {
+				return
+			}
+			at += 1 << level
+		}
+	}
+}
+
+// node returns the hash of a subtree that ends in the segment. It prefers leaves to stored hashes.
+func (s *Segment) node(level int, n int64, leaves []leaf) (tlog.Hash, error) {
+	if err := s.decodeNodes(); err != nil {
+		return tlog.Hash{}, err
+	}
+	low, high := n<<level, (n+1)<<level
+	leaves = leaves[leavesBelow(leaves, low):leavesBelow(leaves, high)]
+	if int64(len(leaves)) == high-low {
+		return fullSubtree(leaves), nil
+	}
+	if len(leaves) == 0 {
+		if hash, stored := s.nodes[tlog.StoredHashIndex(level, n)]; stored {
+			return hash, nil
+		}
+	}
+	if level == 0 || high <= s.First || high > s.Size {
+		return tlog.Hash{}, ErrDamaged
+	}
+	left, err := s.node(level-1, 2*n, leaves)
+	if err != nil {
+		return left, err
+	}
+	right, err := s.node(level-1, 2*n+1, leaves)
+	hash := tlog.NodeHash(left, right)
+	if err == nil && len(leaves) == 0 && level > 2*groupLevel { // proofs of one family share these
+		s.nodes[tlog.StoredHashIndex(level, n)] = hash
+	}
+	return hash, err
+}
+
+func leavesBelow(leaves []leaf, index int64) int {
+	i, _ := slices.BinarySearchFunc(leaves, index, func(l leaf, index int64) int { return cmp.Compare(l.index, index) })
+	return i
+}
+
+func fullSubtree(leaves []leaf) tlog.Hash {
+	if half := len(leaves) / 2; half > 0 {
+		return tlog.NodeHash(fullSubtree(leaves[:half]), fullSubtree(leaves[half:]))
+	}
+	return leaves[0].hash
+}
+
+// ReadHashes makes the segment a tlog.HashReader for the subtrees that end in it or just before it.
+func (s *Segment) ReadHashes(indexes []int64) (hashes []tlog.Hash, err error) {
+	hashes = make([]tlog.Hash, len(indexes))
+	for i, index := range indexes {
+		level, n := tlog.SplitStoredHashIndex(index)
+		if hashes[i], err = s.node(level, n, s.leaves); err != nil {
+			return nil, err
+		}
+	}
+	return hashes, nil
+}
+
+// RootAt computes the root of the tree with a size from First to Size.
+func (s *Segment) RootAt(size int64) (domain.Digest, error) {
+	root, err := tlog.TreeHash(size, s)
+	return domain.Digest(root), err
+}
+
+// Continues reports whether the segment begins at the end of a tree.
+func (s *Segment) Continues(size int64, root domain.Digest) bool {
+	before, err := s.RootAt(s.First)
+	return s.First == size && err == nil && (size == 0 || before == root)
+}
+
+// Check compares the root with the events that Hash has seen, and with the stored hashes. It
+// forgets the events.
+func (s *Segment) Check() error {
+	partial := int64(len(s.leaves)) < s.Events()
+	computed, err := s.RootAt(s.Size)
+	s.Forget()
+	switch {
+	case err != nil && !partial:
+		return err
+	case err == nil && computed != s.Root:
+		return ErrMismatch
+	}
+	if stored, err := s.RootAt(s.Size); err != nil || stored != s.Root {
+		return ErrDamaged
+	}
+	return nil
+}
+
+// nodesFor returns the hashes to store if only the events at some offsets remain.
+func (s *Segment) nodesFor(offsets []int64) (nodes map[int64]tlog.Hash, err error) {
+	nodes = map[int64]tlog.Hash{}
+	var visit func(level int, n int64)
+	visit = func(level int, n int64) {
+		low, _ := slices.BinarySearch(offsets, n<<level-s.First)
+		high, _ := slices.BinarySearch(offsets, (n+1)<<level-s.First)
+		if kept := high - low; kept > 0 && (kept < 1<<level || level > groupLevel) {
+			visit(level-1, 2*n)
+			visit(level-1, 2*n+1)
+		} else if err == nil {
+			nodes[tlog.StoredHashIndex(level, n)], err = s.node(level, n, s.leaves)
+		}
+	}
+	for _, span := range [][2]int64{{0, s.First}, {s.First, s.Size}} {
+		for level, n := range subtrees(span[0], span[1], maxLevel) {
+			visit(level, n)
+		}
+	}
+	return nodes, err
+}
+
+func encodeNodes(nodes map[int64]tlog.Hash) []byte {
+	b, last := make([]byte, 0, len(nodes)*(2+tlog.HashSize)), int64(0)
+	for _, index := range slices.Sorted(maps.Keys(nodes)) {
+		hash := nodes[index]
+		b, last = append(binary.AppendUvarint(b, uint64(index-last)), hash[:]...), index
+	}
+	return b
+}
+
+func (s *Segment) decodeNodes() error {
+	if s.nodes != nil {
+		return nil
+	}
+	nodes, index := make(map[int64]tlog.Hash, len(s.Hashes)/tlog.HashSize), int64(0)
+	for rest := s.Hashes; len(rest) > 0; {
+		step, size := binary.Uvarint(rest)
+		if size <= 0 || len(rest) < size+tlog.HashSize {
+			return ErrDamaged
+		}
+		index += int64(step)
+		nodes[index], rest = tlog.Hash(rest[size:]), rest[size+tlog.HashSize:]
+	}
+	s.nodes = nodes
+	return nil
+}

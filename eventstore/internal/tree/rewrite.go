@@ -1,0 +1,99 @@
+package tree
+
+import (
+	"fmt"
+
+	"leat/eventstore/domain"
+	"leat/eventstore/wire"
+)
+
+// Rewrite says that an erasure has changed a field of a sealed event. Both commitments are useless
+// without their salts, and that of the sealed value is destroyed.
+type Rewrite struct {
+	Position domain.Position `json:"position"`
+	Field    string          `json:"field"`
+	Sealed   domain.Digest   `json:"sealed,omitzero"` // what the leaf has
+	Now      domain.Digest   `json:"now,omitzero"`
+
+	Event domain.Position `json:"-"` // the log.resealed event that has it, if known
+}
+
+// Resealed is the data of a log.resealed event about an erasure.
+type Resealed struct {
+	Rewrites []Rewrite `json:"rewrites"`
+}
+
+// Allowed reports whether an erasure can have made the change: it never puts in a payload.
+func (r *Rewrite) Allowed() bool { return r.Field != FieldNames[Payload] || r.Now == domain.Digest{} }
+
+type rewriteKey struct {
+	position domain.Position
+	field    string
+	now      domain.Digest
+}
+
+func (s *Segment) index(r Rewrite) {
+	if s.rewrites == nil {
+		s.rewrites = map[rewriteKey]Rewrite{}
+	}
+	key := rewriteKey{r.Position, r.Field, r.Now}
+	if _, known := s.rewrites[key]; !known && r.Allowed() {
+		s.rewrites[key] = r
+	}
+}
+
+// Rewritten returns the rewrite that has given a field its current commitment.
+func (s *Segment) Rewritten(position domain.Position, field int, now domain.Digest) (Rewrite, bool) {
+	r, found := s.rewrites[rewriteKey{position, FieldNames[field], now}]
+	return r, found
+}
+
+// unwind replaces current commitments by the sealed ones.
+func (s *Segment) unwind(position domain.Position, c *Commitments) {
+	if s.rewrites == nil {
+		return
+	}
+	for field := range c {
+		if r, found := s.Rewritten(position, field, c[field]); found {
+			c[field] = r.Sealed
+		}
+	}
+}
+
+// Current returns the commitments to the current values of an event, or false if the segment lacks it.
+func (s *Segment) Current(e *wire.Event) (Commitments, bool) {
+	index, member := s.Index(e.Position)
+	if !member {
+		return Commitments{}, false
+	}
+	return s.commit(index, e), true
+}
+
+// Redact compares an event with an earlier result of Current. For each changed field, it destroys the
+// salt, draws another one, and adds to Rewrites. Call SaveSalts after the last event.
+func (s *Segment) Redact(before Commitments, e *wire.Event) error {
+	index, _ := s.Index(e.Position)
+	sealed, after := before, s.commit(index, e)
+	s.unwind(e.Position, &sealed)
+	for field, value := range ValuesOf(e) {
+		if after[field] == before[field] {
+			continue
+		}
+		r := Rewrite{Position: e.Position, Field: FieldNames[field], Sealed: sealed[field]}
+		node := saltNode(index-s.First, field)
+		if s.salts.destroy(node); value != nil {
+			salt := randomSalt()
+			s.salts.set(node, salt)
+			r.Now = Commit(salt, value)
+		}
+		if !r.Allowed() {
+			return fmt.Errorf("an erasure can only remove the payload of event %d", e.Position)
+		}
+		s.index(r)
+		s.Rewrites = append(s.Rewrites, r)
+	}
+	return nil
+}
+
+// SaveSalts updates Stored after Redact.
+func (s *Segment) SaveSalts() { s.Salts = s.salts.encode() }

@@ -1,0 +1,133 @@
+package tree
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
+	"maps"
+	"math/bits"
+	"slices"
+)
+
+// Salt hides a value in its commitment.
+type Salt [16]byte
+
+// MaxLeaves is the most events of a segment.
+const MaxLeaves = 1 << leafBits
+
+const (
+	leafBits  = 16
+	fieldBits = 3
+	saltDepth = leafBits + fieldBits
+	seedSize  = 4 + len(Salt{}) // when stored: the node and its seed
+)
+
+// salts is a puncturable pseudorandom function (a GGM tree). The halves of the SHA-256 of a seed are
+// the seeds of its children, and the salts are the leaves. Node 1 is the root, and node n has the
+// children 2n and 2n+1. To destroy a salt, its stored ancestor gives way to the siblings of its path.
+type salts struct {
+	seeds map[uint32]Salt
+	// The children that were derived last on each level, because events come in order.
+	recent [saltDepth + 1]struct {
+		parent   uint32
+		children [2 * len(Salt{})]byte
+	}
+	deepest int // level of the lowest seed
+}
+
+func randomSalt() (s Salt) {
+	_, _ = rand.Read(s[:]) // it never fails
+	return s
+}
+
+func saltNode(offset int64, field int) uint32 {
+	return 1<<saltDepth | uint32(offset)<<fieldBits | uint32(field)
+}
+
+func depthOf(node uint32) int { return bits.Len32(node) - 1 }
+
+func (s *salts) set(node uint32, seed Salt) {
+	s.seeds[node], s.deepest = seed, max(s.deepest, depthOf(node))
+}
+
+// seed returns the seed of a node, or false if it was destroyed.
+func (s *salts) seed(node uint32) (Salt, bool) {
+	depth := depthOf(node)
+	if depth <= s.deepest {
+		if seed, stored := s.seeds[node]; stored || depth == 0 {
+			return seed, stored
+		}
+	}
+	pair := &s.recent[depth]
+	if pair.parent != node/2 {
+		parent, known := s.seed(node / 2)
+		if !known {
+			return Salt{}, false
+		}
+		pair.parent, pair.children = node/2, sha256.Sum256(parent[:])
+	}
+	return Salt(pair.children[node%2*uint32(len(Salt{})):]), true
+}
+
+// destroy makes a salt underivable, and keeps all others.
+func (s *salts) destroy(node uint32) {
+	for ; node > 0; node /= 2 {
+		if _, stored := s.seeds[node]; stored {
+			delete(s.seeds, node)
+			break
+		}
+		if _, known := s.seed(node); !known {
+			break
+		}
+		sibling, _ := s.seed(node ^ 1)
+		s.set(node^1, sibling)
+	}
+	clear(s.recent[:])
+}
+
+// keep destroys all salts except those of the events at some offsets, which are in order.
+func (s *salts) keep(offsets []int64) {
+	kept := salts{seeds: map[uint32]Salt{}}
+	var visit func(node uint32, offsets []int64)
+	visit = func(node uint32, offsets []int64) {
+		if len(offsets) == 0 {
+			return
+		}
+		below := leafBits - depthOf(node) // levels down to the events
+		if seed, known := s.seed(node); known && len(offsets) == 1<<max(below, 0) {
+			kept.set(node, seed)
+			return
+		}
+		left, right := offsets, offsets
+		if below > 0 {
+			i, _ := slices.BinarySearch(offsets, int64(2*node+1)<<(below-1)-MaxLeaves)
+			left, right = offsets[:i], offsets[i:]
+		}
+		if depthOf(node) < saltDepth {
+			visit(2*node, left)
+			visit(2*node+1, right)
+		}
+	}
+	visit(1, offsets)
+	*s = kept
+}
+
+func (s *salts) encode() []byte {
+	b := make([]byte, 0, len(s.seeds)*seedSize)
+	for _, node := range slices.Sorted(maps.Keys(s.seeds)) {
+		seed := s.seeds[node]
+		b = append(binary.BigEndian.AppendUint32(b, node), seed[:]...)
+	}
+	return b
+}
+
+func (s *salts) decode(b []byte) error {
+	if len(b)%seedSize != 0 {
+		return ErrDamaged
+	}
+	*s = salts{seeds: make(map[uint32]Salt, len(b)/seedSize)}
+	for entry := range slices.Chunk(b, seedSize) {
+		s.set(binary.BigEndian.Uint32(entry), Salt(entry[4:]))
+	}
+	return nil
+}

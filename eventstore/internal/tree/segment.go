@@ -1,0 +1,264 @@
+package tree
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"slices"
+
+	"golang.org/x/mod/sumdb/tlog"
+
+	"leat/eventstore/domain"
+	"leat/eventstore/wire"
+)
+
+// ErrDamaged is the error for stored data of a segment that cannot be used.
+var ErrDamaged = errors.New("the stored part of the Merkle tree is damaged")
+
+// Stored is a segment as the database and archives have it.
+type Stored struct {
+	From       domain.Position             `json:"from"`
+	To         domain.Position             `json:"to"`
+	First      int64                       `json:"first"` // index of its first leaf
+	Size       int64                       `json:"size"`  // of the tree at its end
+	Root       domain.Digest               `json:"root"`  // of that tree
+	Members    []byte                      `json:"members"`
+	Hashes     []byte                      `json:"hashes"`
+	Salts      []byte                      `json:"salts"`
+	Channels   map[domain.ChannelID]string `json:"channels"`
+	Checkpoint string                      `json:"checkpoint,omitempty"`
+	Rewrites   []Rewrite                   `json:"rewrites,omitempty"`
+}
+
+// Segment is the part of the tree for a range of positions. It has the hashes to the left of its
+// leaves, so it can compute its root alone. It is not safe for concurrent use.
+type Segment struct {
+	Stored
+
+	runs     []run // the events that are still in the log
+	salts    salts
+	nodes    map[int64]tlog.Hash // by tlog.StoredHashIndex; nil until they are needed
+	rewrites map[rewriteKey]Rewrite
+	leaves   []leaf // that were computed from events, in order
+	buffer   []byte
+}
+
+// run is a number of events with consecutive positions and leaves.
+type run struct {
+	position domain.Position
+	offset   int64 // from the segment's first leaf
+	length   int64
+}
+
+// Open decodes a segment.
+func Open(stored Stored) (*Segment, error) {
+	s := &Segment{Stored: stored}
+	if s.First < 0 || s.Size < s.First || s.Size-s.First > MaxLeaves || s.Size > 1<<60 {
+		return nil, ErrDamaged
+	}
+	end := run{position: s.From}
+	for rest := s.Members; len(rest) > 0; {
+		var n [3]int64
+		for i := range n {
+			value, size := binary.Uvarint(rest)
+			if size <= 0 || value > 1<<60 {
+				return nil, ErrDamaged
+			}
+			n[i], rest = int64(value), rest[size:]
+		}
+		r := run{end.position + domain.Position(n[0]), end.offset + n[1], n[2]}
+		if end = r.end(); r.length == 0 || end.offset > s.Size-s.First || end.position > s.To+1 {
+			return nil, ErrDamaged
+		}
+		s.runs = append(s.runs, r)
+	}
+	for _, r := range s.Rewrites {
+		s.index(r)
+	}
+	return s, s.salts.decode(s.Salts)
+}
+
+func (r run) end() run { return run{r.position + domain.Position(r.length), r.offset + r.length, 0} }
+
+// Next begins the segment after previous, which is nil for the first one.
+func Next(previous *Segment, from domain.Position) (*Segment, error) {
+	s := &Segment{
+		Stored: Stored{From: from, Channels: map[domain.ChannelID]string{}},
+		salts:  salts{seeds: map[uint32]Salt{1: randomSalt()}},
+		nodes:  map[int64]tlog.Hash{},
+	}
+	if previous == nil {
+		return s, nil
+	}
+	s.First, s.Size = previous.Size, previous.Size
+	for level, n := range subtrees(0, s.First, maxLevel) {
+		hash, err := previous.node(level, n, previous.leaves)
+		if err != nil {
+			return nil, err
+		}
+		s.nodes[tlog.StoredHashIndex(level, n)] = hash
+	}
+	if !s.Continues(previous.Size, previous.Root) {
+		return nil, ErrDamaged
+	}
+	return s, nil
+}
+
+// Append adds the next event to a new segment, and returns its leaf hash.
+func (s *Segment) Append(e *wire.Event) tlog.Hash {
+	s.addMember(e.Position, s.Size-s.First)
+	s.Size++
+	return s.hashAt(s.Size-1, e)
+}
+
+func (s *Segment) addMember(position domain.Position, offset int64) {
+	if n := len(s.runs); n > 0 && s.runs[n-1].end() == (run{position, offset, 0}) {
+		s.runs[n-1].length++
+	} else {
+		s.runs = append(s.runs, run{position, offset, 1})
+	}
+}
+
+// Close ends a new segment at a position, and fills Stored.
+func (s *Segment) Close(to domain.Position) error {
+	s.To = to
+	for level, n := range subtrees(s.First, s.Size, groupLevel) {
+		hash, err := s.node(level, n, s.leaves)
+		if err != nil {
+			return err
+		}
+		s.nodes[tlog.StoredHashIndex(level, n)] = hash
+	}
+	s.Forget()
+	s.encode()
+	root, err := s.RootAt(s.Size)
+	s.Root = root
+	return err
+}
+
+func (s *Segment) encode() {
+	s.Members, s.Salts, s.Hashes = []byte{}, s.salts.encode(), encodeNodes(s.nodes)
+	end := run{position: s.From}
+	for _, r := range s.runs {
+		for _, n := range []int64{int64(r.position - end.position), r.offset - end.offset, r.length} {
+			s.Members = binary.AppendUvarint(s.Members, uint64(n))
+		}
+		end = r.end()
+	}
+}
+
+// Index returns the index of an event's leaf in the tree, or false if the segment lacks the event.
+func (s *Segment) Index(position domain.Position) (int64, bool) {
+	i, found := slices.BinarySearchFunc(s.runs, position, func(r run, p domain.Position) int { return cmp.Compare(r.position, p) })
+	if !found {
+		i--
+	}
+	if i < 0 || position >= s.runs[i].end().position {
+		return 0, false
+	}
+	return s.First + s.runs[i].offset + int64(position-s.runs[i].position), true
+}
+
+// Events returns the number of its events that are still in the log.
+func (s *Segment) Events() (n int64) {
+	for _, r := range s.runs {
+		n += r.length
+	}
+	return n
+}
+
+// Group returns the positions of the events that the hashes near a leaf are computed from.
+func (s *Segment) Group(index int64) (positions []domain.Position) {
+	low := index>>groupLevel<<groupLevel - s.First
+	high := low + 1<<groupLevel
+	i, _ := slices.BinarySearchFunc(s.runs, low+1, func(r run, offset int64) int { return cmp.Compare(r.end().offset, offset) })
+	for ; i < len(s.runs) && s.runs[i].offset < high; i++ {
+		r := s.runs[i]
+		for offset := max(low, r.offset); offset < min(high, r.end().offset); offset++ {
+			positions = append(positions, r.position+domain.Position(offset-r.offset))
+		}
+	}
+	return positions
+}
+
+// Hash returns the leaf hash of an event, or false if the segment lacks it. From now on, the
+// segment's hashes are computed from this event. Events must come in order.
+func (s *Segment) Hash(e *wire.Event) (tlog.Hash, bool) {
+	index, member := s.Index(e.Position)
+	if n := len(s.leaves); !member || n > 0 && s.leaves[n-1].index >= index {
+		return tlog.Hash{}, false
+	}
+	return s.hashAt(index, e), true
+}
+
+func (s *Segment) hashAt(index int64, e *wire.Event) tlog.Hash {
+	c := s.commit(index, e)
+	s.unwind(e.Position, &c)
+	hash := leafHash(&s.buffer, e, &c)
+	s.leaves = append(s.leaves, leaf{index, hash})
+	return hash
+}
+
+// Forget undoes all calls of Hash.
+func (s *Segment) Forget() { s.leaves = nil }
+
+// Salt returns the current salt of a field.
+func (s *Segment) Salt(index int64, field int) Salt {
+	salt, _ := s.salts.seed(saltNode(index-s.First, field)) // without it, the commitment is wrong
+	return salt
+}
+
+// commit returns the commitments to the current values of an event.
+func (s *Segment) commit(index int64, e *wire.Event) (c Commitments) {
+	for field, value := range ValuesOf(e) {
+		if value != nil {
+			c[field] = Commit(s.Salt(index, field), value)
+		}
+	}
+	return c
+}
+
+// Prune reduces the segment to what proves some of its events, and what later events need of it.
+// Hash must have seen the Group of each of these events.
+func (s *Segment) Prune(keep []domain.Position) error {
+	var offsets []int64
+	kept := Segment{}
+	for _, position := range keep {
+		if index, member := s.Index(position); member {
+			offsets = append(offsets, index-s.First)
+			kept.addMember(position, index-s.First)
+		}
+	}
+	nodes, err := s.nodesFor(offsets)
+	if err != nil {
+		return err
+	}
+	s.runs, s.nodes, s.leaves = kept.runs, nodes, nil
+	s.salts.keep(offsets)
+	s.Rewrites = slices.DeleteFunc(s.Rewrites, func(r Rewrite) bool { _, member := s.Index(r.Position); return !member })
+	if len(offsets) == 0 {
+		s.Channels = map[domain.ChannelID]string{}
+	}
+	s.encode()
+	return nil
+}
+
+// Start returns the position of its first event that is still in the log, or To.
+func (s *Segment) Start() domain.Position {
+	if len(s.runs) == 0 {
+		return s.To
+	}
+	return s.runs[0].position
+}
+
+// Segments are segments in order.
+type Segments []*Segment
+
+// At returns the segment whose range has a position, or nil.
+func (all Segments) At(position domain.Position) *Segment {
+	i, _ := slices.BinarySearchFunc(all, position, func(s *Segment, p domain.Position) int { return cmp.Compare(s.To, p) })
+	if i == len(all) || all[i].From > position {
+		return nil
+	}
+	return all[i]
+}

@@ -1,0 +1,266 @@
+package eventstore
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+	"unicode/utf8"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/mod/sumdb/tlog"
+
+	"leat/eventstore/evidence"
+	"leat/eventstore/internal/tree"
+	"leat/eventstore/supervise"
+	"leat/eventstore/wire"
+)
+
+// ProofRequest says what to prove.
+type ProofRequest struct {
+	MessageID   MessageID
+	Events      []Position // of its family
+	WithoutData []Position // those of them whose data the caller may not read
+	Since       int64      // size of an older checkpoint; 0: none
+}
+
+// uncoveredError is the error for an event that the last checkpoint does not cover.
+type uncoveredError Position
+
+func (e uncoveredError) Error() string {
+	return fmt.Sprintf("event %d has no checkpoint yet", Position(e))
+}
+
+// Prove returns inclusion proofs for events, for the declarations of their channels, and for the
+// records of their erasures. A broker with a key seals the log if necessary.
+func (s *Store) Prove(ctx context.Context, req ProofRequest) (proof *evidence.Proof, err error) {
+	if err := s.sign(ctx); err != nil { // the keys may have changed
+		return nil, err
+	}
+	for began, pause := time.Now(), time.Duration(0); ; pause = settledBackoff.Next(max(pause, settledBackoff.Min)) {
+		err = s.inSnapshot(ctx, func(tx pgx.Tx) (err error) {
+			proof, err = proveTx(ctx, tx, &req)
+			return err
+		})
+		last, uncovered := errors.AsType[uncoveredError](err)
+		switch {
+		case !uncovered:
+			return proof, FromPg(err)
+		case s.KeyFile == "":
+			return nil, errNoCheckpoint()
+		case pause > 0 && time.Since(began) > SettlePatience || !supervise.Sleep(ctx, pause):
+			return nil, NewError(Busy, "Another session is sealing the log, and has not reached position %d yet.", Position(last))
+		}
+		if _, err := s.Settle(ctx, Position(last), time.Time{}, SettlePatience); err != nil {
+			return nil, err
+		}
+		if err := s.SealAll(ctx, 0); err != nil {
+			return nil, err
+		}
+	}
+}
+
+const declarationsSQL = `-- eventstore.declarations
+select e.position
+from leat.events e
+where e.kind = 'channel.declared' and e.channel_id = any ($1) and e.data is not null and leat_core.is_rare(e.kind, e.data)`
+
+func proveTx(ctx context.Context, tx pgx.Tx, req *ProofRequest) (*evidence.Proof, error) {
+	checkpoint, err := lastCheckpoint(ctx, tx)
+	if err != nil {
+		return nil, err
+	}
+	p := &prover{ctx: ctx, tx: tx, size: checkpoint.parsed.Size, to: checkpoint.To}
+	proof := &evidence.Proof{Format: evidence.ProofFormat, MessageID: req.MessageID, Checkpoint: checkpoint.Text, Since: req.Since}
+	events := slices.Compact(slices.Sorted(slices.Values(req.Events)))
+	if err := p.read(events, req.WithoutData); err != nil {
+		return nil, err
+	}
+	proof.Truncated = len(p.events) < len(events)
+	if !slices.ContainsFunc(p.events, func(e evidence.ProofEvent) bool {
+		return e.Event.Position == Position(req.MessageID) || (&evidence.VerifiedEvent{Event: e.Event}).Names(req.MessageID)
+	}) {
+		return nil, NewError(NotFound, "An earlier release has sealed message %d, so it has no proof. leat verify --chain still covers it.", req.MessageID)
+	}
+	if err := p.readContext(); err != nil {
+		return nil, err
+	}
+	if err := p.addPaths(); err != nil {
+		return nil, err
+	}
+	if proof.Consistency, err = p.consistency(req.Since); err != nil {
+		return nil, err
+	}
+	proof.Events = p.events
+	if _, err := proof.VerifyEvents(checkpoint.parsed); err != nil {
+		return nil, NewError(Internal, "The log differs from its seals (see leat verify --chain): %v.", err)
+	}
+	return proof, nil
+}
+
+// prover reads the tree of one size from the database. It is a tlog.HashReader.
+type prover struct {
+	ctx  context.Context //nolint:containedctx // ReadHashes cannot take one
+	tx   pgx.Tx
+	size int64
+	to   Position // the last position of the tree
+
+	segments []*tree.Segment // that were read, in no order
+	events   []evidence.ProofEvent
+	channels []int64    // of the events
+	records  []Position // log.resealed events that they need
+}
+
+// segmentOf returns the segment that has a leaf.
+func (p *prover) segmentOf(index int64) (*tree.Segment, error) {
+	if i := slices.IndexFunc(p.segments, func(s *tree.Segment) bool { return s.First <= index && index < s.Size }); i >= 0 {
+		return p.segments[i], nil
+	}
+	list, err := querySegments(p.ctx, p.tx, segmentOfLeafSQL, index)
+	if err != nil || len(list) == 0 || list[0].First > index {
+		return nil, cmp.Or(err, tree.ErrDamaged)
+	}
+	p.segments = append(p.segments, list[0])
+	return list[0], nil
+}
+
+// ReadHashes reads each hash from the segment in which its subtree ends.
+func (p *prover) ReadHashes(indexes []int64) (hashes []tlog.Hash, err error) {
+	for i, index := range indexes {
+		level, n := tlog.SplitStoredHashIndex(index)
+		s, err := p.segmentOf((n+1)<<level - 1)
+		if err != nil {
+			return nil, err
+		}
+		one, err := s.ReadHashes(indexes[i : i+1])
+		if err != nil {
+			return nil, err
+		}
+		hashes = append(hashes, one[0])
+	}
+	return hashes, nil
+}
+
+// consistency proves that the tree begins with the tree of an older size. It returns nil if there is no such proof.
+func (p *prover) consistency(since int64) ([][]byte, error) {
+	if since <= 0 || since >= p.size {
+		return nil, nil
+	}
+	s, err := p.segmentOf(since - 1)
+	if err == nil && s.Size != since { // a restore has sealed these events anew
+		err = hashGroups(p.ctx, p.tx, s, []int64{since - 1})
+	}
+	if err != nil {
+		return nil, err
+	}
+	path, err := tlog.ProveTree(p.size, since, p)
+	if errors.Is(err, tree.ErrDamaged) && s.Size != since { // retention has dropped them
+		return nil, nil
+	}
+	return bytesOf(path), err
+}
+
+func bytesOf(hashes []tlog.Hash) (list [][]byte) {
+	for i := range hashes {
+		list = append(list, hashes[i][:])
+	}
+	return list
+}
+
+// read adds those of some events that are in the tree.
+func (p *prover) read(positions, withoutData []Position) error {
+	if len(positions) == 0 {
+		return nil
+	}
+	if last := slices.Max(positions); last > p.to {
+		return uncoveredError(last)
+	}
+	found, err := querySegments(p.ctx, p.tx, segmentsOfSQL, int64sOf(positions))
+	if err != nil {
+		return err
+	}
+	p.segments = append(p.segments, found...)
+	return readEvents(p.ctx, p.tx, positions, func(position Position, row [][]byte) error {
+		if s := found.At(position); s != nil {
+			var event rowEvent
+			p.add(s, event.decode(row, s.Channels), slices.Contains(withoutData, position))
+			p.channels = append(p.channels, int64(event.channel))
+		}
+		return nil
+	})
+}
+
+func (p *prover) add(s *tree.Segment, e *wire.Event, withoutData bool) {
+	index, member := s.Index(e.Position)
+	if !member {
+		return
+	}
+	fields := map[string]evidence.ProofField{}
+	commitments, _ := s.Current(e)
+	for i, value := range tree.ValuesOf(e) {
+		if r, found := s.Rewritten(e.Position, i, commitments[i]); found {
+			p.records = append(p.records, r.Event)
+		}
+		name, salt := tree.FieldNames[i], s.Salt(index, i)
+		switch {
+		case value == nil:
+		case i == tree.Data && withoutData:
+			fields[name] = evidence.ProofField{Withheld: commitments[i][:]}
+		case utf8.Valid(value):
+			fields[name] = evidence.ProofField{Text: new(string(value)), Salt: salt[:]}
+		default:
+			fields[name] = evidence.ProofField{Base64: bytes.Clone(value), Salt: salt[:]}
+		}
+	}
+	e.Content, e.Data, e.RoutingKey = wire.Content{}, nil, nil
+	p.events = append(p.events, evidence.ProofEvent{Event: *e, Fields: fields, Index: index})
+}
+
+// readContext adds the declarations of the channels, unless retention has dropped them, and then the records of erasures.
+func (p *prover) readContext() error {
+	rows, err := p.tx.Query(p.ctx, declarationsSQL, slices.Compact(slices.Sorted(slices.Values(p.channels))))
+	if err != nil {
+		return err
+	}
+	declarations, err := pgx.CollectRows(rows, pgx.RowTo[Position])
+	if err == nil {
+		err = p.read(declarations, nil)
+	}
+	if err == nil {
+		err = p.read(p.records, nil)
+	}
+	slices.SortFunc(p.events, func(a, b evidence.ProofEvent) int { return cmp.Compare(a.Index, b.Index) })
+	p.events = slices.CompactFunc(p.events, func(a, b evidence.ProofEvent) bool { return a.Index == b.Index })
+	return err
+}
+
+func (p *prover) addPaths() error {
+	for rest := p.events; len(rest) > 0; {
+		s, err := p.segmentOf(rest[0].Index)
+		if err != nil {
+			return err
+		}
+		var leaves []int64
+		for _, e := range rest {
+			if e.Index < s.Size {
+				leaves = append(leaves, e.Index)
+			}
+		}
+		if err := hashGroups(p.ctx, p.tx, s, leaves); err != nil {
+			return err
+		}
+		for i, index := range leaves {
+			path, err := tlog.ProveRecord(p.size, index, p)
+			if err != nil {
+				return err
+			}
+			rest[i].Path = bytesOf(path)
+		}
+		s.Forget()
+		rest = rest[len(leaves):]
+	}
+	return nil
+}

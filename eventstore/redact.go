@@ -1,0 +1,131 @@
+package eventstore
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/internal/tree"
+)
+
+// Redaction keeps seals and proofs valid while an erasure rewrites the payloads, headers, routing
+// keys, content types and data of events. It destroys the salts of the old values, so that no digest
+// can confirm a guess of them.
+type Redaction struct {
+	tx       pgx.Tx
+	segments tree.Segments
+	sealed   map[Position]tree.Commitments // as they were before
+	limited  map[Position]Digest           // of the fields that must stay
+}
+
+const unsaltedSQL = `-- eventstore.unsalted
+select p from unnest($1::bigint[]) p where leat_core.has_unsalted_digest(p)`
+
+// BeginRedaction must precede the updates of the events at some positions, and Finish must follow
+// them. The transaction must hold the lock erase exclusively.
+func BeginRedaction(ctx context.Context, tx pgx.Tx, positions []Position) (r *Redaction, err error) {
+	r = &Redaction{tx: tx, sealed: map[Position]tree.Commitments{}, limited: map[Position]Digest{}}
+	if len(positions) == 0 {
+		return r, nil
+	}
+	if r.segments, err = querySegments(ctx, tx, segmentsOfSQL, int64sOf(positions)); err != nil {
+		return nil, err
+	}
+	var sealed, others []Position
+	for _, position := range positions {
+		if r.segments.At(position) != nil {
+			sealed = append(sealed, position)
+		} else {
+			others = append(others, position)
+		}
+	}
+	rows, err := tx.Query(ctx, unsaltedSQL, int64sOf(others))
+	if err != nil {
+		return nil, err
+	}
+	if sealed, err = pgx.AppendRows(sealed, rows, pgx.RowTo[Position]); err != nil {
+		return nil, err
+	}
+	var event rowEvent
+	return r, readEvents(ctx, tx, sealed, func(position Position, row [][]byte) error {
+		if s := r.segments.At(position); s == nil {
+			r.limited[position] = unerasable(row)
+		} else if c, member := s.Current(event.decode(row, nil)); member {
+			r.sealed[position] = c
+		}
+		return nil
+	})
+}
+
+func unerasable(row [][]byte) Digest {
+	return sha256.Sum256(fmt.Appendf(nil, "%q%q%q", row[routingKeyColumn], row[contentTypeColumn], row[dataColumn]))
+}
+
+// Limited reports whether an earlier release has sealed an event. Then only its payload and headers
+// can be erased, and the message.erased event must have their digests.
+func (r *Redaction) Limited(position Position) bool {
+	_, limited := r.limited[position]
+	return limited
+}
+
+// Finish records the changes in log.resealed events. A payload may only have been removed.
+func (r *Redaction) Finish(ctx context.Context, actor string) error {
+	positions := make([]Position, 0, len(r.sealed)+len(r.limited))
+	for position := range r.sealed {
+		positions = append(positions, position)
+	}
+	for position := range r.limited {
+		positions = append(positions, position)
+	}
+	earlier := make([]int, len(r.segments))
+	for i, s := range r.segments {
+		earlier[i] = len(s.Rewrites)
+	}
+	var event rowEvent
+	err := readEvents(ctx, r.tx, positions, func(position Position, row [][]byte) error {
+		if !r.Limited(position) {
+			return r.segments.At(position).Redact(r.sealed[position], event.decode(row, nil))
+		}
+		if unerasable(row) != r.limited[position] {
+			return fmt.Errorf("an earlier release has sealed event %d, so only its payload and headers can be erased", position)
+		}
+		return nil
+	})
+	for i, s := range r.segments {
+		if added := s.Rewrites[earlier[i]:]; err == nil && len(added) > 0 {
+			s.SaveSalts()
+			err = recordRewrites(ctx, r.tx, &s.Stored, added, actor)
+		}
+	}
+	return err
+}
+
+// rewritesPerEvent keeps proofs small, which contain the event.
+const rewritesPerEvent = 128
+
+const recordRewritesSQL = `-- eventstore.recordRewrites
+update leat.tree_segments s
+set salts = $2,
+    resealed = s.resealed || array(select leat_core.append('log.resealed', null, $3, '{}', d::jsonb) from unnest($4::text[]) d)
+where s.last_position = $1`
+
+// recordRewrites appends log.resealed events, and stores the salts of the segment.
+func recordRewrites(ctx context.Context, tx pgx.Tx, s *tree.Stored, rewrites []tree.Rewrite, actor string) error {
+	if len(rewrites) == 0 {
+		return nil
+	}
+	var events []string
+	for chunk := range slices.Chunk(rewrites, rewritesPerEvent) {
+		data, err := json.Marshal(tree.Resealed{Rewrites: chunk})
+		if err != nil {
+			return err
+		}
+		events = append(events, string(data))
+	}
+	_, err := tx.Exec(ctx, recordRewritesSQL, s.To, s.Salts, actor, events)
+	return err
+}

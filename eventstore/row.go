@@ -1,0 +1,108 @@
+package eventstore
+
+import (
+	"encoding/binary"
+	"time"
+
+	"leat/eventstore/wire"
+)
+
+// postgresEpoch is 2000-01-01, in Unix microseconds.
+const postgresEpoch = 946_684_800_000_000
+
+// rowEvent is a row of canonicalColumns as the API shows it. Decoding reuses its memory, and shares
+// that of the row.
+type rowEvent struct {
+	wire.Event
+	channel ChannelID
+
+	offset         Offset
+	priority       int
+	dueAt, expires time.Time
+	routingKey     string
+	payload        []byte
+}
+
+func (e *rowEvent) decode(row [][]byte, names map[ChannelID]string) *wire.Event {
+	e.Position, e.Delivery = Position(number(row[positionColumn])), Position(number(row[deliveryColumn]))
+	e.At = timeOf(row[atColumn])
+	e.channel = ChannelID(number(row[channelColumn]))
+	e.Channel = names[e.channel]
+	setText(&e.Kind, row[kindColumn])
+	setText(&e.Actor, row[actorColumn])
+	setText(&e.ContentType, row[contentTypeColumn])
+	setText(&e.routingKey, row[routingKeyColumn])
+	e.offset, e.priority = Offset(number(row[offsetColumn])), int(number(row[priorityColumn]))
+	e.dueAt, e.expires = timeOf(row[dueAtColumn]), timeOf(row[expiresAtColumn])
+	e.Offset, e.Priority = unlessNull(row[offsetColumn], &e.offset), unlessNull(row[priorityColumn], &e.priority)
+	e.DueAt, e.ExpiresAt = unlessNull(row[dueAtColumn], &e.dueAt), unlessNull(row[expiresAtColumn], &e.expires)
+	e.RoutingKey = unlessNull(row[routingKeyColumn], &e.routingKey)
+	e.Messages, e.Origins = appendIDs(e.Messages[:0], row[messagesColumn]), appendIDs(e.Origins[:0], row[originsColumn])
+	e.Ranges = appendRanges(e.Ranges[:0], row[rangesColumn])
+	e.Headers, e.Data = textOf(row[headersColumn]), textOf(row[dataColumn])
+	e.payload, e.PayloadBase64 = row[payloadColumn], &e.payload
+	return &e.Event
+}
+
+// number decodes an integer of any width. Null is 0.
+func number(value []byte) int64 {
+	switch len(value) {
+	case 2:
+		return int64(int16(binary.BigEndian.Uint16(value)))
+	case 4:
+		return int64(int32(binary.BigEndian.Uint32(value)))
+	case 8:
+		return int64(binary.BigEndian.Uint64(value))
+	}
+	return 0
+}
+
+func timeOf(value []byte) time.Time { return time.UnixMicro(number(value) + postgresEpoch).UTC() }
+
+func setText(text *string, value []byte) {
+	if *text != string(value) { // most events repeat the text, and this saves the allocation
+		*text = string(value)
+	}
+}
+
+func unlessNull[T any](value []byte, decoded *T) *T {
+	if value == nil {
+		return nil
+	}
+	return decoded
+}
+
+// cutValue splits off a value that begins with its length.
+func cutValue(b []byte) (value, rest []byte) {
+	size := 4 + max(number(b[:4]), 0)
+	return b[4:size], b[size:]
+}
+
+// appendIDs decodes a bigint[]: dimensions, a flag, the type, two numbers for each dimension, and the elements.
+func appendIDs(ids []MessageID, array []byte) []MessageID {
+	if array == nil {
+		return ids
+	}
+	for rest := array[12+8*number(array[:4]):]; len(rest) > 0; {
+		var id []byte
+		id, rest = cutValue(rest)
+		ids = append(ids, MessageID(number(id)))
+	}
+	return ids
+}
+
+// appendRanges decodes an int8multirange: the count, and for each range its flags and finite bounds.
+func appendRanges(ranges [][2]MessageID, multirange []byte) [][2]MessageID {
+	for rest := multirange[min(4, len(multirange)):]; len(rest) > 0; {
+		var one []byte
+		one, rest = cutValue(rest)
+		bounds := [2]MessageID{}
+		for i, left := 0, one[1:]; len(left) > 0; i++ {
+			var bound []byte
+			bound, left = cutValue(left)
+			bounds[i] = MessageID(number(bound)) - MessageID(i) // the upper one is exclusive
+		}
+		ranges = append(ranges, bounds)
+	}
+	return ranges
+}

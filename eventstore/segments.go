@@ -1,0 +1,269 @@
+package eventstore
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore/internal/tree"
+)
+
+const segmentColumns = `
+select s.first_position, s.last_position, s.first_leaf, s.size, s.root, s.members, s.hashes, s.salts, s.channels,
+       coalesce(s.checkpoint, ''),
+       (
+           select jsonb_object_agg(r.position, (
+               select e.data -> 'rewrites' from leat.events e where e.position = r.position and e.kind = 'log.resealed'))
+           from unnest(s.resealed) r (position)
+       )
+from leat.tree_segments s`
+
+// Segments that retention has emptied are left out unless $3 is set.
+const segmentsSQL = `-- eventstore.segments` + segmentColumns + `
+where s.last_position > $1
+  and s.last_position <= coalesce((select min(l.last_position) from leat.tree_segments l where l.last_position >= $2), $2)
+  and s.first_position <= $2
+  and ($3 or s.members <> '')
+order by s.last_position
+limit $4`
+
+const segmentsOfSQL = `-- eventstore.segmentsOf` + segmentColumns + `
+where s.last_position = any (array(
+    select (select min(l.last_position) from leat.tree_segments l where l.last_position >= p) from unnest($1::bigint[]) p))
+order by s.last_position`
+
+const segmentOfLeafSQL = `-- eventstore.segmentOfLeaf` + segmentColumns + `
+where s.size > $1
+order by s.size, s.last_position
+limit 1`
+
+const lastSegmentSQL = `-- eventstore.lastSegment` + segmentColumns + `
+order by s.last_position desc
+limit 1`
+
+// queryStored runs a statement with segmentColumns.
+func queryStored(ctx context.Context, db querier, sql string, args ...any) ([]tree.Stored, error) {
+	rows, err := db.Query(ctx, sql, args...)
+	if err != nil {
+		return nil, err
+	}
+	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (s tree.Stored, err error) {
+		var root, channels, resealed []byte
+		if err := row.Scan(&s.From, &s.To, &s.First, &s.Size, &root, &s.Members, &s.Hashes, &s.Salts, &channels, &s.Checkpoint, &resealed); err != nil {
+			return s, err
+		}
+		copy(s.Root[:], root)
+		// What cannot be read is missing, which a verification reports.
+		var events map[Position][]tree.Rewrite
+		_, _ = json.Unmarshal(channels, &s.Channels), json.Unmarshal(resealed, &events)
+		for event, rewrites := range events {
+			for _, r := range rewrites {
+				r.Event = event
+				s.Rewrites = append(s.Rewrites, r)
+			}
+		}
+		slices.SortStableFunc(s.Rewrites, func(a, b tree.Rewrite) int { return cmp.Compare(a.Event, b.Event) })
+		return s, nil
+	})
+}
+
+// querySegments is queryStored that leaves out damaged segments. Their events then fail to verify.
+func querySegments(ctx context.Context, db querier, sql string, args ...any) (all tree.Segments, err error) {
+	list, err := queryStored(ctx, db, sql, args...)
+	for _, stored := range list {
+		if s, err := tree.Open(stored); err == nil {
+			all = append(all, s)
+		}
+	}
+	return all, err
+}
+
+// With few channels, reading all is cheaper than finding those of the events.
+const channelNamesSQL = `-- eventstore.channelNames
+select c.id, c.name
+from leat.channels c
+where (select count(*) from (select from leat.channels limit 1001) few) <= 1000
+   or c.id in (select e.channel_id from leat.events e where e.position > $1 and e.position <= $2 order by e.position limit $3)`
+
+// channelNames returns at least the names of the channels of the first limit events of a range.
+func channelNames(ctx context.Context, tx pgx.Tx, after, to Position, limit *int) (map[ChannelID]string, error) {
+	rows, err := tx.Query(ctx, channelNamesSQL, after, to, limit)
+	if err != nil {
+		return nil, err
+	}
+	var (
+		names = map[ChannelID]string{}
+		id    ChannelID
+		name  string
+	)
+	_, err = pgx.ForEachRow(rows, []any{&id, &name}, func() error { names[id] = name; return nil })
+	return names, err
+}
+
+// grower appends events to the tree. Its transaction must hold the lock seal.
+type grower struct {
+	segment *tree.Segment
+	names   map[ChannelID]string
+	event   rowEvent
+}
+
+func (g *grower) begin(ctx context.Context, tx pgx.Tx, from Position) error {
+	list, err := queryStored(ctx, tx, lastSegmentSQL)
+	var last *tree.Segment
+	if err == nil && len(list) > 0 {
+		if last, err = tree.Open(list[0]); err == nil && last.To >= from {
+			err = errors.New("the Merkle tree goes beyond the last seal: see leat verify --chain")
+		}
+	}
+	if err == nil {
+		g.segment, err = tree.Next(last, from)
+	}
+	return err
+}
+
+func (g *grower) add(b *blockHasher, row [][]byte) {
+	e := g.event.decode(row, g.names)
+	if e.Channel != "" {
+		g.segment.Channels[g.event.channel] = e.Channel
+	}
+	b.addLeaf(row, g.segment.Append(e))
+}
+
+func (g *grower) end(ctx context.Context, tx pgx.Tx, to Position) error {
+	if err := g.segment.Close(to); err != nil {
+		return err
+	}
+	return insertSegment(ctx, tx, &g.segment.Stored)
+}
+
+const insertSegmentSQL = `-- eventstore.insertSegment
+insert into leat.tree_segments (first_position, last_position, first_leaf, size, root, members, hashes, salts, channels, checkpoint)
+values ($1, $2, $3, $4, $5, coalesce($6::bytea, ''), coalesce($7::bytea, ''), coalesce($8::bytea, ''), $9::text::jsonb, nullif($10, ''))`
+
+func insertSegment(ctx context.Context, tx pgx.Tx, s *tree.Stored) error {
+	channels, err := json.Marshal(s.Channels)
+	if err == nil {
+		_, err = tx.Exec(ctx, insertSegmentSQL, s.From, s.To, s.First, s.Size, s.Root[:], s.Members, s.Hashes, s.Salts, string(channels), s.Checkpoint)
+	}
+	return err
+}
+
+// digester adds sealed events to blocks, each in the form in which it was sealed.
+type digester struct {
+	segments tree.Segments
+	erased   erasures
+	event    rowEvent
+}
+
+func readDigester(ctx context.Context, tx pgx.Tx, after, to Position) (d *digester, err error) {
+	d = &digester{}
+	if d.erased, err = readErasures(ctx, tx, after, to); err == nil {
+		d.segments, err = querySegments(ctx, tx, segmentsSQL, after, to, false, nil)
+	}
+	return d, err
+}
+
+// add adds an event, and describes contents that have replaced erased ones.
+func (d *digester) add(b *blockHasher, position Position, row [][]byte) (fault string) {
+	if s := d.segments.At(position); s != nil {
+		hash, _ := s.Hash(d.event.decode(row, s.Channels)) // an event that was not sealed changes the block anyway
+		b.addLeaf(row, hash)
+		return ""
+	}
+	c, fault := d.erased.contentsOf(position, row)
+	b.add(row, c)
+	return fault
+}
+
+const readEventsSQL = `-- eventstore.readEvents
+select ` + canonicalColumns + `
+from leat.events e
+where e.position = any ($1) and e.position between $2 and $3
+order by e.position`
+
+// readEvents visits the events at some positions, in order and in binary form.
+func readEvents(ctx context.Context, tx pgx.Tx, positions []Position, visit func(position Position, row [][]byte) error) error {
+	if len(positions) == 0 {
+		return nil
+	}
+	rows, err := tx.Query(ctx, readEventsSQL, pgx.QueryExecModeCacheDescribe, pgx.QueryResultFormats{pgx.BinaryFormatCode},
+		int64sOf(positions), int64(slices.Min(positions)), int64(slices.Max(positions)))
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	for rows.Next() {
+		row := rows.RawValues()
+		if err := visit(Position(number(row[positionColumn])), row); err != nil {
+			return err
+		}
+	}
+	return rows.Err()
+}
+
+func int64sOf(positions []Position) []int64 {
+	numbers := make([]int64, len(positions))
+	for i, p := range positions {
+		numbers[i] = int64(p)
+	}
+	return numbers
+}
+
+// hashGroups lets a segment compute the hashes near some leaves, which are in order.
+func hashGroups(ctx context.Context, tx pgx.Tx, s *tree.Segment, leaves []int64) error {
+	var (
+		positions []Position
+		event     rowEvent
+	)
+	for _, index := range leaves {
+		if n := len(positions); n > 0 {
+			if done, _ := s.Index(positions[n-1]); index <= done {
+				continue
+			}
+		}
+		positions = append(positions, s.Group(index)...)
+	}
+	s.Forget()
+	return readEvents(ctx, tx, positions, func(_ Position, row [][]byte) error {
+		s.Hash(event.decode(row, s.Channels))
+		return nil
+	})
+}
+
+// segmentPage is the most segments that ExportSegments returns.
+const segmentPage = 64
+
+// ExportSegments returns the first parts of the Merkle tree for the positions after after, up to and
+// including to, for an archive. They contain salts. The result is empty after the last one.
+func (s *Store) ExportSegments(ctx context.Context, after, to Position) (page []json.RawMessage, err error) {
+	if err := s.sign(ctx); err != nil {
+		return nil, err
+	}
+	page = []json.RawMessage{}
+	err = s.inLog(ctx, func(tx pgx.Tx) error {
+		list, err := queryStored(ctx, tx, segmentsSQL, after, to, true, segmentPage)
+		for i := 0; err == nil && i < len(list); i++ {
+			var text []byte
+			text, err = json.Marshal(&list[i])
+			page = append(page, text)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read the Merkle tree: %w", FromPg(err))
+	}
+	return page, nil
+}
+
+// ImportSegmentTx stores a segment of an archive, and records its erasures in the log.
+func ImportSegmentTx(ctx context.Context, tx pgx.Tx, s *tree.Stored) error {
+	if err := insertSegment(ctx, tx, s); err != nil {
+		return err
+	}
+	return recordRewrites(ctx, tx, s, s.Rewrites, "leat")
+}

@@ -1,0 +1,17 @@
+-- Reports whether an earlier release has digested an event, without salts. Then an erasure can only
+-- remove its payload and headers.
+create function leat_core.has_unsalted_digest("position" bigint) returns boolean
+language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
+    select case
+        when (select s.first_position from leat.tree_segments s where s.last_position >= $1 order by s.last_position limit 1) <= $1 then false
+        else coalesce($1 <= greatest(
+            (select b.first_position - 1 from leat.log_begin b),
+            (
+                select (e.data ->> 'to')::bigint
+                from leat.events e
+                where e.channel_id is null and e.message_ids is not null and e.kind = 'log.sealed'
+                order by e.channel_id desc, e.position desc
+                limit 1
+            )), false)
+    end
+$$;
