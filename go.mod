@@ -65,7 +65,7 @@ require (
 	pgregory.net/rapid v1.3.0
 )
 
-require golang.org/x/mod v0.42.0 // indirect
+require golang.org/x/mod v0.42.0
 
 require (
 	github.com/andybalholm/brotli v1.3.0 // indirect

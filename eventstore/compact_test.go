@@ -136,8 +136,9 @@ func TestCompactionLeavesLittleWaste(t *testing.T) {
 	c.exec(`select leat.publish_batch('q', array_fill('x'::bytea, '{50}'))`)
 	c.exec(endPartitionSQL)
 	require.NotZero(t, c.drop()) // the first seal comes later
-	c.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 1)));
-		select leat_core.erase(array[max(message_id)], null, null, null, null, 0, 100, 'test', null) from leat.queue_messages`)
+	c.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 1)))`)
+	require.NoError(t, c.redacting(eventstore.Position(c.number(`select max(message_id) from leat.queue_messages`)),
+		`select leat_core.purge_erased(array[max(message_id)], 'test'), leat_core.erase_contents(array[max(message_id)], 'test', null) from leat.queue_messages`))
 	c.compact()
 	require.EqualValues(t, 51, c.kept())
 	c.whole()

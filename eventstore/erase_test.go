@@ -11,13 +11,13 @@ import (
 	"leat/eventstore"
 )
 
-// The chain still proves a log without the payloads that were erased. It finds every change
+// The seals of earlier releases still prove a log without the payloads that were erased. It finds every change
 // that is no erasure.
 func TestChainAfterErasure(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
 	c.append(3000)
-	c.seal()
+	c.sealUnsalted()
 	erase := func(ids string) {
 		t.Helper()
 		c.exec(`select leat_core.erase_contents($1::text::bigint[], 'officer', 'asked')`, ids)
@@ -27,7 +27,7 @@ func TestChainAfterErasure(t *testing.T) {
 	require.Empty(t, c.verify(nil).Faults, "the events are not sealed yet")
 	c.append(10)
 	erase("{3010}") // before it is sealed
-	c.seal()
+	c.sealUnsalted()
 	require.Empty(t, c.verify(nil).Faults)
 	var left int
 	require.NoError(t, c.pool.QueryRow(t.Context(), `select count(*) from leat.events

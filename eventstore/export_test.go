@@ -1,5 +1,11 @@
 package eventstore
 
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+)
+
 // Statements returns all SQL statements of the package.
 func Statements() []string {
 	return []string{
@@ -14,3 +20,29 @@ func Statements() []string {
 
 // CanonicalColumns exports canonicalColumns.
 const CanonicalColumns = canonicalColumns
+
+// SealUnsalted seals the whole log as earlier releases did.
+func (s *Store) SealUnsalted(ctx context.Context) (*Seal, error) {
+	seal := &Seal{From: 1, Algorithm: unsaltedAlgorithm}
+	last, _, err := s.LastSeal(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if last != nil {
+		seal.From, seal.Previous = last.To+1, last.Digest
+	}
+	return seal, s.inLog(ctx, func(tx pgx.Tx) error {
+		high, err := settledPosition(ctx, tx)
+		if err != nil {
+			return err
+		}
+		erased, err := readErasures(ctx, tx, seal.From-1, high)
+		if err == nil {
+			err = cover(seal, logRows(ctx, tx), unsalted(erased, false), high)
+		}
+		if err != nil {
+			return err
+		}
+		return tx.QueryRow(ctx, appendSealSQL, seal).Scan(nil, &seal.Position)
+	})
+}

@@ -65,6 +65,14 @@ func (c *chain) seal() *eventstore.Seal {
 	return seal
 }
 
+// sealUnsalted seals as earlier releases did.
+func (c *chain) sealUnsalted() *eventstore.Seal {
+	c.t.Helper()
+	seal, err := c.store.SealUnsalted(c.t.Context())
+	require.NoError(c.t, err)
+	return seal
+}
+
 // verify verifies all pages.
 func (c *chain) verify(expect *eventstore.Digest) (all eventstore.ChainPage) {
 	c.t.Helper()
@@ -234,15 +242,17 @@ func TestChainSurvivesRestore(t *testing.T) {
 	c.append(10)
 	before := c.seal()
 
-	var dump bytes.Buffer
-	c.copy(`copy (select * from leat.events) to stdout`, func(conn *pgconn.PgConn, sql string) error {
-		_, err := conn.CopyTo(t.Context(), &dump, sql)
-		return err
-	})
-	restored.copy(`copy leat.events from stdin`, func(conn *pgconn.PgConn, sql string) error {
-		_, err := conn.CopyFrom(t.Context(), &dump, sql)
-		return err
-	})
+	for _, table := range []string{"leat.events", "leat.tree_segments"} {
+		var dump bytes.Buffer
+		c.copy(`copy (select * from `+table+`) to stdout`, func(conn *pgconn.PgConn, sql string) error {
+			_, err := conn.CopyTo(t.Context(), &dump, sql)
+			return err
+		})
+		restored.copy(`copy `+table+` from stdin`, func(conn *pgconn.PgConn, sql string) error {
+			_, err := conn.CopyFrom(t.Context(), &dump, sql)
+			return err
+		})
+	}
 	restored.exec(`select setval('leat.position_seq', max(position)) from leat.events`)
 	restored.append(10)
 	after := restored.seal()
@@ -282,7 +292,8 @@ func TestSealIsStable(t *testing.T) {
 		values ('2026-01-02 03:04:05.678901Z', 'message.published', 7, 6, 5, '2026-01-02Z', '2026-01-03Z', 4, 'ключ', 'text/plain', 'me',
 			'{"n": 1.50, "a": "é"}', '{1,2}', '{3,4}', '{"x": [true, null]}', '\x00ff', '{[1,3),[5,9)}'),
 			('2026-01-02 03:04:06Z', 'message.acked', 7, null, null, null, null, null, null, null, null, null, null, null, null, '', null)`)
-	seal := c.seal()
+	seal := c.sealUnsalted()
+	require.Empty(t, c.verify(nil).Faults)
 	require.Equal(t, "8e40031d359aaf7507172f8fba8ce291426d04569661b7c3d3ee1224bfb66939", seal.Digest.String())
 }
 
