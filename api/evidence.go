@@ -12,8 +12,9 @@ type Proof = evidence.Proof
 
 // LogCheckpoint is the last signed checkpoint of the log.
 type LogCheckpoint struct {
-	Checkpoint  string          `json:"checkpoint" doc:"a signed note in the format of c2sp.org/tlog-checkpoint"`
+	Checkpoint  string          `json:"checkpoint" doc:"a signed note in the format of c2sp.org/tlog-checkpoint; empty until there is an event to seal"`
 	To          domain.Position `json:"to" doc:"last position that it covers"`
+	Digest      string          `json:"digest,omitempty" doc:"of the seal that has its root; absent if the log has changed"`
 	Consistency [][]byte        `json:"consistency,omitempty" nullable:"false" doc:"RFC 6962 consistency proof from the size since; absent unless the tree is larger"`
 	Keys        []string        `json:"keys,omitempty" nullable:"false" doc:"public keys of this broker, newest first"`
 }

@@ -89,8 +89,9 @@ func (s *Store) signTx(ctx context.Context, tx pgx.Tx, keys evidence.Keys) error
 
 // SignedCheckpoint is the last checkpoint of the log.
 type SignedCheckpoint struct {
-	Text        string   // in the format of C2SP
+	Text        string   // in the format of C2SP; "" until there is an event to seal
 	To          Position // the last position that it covers
+	Digest      string   // of the seal that has its root; "" if there is none
 	Consistency [][]byte // RFC 6962 consistency proof from the size that was asked for
 	Keys        []string // the public keys of this broker
 
@@ -115,6 +116,12 @@ func lastCheckpoint(ctx context.Context, db session) (c SignedCheckpoint, err er
 	return c, err
 }
 
+// SignedTo returns the last position that a signed checkpoint covers, or 0.
+func (s *Store) SignedTo(ctx context.Context) (Position, error) {
+	c, err := lastCheckpoint(ctx, s.pool)
+	return c.To, FromPg(err)
+}
+
 func errNoCheckpoint() error {
 	return NewError(NotFound, "No signed checkpoint covers this. Run leat signing-key create FILE, and start the broker with --signing-key FILE --seal 1m.")
 }
@@ -133,14 +140,19 @@ func (s *Store) Checkpoint(ctx context.Context, since int64) (c SignedCheckpoint
 			if c, err = lastCheckpoint(ctx, tx); err != nil {
 				return err
 			}
+			var seal Seal
+			if err := tx.QueryRow(ctx, coveringSealSQL, c.To).Scan(&seal, nil); err != nil && !errors.Is(err, pgx.ErrNoRows) {
+				return err
+			}
+			if seal.Size == c.parsed.Size && seal.Root == c.parsed.Root {
+				c.Digest = seal.Digest.String()
+			}
 			c.Consistency, err = (&prover{ctx: ctx, tx: tx, size: c.parsed.Size}).consistency(since)
 			return err
 		})
 	}
-	if err == nil && c.Text == "" {
-		if err = errNoCheckpoint(); s.KeyFile != "" {
-			err = NewError(NotFound, "The log has no checkpoint yet, because it has no new event to seal.")
-		}
+	if err == nil && c.Text == "" && s.KeyFile == "" {
+		err = errNoCheckpoint()
 	}
 	if err == nil && s.KeyFile != "" {
 		var keys evidence.Keys

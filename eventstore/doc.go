@@ -18,7 +18,9 @@
 //     sealed part of the log (TestTamperingIsFound). It cannot find the change if all later
 //     seals were made anew. Seals survive dump and restore (TestChainSurvivesRestore). Their
 //     digests do not depend on versions and settings (TestSealIsStable). They hold after messages
-//     were erased (TestChainAfterErasure).
+//     were erased (TestChainAfterErasure, TestRedaction).
+//   - Each event of the tree has an inclusion proof, also after erasures and after the retention of
+//     others (TestProofsAcrossSeals, TestProofsSurviveRetention).
 //   - Retention drops no event that is still needed (TestCompactionKeepsWhatIsNeeded;
 //     TestCompactionModel, in projections). Verify and rebuild work with the rest of the log
 //     (TestRetention; TestG1G4G5G7Model, in projections). A reader that asks for dropped events
@@ -103,13 +105,14 @@
 //	                                                        │
 //	                                              digest of 1024 events each
 //
-// The digest covers all columns of an event in PostgreSQL's binary format (canonical.go).
-// Events after the last seal are not covered. Instead of a payload, the digest covers the SHA-256
-// of the payload, and the same for headers. When a message is erased, its message.erased event
-// keeps these digests (erase.sql, erase.go). So the sealer pays for erasures, and not a publish.
+// A block digests the leaves of its events in a Merkle tree (package tree), and the seal has the
+// tree's root, which brokers with a key sign (checkpoint.go). Events after the last seal are not
+// covered. A leaf has salted commitments instead of the fields that an erasure may rewrite
+// (redact.go). So the sealer pays for erasures, and not a publish. Seals of earlier releases digest
+// the columns in PostgreSQL's binary format, without salts (canonical.go, erase.go).
 //
 // A superuser can rewrite events and all later seals, or remove the last seals. To notice this,
-// keep a digest outside of the database: VerifyChain looks for it.
+// keep a checkpoint or a digest outside of the database.
 //
 // # Retention
 //
@@ -173,6 +176,7 @@
 // Reading order: event.go, kind.go, package domain, pattern.go,
 // sqlstate.go, locks.sql, append.sql, stream.sql, streams.sql, times.sql, store.go, holder.go,
 // notifier.go, notifier.sql, head.go, tasks.go, partitions.go, exclusive.go, gaps.go, gaps.sql,
-// restore.go, restore.sql, erase.sql, erase.go, chain.go, canonical.go, seal.go, verify.go, retention.go,
+// restore.go, restore.sql, erase.sql, erase.go, chain.go, canonical.go, seal.go, segments.go, verify.go, redact.go,
+// checkpoint.go, prove.go, retention.go,
 // retention.sql, compact.go, kept.go, archive.go, replica.go. Connections are in pgsession, retries in supervise.
 package eventstore

@@ -43,7 +43,7 @@ const (
 	PointAltered        Kind = "point.altered"         // a replication point was paused, or resumed
 	PointDeleted        Kind = "point.deleted"         // a replication point was deleted
 	LogSealed           Kind = "log.sealed"            // the digest of the log up to here
-	LogResealed         Kind = "log.resealed"          // seals of format 1 got digests that survive an erasure
+	LogResealed         Kind = "log.resealed"          // sealed events got new digests, for an erasure
 	LogArchived         Kind = "log.archived"          // a range of the log was written to an archive
 	LogDropped          Kind = "log.dropped"           // the retention of the log dropped its beginning
 	LogRestored         Kind = "log.restored"          // the database was restored, copied or set back

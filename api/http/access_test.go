@@ -113,6 +113,7 @@ POST /v1/queues/{name}/circuits/{routingKey}/close: operator recover
 GET /v1/messages/{id}: operator auditor configure publish consume recover read
 GET /v1/messages/{id}/history: operator auditor configure publish consume recover read
 GET /v1/messages/{id}/lineage: operator auditor configure publish consume recover read
+GET /v1/messages/{id}/proof: operator auditor configure publish consume recover read
 GET /v1/events: operator auditor
 POST /v1/find: operator auditor configure publish consume recover read
 POST /v1/erase: operator
@@ -123,6 +124,8 @@ POST /v1/republishes/{id}/resume: operator
 GET /v1/log: operator auditor
 POST /v1/log/seal: operator
 GET /v1/log/transactions: operator
+GET /v1/log/segments: operator
+GET /v1/log/checkpoint: operator auditor configure publish consume recover read
 POST /v1/log/archived: operator
 POST /v1/log/verify: operator auditor
 GET /v1/stats: operator auditor

@@ -185,6 +185,11 @@ func TestContract(t *testing.T) {
 	call(200, "POST", "/v1/log/verify?expect="+sealed.Digest, "")
 	call(200, "GET", "/v1/log/transactions?from=1&to="+sealed.To.String(), "")
 	call(422, "GET", "/v1/log/transactions?from=2&to=1", "")
+	call(200, "GET", "/v1/log/segments?from=1&to="+sealed.To.String(), "")
+	call(200, "GET", "/v1/log/checkpoint?since=1", "")
+	call(422, "GET", "/v1/log/checkpoint?since=-1", "")
+	call(200, "GET", "/v1/messages/"+id+"/proof?since=1", "")
+	call(404, "GET", "/v1/messages/999999/proof", "")
 	archived := `{"from":1,"to":` + sealed.To.String() + `,"events":1,"file":"f","sha256":"` + sealed.Digest + `","digest":"`
 	first := call(200, "POST", "/v1/log/archived", archived+sealed.Digest+`"}`)
 	require.Equal(t, first.body, call(200, "POST", "/v1/log/archived", archived+sealed.Digest+`"}`).body)

@@ -24,7 +24,12 @@ func (s *server) getCheckpoint(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.LogCheckpoint{Checkpoint: last.Text, To: last.To, Consistency: last.Consistency, Keys: last.Keys})
+	return c.answer(http.StatusOK, CheckpointOf(&last))
+}
+
+// CheckpointOf returns a checkpoint as the API shows it.
+func CheckpointOf(c *eventstore.SignedCheckpoint) api.LogCheckpoint {
+	return api.LogCheckpoint{Checkpoint: c.Text, To: c.To, Digest: c.Digest, Consistency: c.Consistency, Keys: c.Keys}
 }
 
 var getProofDoc = operation{

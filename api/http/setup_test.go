@@ -91,7 +91,7 @@ func setupIssuer(t testing.TB, pool *pgxpool.Pool, logger *slog.Logger, issuer a
 		Views:       views,
 		Async:       projector,
 		Readiness:   always{},
-		Log:         &eventstore.Retention{Store: eventstore.New(pool)},
+		Log:         &eventstore.Retention{Store: signingStore(t, pool)},
 		Head:        head,
 		Streams:     streamsAdapter{hub, broker},
 		Metrics:     metrics,

@@ -26,7 +26,7 @@ func TestLimitedUserSeesNothingForeign(t *testing.T) {
 	admin.publish("orders", `{"payload":2}`)
 
 	mine := "/v1/messages/" + d.MessageID.String()
-	for _, path := range []string{mine + "/lineage", mine + "/history", "/metrics", "/v1/overview", "/v1/channels"} {
+	for _, path := range []string{mine + "/lineage", mine + "/history", mine + "/proof", "/metrics", "/v1/overview", "/v1/channels"} {
 		require.Contains(t, string(admin.must(200, "GET", path, "").body), "secret")
 		seen := string(shop.must(200, "GET", path, "").body)
 		require.Contains(t, seen, "orders")
@@ -34,7 +34,7 @@ func TestLimitedUserSeesNothingForeign(t *testing.T) {
 	}
 	require.Len(t, read[api.Topology](admin.must(200, "GET", "/v1/topology", "")).Edges, 2)
 	require.JSONEq(t, `{"channels":[],"edges":[],"hidden":{},"total":0,"complete":true}`, string(shop.must(200, "GET", "/v1/topology", "").body))
-	for _, path := range []string{"/lineage", "/history", "/history?lineage=false"} {
+	for _, path := range []string{"/lineage", "/proof", "/history", "/history?lineage=false"} {
 		shop.must(403, "GET", origin+path, "")
 	}
 	for _, search := range []string{`{"text":"bonus"}`, `{"dedupId":"secret-bonus"}`} {

@@ -65,7 +65,7 @@ func newBroker(pool *pgxpool.Pool, replica *eventstore.Replica, config Config, p
 		store: eventstore.New(pool),
 		views: projections.New(pool, logger),
 	}
-	b.store.Logger, b.store.PartitionAge = logger, config.Partition
+	b.store.Logger, b.store.PartitionAge, b.store.KeyFile = logger, config.Partition, config.SigningKey
 	ready := b.watchDisk(config, private)
 	b.retention = &eventstore.Retention{Store: b.store, Age: config.Retention, Sealed: config.Seal > 0, Archived: config.Archived}
 	id := rand.Text()

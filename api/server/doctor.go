@@ -63,6 +63,7 @@ func (d doctor) examine(ctx context.Context) api.Examination {
 		d.consumers()
 		d.space(ctx)
 		d.retention(ctx)
+		d.evidence(ctx)
 		d.standby(ctx)
 		d.maintenance()
 	}

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"leat/eventstore/pgsession"
@@ -40,8 +41,12 @@ func (b *broker) maintenance(config Config) []task {
 	}
 	if config.Retention > 0 {
 		tasks = append(tasks, task{"retention", time.Minute, func(ctx context.Context) error {
+			var sealing error
+			if config.Seal > 0 { // a partition that has just ended waits for its seal
+				sealing = b.store.SealAll(ctx, config.Seal)
+			}
 			_, err := b.retention.Drop(ctx)
-			return err
+			return errors.Join(sealing, err)
 		}})
 	}
 	return tasks

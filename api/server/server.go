@@ -47,7 +47,7 @@ func Run(ctx context.Context, config Config) error {
 		debug.SetMemoryLimit(heapLimit(os.DirFS("/")))
 	}
 	config = config.withDefaults()
-	if err := config.Issuer.Check(); err != nil {
+	if err := errors.Join(config.Issuer.Check(), config.checkKey()); err != nil {
 		return err
 	}
 	if config.Configuration != "" {
@@ -150,6 +150,7 @@ func withDatabase(ctx context.Context, config Config, run func(context.Context, 
 	if err != nil {
 		return fmt.Errorf("resolve data folder: %w", err)
 	}
+	fresh := isNewInstallation(data)
 	database, err := pgserver.Start(ctx, pgserver.Config{DataDir: data, Logger: config.Logger})
 	if err != nil {
 		return fmt.Errorf("start PostgreSQL: %w", err)
@@ -162,6 +163,9 @@ func withDatabase(ctx context.Context, config Config, run func(context.Context, 
 		}
 	}()
 	config.Logger.Info("private PostgreSQL started", "version", database.Version(), "data", data)
+	if err := config.useKeyOf(data, fresh); err != nil {
+		return err
+	}
 	watching, stopWatching := context.WithCancel(ctx)
 	defer stopWatching()
 	var group errgroup.Group

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"leat/api"
+	"leat/eventstore"
+	"leat/eventstore/evidence"
 )
 
 // chainResult is the result of verifying the whole chain.
@@ -22,14 +24,22 @@ type chainResult struct {
 	Faults   []api.ChainFault `json:"faults"`
 	Unsealed int64            `json:"unsealedPositions"`
 	Took     api.Seconds      `json:"tookSeconds"`
+	Signed   *signedPart      `json:"signed,omitempty"`
+}
+
+// signedPart is the part of the log that a verified checkpoint covers.
+type signedPart struct {
+	Checkpoint evidence.Checkpoint `json:"checkpoint"`
+	To         eventstore.Position `json:"to"`
+	trust      trust
 }
 
 // verifyChain verifies the chain page by page.
-func verifyChain(ctx context.Context, k keeper, p printer, expect string, limit int) error {
+func verifyChain(ctx context.Context, k keeper, p printer, expect string, limit int, signed *signedPart) error {
 	var at, end atomic.Int64
 	done := follow(ctx, "verifying", func(context.Context) (int64, int64, error) { return at.Load(), end.Load(), nil })
 	began := time.Now()
-	result := chainResult{Faults: []api.ChainFault{}}
+	result := chainResult{Faults: []api.ChainFault{}, Signed: signed}
 	met := false
 	for cursor, more := "", true; more; more = cursor != "" {
 		page, err := k.VerifyLog(ctx, cursor, expect)
@@ -87,6 +97,10 @@ func chainTable(t *table, r chainResult) {
 	t.row("not sealed yet", fmt.Sprintf("%d positions", r.Unsealed))
 	if r.Expected != nil {
 		t.row("expected digest", map[bool]string{true: "found", false: "NOT in the chain"}[*r.Expected])
+	}
+	if r.Signed != nil && r.Intact && *r.Expected {
+		t.row("signed", fmt.Sprintf("positions up to %d", r.Signed.To))
+		r.Signed.trust.rows(t, &r.Signed.Checkpoint)
 	}
 	if len(r.Faults) > 0 {
 		t.row("")

@@ -71,7 +71,7 @@ func logCommand(c *cli) *cobra.Command {
 		}
 		return readLog(c, filter, lines)
 	})
-	cmd.AddCommand(logPartitionsCommand(c), logSealCommand(c))
+	cmd.AddCommand(logPartitionsCommand(c), logSealCommand(c), logCheckpointCommand(c), logKeyCommand(c))
 	return cmd
 }
 

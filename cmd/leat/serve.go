@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/url"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -55,7 +56,9 @@ func serveCommand() *cobra.Command {
 		"separated by commas; localhost and IP addresses always work")
 	durable := flags.Bool("durable-views", false, "let the queue views survive a crash of PostgreSQL, so that no rebuild is needed; this writes more WAL. "+
 		"The setting stays until --durable-views=false")
-	flags.Var(parsed(&config.Seal, "0", parseAge), "seal", "maximum age of an unsealed event, such as 1m; 0 disables sealing")
+	flags.Var(parsed(&config.Seal, "0", parseAge), "seal", "maximum age of an unsealed event, such as 1m; 0 disables sealing. With a signing key, the default is 1m")
+	flags.StringVar(&config.SigningKey, "signing-key", "", "file with the keys that sign checkpoints, from leat signing-key create "+
+		"(default: signing.key in --data, which a new installation gets)")
 	flags.Var(parsed(&config.Retention, "0", parseAge), "log-retention", "minimum retention of log events, such as 2160h; the broker drops older partitions "+
 		"when nothing needs them any more (see leat log partitions); 0: for ever")
 	flags.Var(parsed(&config.Partition, "0", parseAge), "log-partition-age", "how long new events go to the same partition of the log; "+
@@ -71,9 +74,10 @@ func serveCommand() *cobra.Command {
 	flags.Var(parsed(&level, "info", parseLevel), "log-level", "log level: debug, info, warn or error; debug includes every request")
 	fromEnvironment(flags, "config", "listen", "amqp", "metrics-listen", "token-file", "tls-cert", "tls-key", "tls-client-ca", "oidc-issuer", "oidc-client", "oidc-secret-file", "oidc-name", "oidc-scopes", "oidc-ca", "oidc-token-file",
 		"data", "database-url", "direct-url", "replica-url", "tail", "decoder", "projections", "allow-origin", "allow-host",
-		"seal", "log-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "log-level")
+		"seal", "signing-key", "log-retention", "log-partition-age", "input-budget", "disk-budget", "disk-reserve", "log-retention-archived", "log-level")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		config.Durable = given(cmd, "durable-views", durable)
+		config.NoSeal = flags.Changed("seal") || os.Getenv("LEAT_SEAL") != ""
 		config.Idle = !*projections
 		config.Logger, config.Version = newLogger(level), version
 		config.Serving = systemd(config.Logger)

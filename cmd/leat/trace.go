@@ -14,19 +14,34 @@ import (
 
 func traceCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "trace <message-id>",
+		Use:   "trace <message-id> [proof-file]",
 		Short: "Show the history and lineage of a message",
 		Long: "Show what happened to a message, to its origin and to every copy, with one event in each line. Copies are\n" +
-			"indented, and come after the message that they were made from.",
+			"indented, and come after the message that they were made from.\n\n" +
+			"With --proof, write these events with inclusion proofs and a signed checkpoint, to a file or to standard output.\n" +
+			"leat verify --proof checks them without a broker.",
+		Example: `  leat trace 4711
+  leat trace 4711 --proof > proof.json`,
 	}
 	var cursor string
 	var limit int
 	cmd.Flags().StringVar(&cursor, "cursor", "", "continue with the copies that an earlier trace has left out")
 	cmd.Flags().IntVarP(&limit, "limit", "n", 1000, "show at most this many messages, 1 to 1000")
+	proof := cmd.Flags().Bool("proof", false, "write a proof for leat verify --proof")
+	checkpoint := cmd.Flags().String("checkpoint", "", "with --proof: file with an older checkpoint; also prove that the log has only grown since")
 	cmd.RunE = c.remote(func(c *call) error {
 		id, err := c.messageID()
-		if err != nil {
+		switch {
+		case err != nil:
 			return err
+		case *proof && (cursor != "" || cmd.Flags().Changed("limit")):
+			return wrongUsage(cmd, "--proof takes neither --cursor nor --limit")
+		case *proof:
+			return c.writeProof(id, *checkpoint)
+		case len(c.args) > 1:
+			return wrongUsage(cmd, "%s does not take %q without --proof", cmd.CommandPath(), c.args[1])
+		case *checkpoint != "":
+			return wrongUsage(cmd, "--checkpoint needs --proof")
 		}
 		if limit < 1 || limit > 1000 {
 			return wrongUsage(cmd, "--limit must be from 1 to 1000")

@@ -24,6 +24,7 @@ type keeper interface {
 	Rebuild(ctx context.Context, wait time.Duration) (api.RebuildResult, error)
 	Progress(ctx context.Context) (done, total int64, err error)
 	VerifyLog(ctx context.Context, cursor, expect string) (api.ChainPage, error)
+	Checkpoint(ctx context.Context, since int64) (api.LogCheckpoint, error)
 	Examine(ctx context.Context) (api.Examination, error)
 	Close()
 }
@@ -92,6 +93,12 @@ func (d direct) VerifyLog(ctx context.Context, cursor, expect string) (api.Chain
 	}
 	page, err := store.VerifyChain(ctx, after, digest)
 	return api.ChainPageOf(page), err
+}
+
+// Checkpoint returns the last signed checkpoint.
+func (d direct) Checkpoint(ctx context.Context, since int64) (api.LogCheckpoint, error) {
+	last, err := eventstore.New(d.pool).Checkpoint(ctx, since)
+	return httpapi.CheckpointOf(&last), err
 }
 
 // Examine looks for what is wrong with the database.

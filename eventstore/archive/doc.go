@@ -21,6 +21,7 @@
 //   - A file that was cut, changed or lost is an error that names the file, before any of its
 //     events is read (TestG8ArchiveDamagedAnywhere, and TestArchiveDamaged in cmd/leat). For NDJSON,
 //     the error has the last good position. A damaged table is never given to the Parquet library.
+//   - Verify finds a changed file even if the manifest fits it (TestVerifyArchive, in cmd/leat).
 //   - A file must have as many events as the manifest says, even if its digest is right
 //     (TestG8ArchiveCutWithItsManifest).
 //
@@ -47,6 +48,6 @@
 // cmd/leat). Memory holds two chunks, and an entry for each channel that ever existed.
 //
 // Reading order: manifest.go, write.go, read.go, lock.go, format.go, ndjson.go,
-// parquet.go, parquet_file.go, parquet_footer.go, erase.go, find.go; then restore.go,
+// parquet.go, parquet_file.go, parquet_footer.go, tree.go, erase.go, redact.go, find.go, verify.go; then restore.go,
 // survey.go, load.go, copy.go, restore_verify.go, restore_cut.go, restore_finish.go.
 package archive

@@ -100,3 +100,15 @@ test('search on where a search has ended, and by exact fields', async ({ page, b
   await expect(page).toHaveURL(/find\?payload=n%3D42$/)
   await expectAccessible(page)
 })
+
+test('download a proof that verifies without the broker', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/proof.payments', {})
+  const [payment] = await broker.publish('proof.payments', { payload: { amount: 100 } })
+  await page.goto(`/messages/${payment}`)
+  const download = page.waitForEvent('download')
+  await page.getByRole('link', { name: 'Download a proof' }).click()
+  const file = await download
+  expect(file.suggestedFilename()).toBe(`proof-${payment}.json`)
+  const { keys } = await broker.api('GET', '/v1/log/checkpoint')
+  expect(await broker.leat('verify', '--proof', await file.path(), '--key', keys[0])).toContain('is valid')
+})

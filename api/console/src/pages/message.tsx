@@ -10,6 +10,7 @@ import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
 import { Ago, ChannelLink, MessageLink, State, Trace } from '../ui/value'
 import { Commands } from './message_commands'
+import { ProofFile } from './message_proof'
 
 type Message = Schemas['StoredMessage']
 type Member = Schemas['LineageMessage']
@@ -63,6 +64,7 @@ export default function MessagePage() {
                 {alone && (
                   <p class="quiet">Its origin and copies are not here, because you may not read all of their channels.</p>
                 )}
+                <ProofFile of={message.messageId} />
               </Section>
               <Stored of={message} published={members[0]?.events[0]} />
             </div>

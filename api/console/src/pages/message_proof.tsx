@@ -1,0 +1,30 @@
+import { useState } from 'preact/hooks'
+import { address, call, write } from '../api'
+
+/** A link to the proof of a message. A plain download would hide why the broker has none. */
+export function ProofFile({ of: id }: { of: number }) {
+  const [refusal, setRefusal] = useState('')
+  const name = `proof-${id}.json`
+  async function download(event: MouseEvent) {
+    event.preventDefault()
+    try {
+      const proof = await call('get', '/v1/messages/{id}/proof', { path: { id } })
+      const link = document.createElement('a')
+      link.href = URL.createObjectURL(new Blob([write(proof, 1)], { type: 'application/json' }))
+      link.download = name
+      link.click()
+      setTimeout(() => URL.revokeObjectURL(link.href), 60_000)
+      setRefusal('')
+    } catch (error) {
+      setRefusal(error instanceof Error ? error.message : String(error))
+    }
+  }
+  return (
+    <p class="quiet">
+      <a href={address('/v1/messages/{id}/proof', { path: { id } })} download={name} onClick={download}>
+        Download a proof
+      </a>{' '}
+      of this history, for <code>leat verify --proof</code>. <span role="status">{refusal}</span>
+    </p>
+  )
+}

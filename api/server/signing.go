@@ -1,0 +1,71 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"leat/eventstore/evidence"
+)
+
+const defaultSeal = time.Minute // with a signing key
+
+// isNewInstallation reports whether a data folder has no database yet.
+func isNewInstallation(data string) bool {
+	_, err := os.Stat(filepath.Join(data, "pgdata", "PG_VERSION"))
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+// useKeyOf takes the signing key from the data folder, unless another one is set. With create, it
+// makes one if there is none.
+func (c *Config) useKeyOf(data string, create bool) error {
+	if c.SigningKey != "" {
+		return nil
+	}
+	path := filepath.Join(data, "signing.key")
+	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+		if !create {
+			return nil
+		}
+		key, err := evidence.NewKey("leat")
+		if err == nil {
+			err = evidence.Keys{key}.Create(path)
+		}
+		if err != nil {
+			return fmt.Errorf("create the signing key: %w", err)
+		}
+	}
+	c.SigningKey = path
+	return c.checkKey()
+}
+
+// checkKey reads the signing key, if there is one, and then turns sealing on by default.
+func (c *Config) checkKey() error {
+	if c.SigningKey == "" {
+		return nil
+	}
+	if c.Seal == 0 && !c.NoSeal {
+		c.Seal = defaultSeal
+	}
+	_, err := evidence.ReadKeys(c.SigningKey)
+	return err
+}
+
+// evidence says whether the log is signed, and how to begin. An unsigned log is no fault.
+func (d *doctor) evidence(ctx context.Context) {
+	signed, err := d.store.SignedTo(ctx)
+	switch {
+	case err != nil:
+		d.wrong("evidence", "", "the last checkpoint cannot be read: %v", err)
+	case d.store.KeyFile != "":
+		d.ok("evidence", "checkpoints are signed with %s; keep leat log checkpoint elsewhere", d.store.KeyFile)
+	case signed > 0 && d.retained == nil:
+		d.ok("evidence", "signed up to position %d", signed)
+	default:
+		d.ok("evidence", "not signed; for proofs, run leat signing-key create FILE, and leat serve --signing-key FILE")
+	}
+}

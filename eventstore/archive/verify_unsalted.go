@@ -1,0 +1,112 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"leat/eventstore"
+	"leat/eventstore/wire"
+)
+
+// checkChain checks that the seals form a chain, and compares the events that earlier releases have
+// sealed with their seals.
+func (v *verifier) checkChain(ctx context.Context) error {
+	m := &v.manifest
+	seals, broken, err := v.chain.Link(eventstore.ChainPoint{To: v.result.From - 1, Digest: m.Files[0].Previous}, m.end())
+	if err != nil {
+		return v.changed(max(0, slices.IndexFunc(m.Files, func(f File) bool { return f.To >= broken })), "%w", err)
+	}
+	if len(v.unsalted) == 0 {
+		return nil
+	}
+	survey, err := surveyOf(ctx, v.Dir, m, func(int64) {})
+	if err != nil {
+		return err
+	}
+	c := unsaltedCheck{verifier: v, survey: survey, guessed: survey.guess(), seals: seals}
+	for i := range m.Files {
+		if v.unsalted[i] && m.Files[i].kept() {
+			v.result.Unproven = append(v.result.Unproven, m.Files[i].Name)
+		} else if v.unsalted[i] {
+			if err := c.file(ctx, i); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// unsaltedCheck turns lines into rows, as a restore does, and compares them seal by seal.
+type unsaltedCheck struct {
+	*verifier
+	survey  *survey
+	guessed []eventstore.GuessedChannel
+	seals   []eventstore.Seal // that are still to come
+
+	rows   [][][]byte // of the first of them
+	erased bool       // one of them was erased
+}
+
+func (c *unsaltedCheck) file(ctx context.Context, i int) error {
+	f := &c.manifest.Files[i]
+	_, open, err := f.openTree(c.Dir)
+	if err != nil {
+		return err
+	}
+	err = f.each(c.Dir, func(e *wire.Event, _ []byte) error {
+		if open.At(e.Position) != nil {
+			return nil
+		}
+		if err := c.compare(i, e.Position-1); err != nil {
+			return err
+		}
+		if len(c.seals) == 0 || e.Position < c.seals[0].From {
+			return c.changed(i, "event %d was not sealed", e.Position)
+		}
+		var row copyRows
+		e.Kind = currentKind(e)
+		row.add(e, orZero(c.survey.channelOf(e)).id)
+		c.rows, c.erased = append(c.rows, row.columns()), c.erased || bytes.HasPrefix(e.Headers, []byte(`{"leat-erased": `))
+		return ctx.Err()
+	})
+	if err != nil {
+		return err
+	}
+	return c.compare(i, f.To)
+}
+
+// compare compares the seals that end up to a position. Some erasures have left no digests that
+// could be checked here: then the checksum in the log has to do.
+func (c *unsaltedCheck) compare(i int, to eventstore.Position) error {
+	f := &c.manifest.Files[i]
+	for ; len(c.seals) > 0 && c.seals[0].To <= to; c.seals, c.rows, c.erased = c.seals[1:], nil, false {
+		seal := c.seals[0]
+		_, noted := c.archived[f.SHA256]
+		switch {
+		case c.erased && noted, c.chain.Matches(seal, c.rows, f.SealEnds, c.guessed):
+		case c.erased && i >= len(c.manifest.Files)-1 || c.erased && f.Erased > c.result.To:
+			if !slices.Contains(c.result.Unproven, f.Name) {
+				c.result.Unproven = append(c.result.Unproven, f.Name)
+			}
+		default:
+			return fmt.Errorf("%s was changed: positions %d to %d do not match their seal", f.Name, seal.From, seal.To)
+		}
+	}
+	return nil
+}
+
+// columns splits the only row into its values.
+func (r *copyRows) columns() (values [][]byte) {
+	for rest := r.b[2:]; len(rest) > 0; {
+		size := int32(binary.BigEndian.Uint32(rest))
+		if rest = rest[4:]; size < 0 {
+			values = append(values, nil)
+		} else {
+			values, rest = append(values, rest[:size]), rest[size:]
+		}
+	}
+	return values
+}

@@ -1,0 +1,51 @@
+package eventstore_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/eventstore"
+)
+
+// The proofs of kept events survive the retention of their neighbours, and of the records of their erasures.
+func TestProofsSurviveRetention(t *testing.T) {
+	t.Parallel()
+	for name, sealed := range map[string]bool{"sealed": true, "first sealed later": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newSmallLog(t)
+			_, trusted := signing(t, c.store)
+			c.exec(`select leat_core.declare_channel('busy', 'queue', 'standard', '{}', 'test')`)
+			var waiting []eventstore.Position
+			for range 3 {
+				c.exec(`select leat.publish('busy', 'x') from generate_series(1, 21); select leat.ack('busy', array(select receipt from leat.poll('busy', 21)))`)
+				waiting = append(waiting, eventstore.Position(c.number(`select leat.publish('q', 'kept', headers => '{"a": 1, "b": 2}')`)))
+			}
+			if !sealed {
+				c.exec(endPartitionSQL)
+				require.NotZero(t, c.drop())
+			}
+			c.exec(`select leat_core.append('access.denied', null, 'test')`)
+			older := c.checkpoint()
+			for _, headers := range []string{`{"b": 2}`, `{"c": 3}`} {
+				require.NoError(t, c.redact(waiting[1], `headers = '`+headers+`'`))
+				c.compact()
+				c.compact()
+				require.EqualValues(t, 3, c.kept())
+				verified, err := c.prove(older.Size, waiting...).Verify(trusted, &older)
+				require.NoError(t, err)
+				require.Equal(t, "q", verified.Events[0].Channel)
+				require.Equal(t, "kept", string(verified.Events[1].Bytes()))
+				require.JSONEq(t, headers, string(verified.Events[1].Headers))
+			}
+
+			c.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 2)))`)
+			c.compact()
+			_, err := c.prove(older.Size, waiting[2]).Verify(trusted, &older)
+			require.NoError(t, err)
+			require.LessOrEqual(t, c.number(`select sum(length(salts)) from leat.tree_segments where last_position < (select first_position from leat.log_begin)`),
+				int64(20), "only the seed of the last kept event remains")
+		})
+	}
+}

@@ -1,0 +1,113 @@
+package eventstore
+
+import (
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sort"
+
+	"leat/eventstore/wire"
+)
+
+// OfflineChain checks the seals of an archive without a database, for package archive. The Merkle
+// tree proves newer events, so it compares only those of earlier releases with their seals.
+type OfflineChain struct {
+	seals  []Seal
+	erased erasures
+	search sealSearch
+}
+
+// Note takes the seals and the digests of erased messages from the archive's events.
+func (c *OfflineChain) Note(e *wire.Event) error {
+	switch Kind(e.Kind) {
+	case LogSealed:
+		seal, err := parseSeal(e.Data)
+		c.Add(seal)
+		return err
+	case MessageErased:
+		var data struct{ Payloads, Headers []*string }
+		if json.Unmarshal(e.Data, &data) != nil || len(data.Payloads) != len(e.Messages) || len(data.Headers) != len(e.Messages) {
+			return nil //nolint:nilerr // it has no digests
+		}
+		if c.erased == nil {
+			c.erased = erasures{}
+		}
+		for i, id := range e.Messages {
+			if data.Payloads[i] != nil {
+				c.erased[Position(id)] = erasure{e.Position, contents{unhex(data.Payloads[i]), unhex(data.Headers[i])}}
+			}
+		}
+	}
+	return nil
+}
+
+func unhex(text *string) []byte {
+	if text == nil {
+		return nil
+	}
+	b, _ := hex.DecodeString(*text) // a wrong digest does not verify
+	return b
+}
+
+// Add adds the next seal.
+func (c *OfflineChain) Add(seal Seal) { c.seals = append(c.seals, seal) }
+
+// Link checks that the seals form a chain from begin to end. It returns the ranges that an earlier
+// release has sealed, or a position at which the chain is broken.
+func (c *OfflineChain) Link(begin, end ChainPoint) (unsalted []Seal, broken Position, err error) {
+	last := begin
+	for _, seal := range slices.DeleteFunc(c.seals, func(s Seal) bool { return s.To <= begin.To }) {
+		if seal.From != last.To+1 || seal.Previous != last.Digest || sealDigest(&seal) != seal.Digest {
+			return nil, last.To + 1, fmt.Errorf("the seal after position %d does not continue the chain", last.To)
+		}
+		if last = sealPoint(seal); seal.Algorithm == unsaltedAlgorithm {
+			unsalted = append(unsalted, seal)
+		}
+	}
+	if last.To < end.To { // earlier releases did not archive the last seals
+		return append(unsalted, Seal{From: last.To + 1, To: end.To, Previous: last.Digest, Digest: end.Digest}), 0, nil
+	}
+	if last.To != end.To || last.Digest != end.Digest {
+		return nil, end.To, fmt.Errorf("the chain does not end at position %d with the digest of the manifest", end.To)
+	}
+	return unsalted, 0, nil
+}
+
+// Matches reports whether rows of the log are those of a range that Link has returned. Ranges must
+// come in order. ends and guessed are as in ImportedLog.
+func (c *OfflineChain) Matches(seal Seal, rows [][][]byte, ends []Position, guessed []GuessedChannel) bool {
+	s := &c.search
+	if s.ids == nil {
+		s.guessed, s.ids = guessed, map[ChannelID]ChannelID{}
+		for _, g := range guessed {
+			s.ids[g.ID] = g.ID
+		}
+	}
+	for _, row := range rows {
+		if _, fault := c.erased.contentsOf(Position(number(row[positionColumn])), row); fault != "" && row[payloadColumn] == nil {
+			return false
+		}
+	}
+	s.seal, s.rows, s.erased, s.budget, s.ends = seal, rows, c.erased, searchBudget, nil
+	if seal.Algorithm == "" {
+		s.ends = slices.Clone(ends)
+	}
+	first := sort.Search(len(guessed), func(i int) bool { return guessed[i].First >= seal.From })
+	end := sort.Search(len(guessed), func(i int) bool { return guessed[i].First > seal.To })
+	for gaps, widest := range widestGaps {
+		for _, s.format1 = range []bool{false, true} {
+			if s.try(first, end, gaps, widest) {
+				return true
+			}
+		}
+	}
+	for more := 1; more <= 2 && seal.Algorithm == ""; more++ {
+		for _, s.format1 = range []bool{false, true} {
+			if s.split(more, seal.To) {
+				return true
+			}
+		}
+	}
+	return false
+}
