@@ -880,6 +880,19 @@ class Log(TypedDict):
     seal: NotRequired[Seal]
     """the last seal"""
 
+
+class LogCheckpoint(TypedDict):
+    checkpoint: str
+    """a signed note in the format of c2sp.org/tlog-checkpoint; empty until there is an event to seal"""
+    consistency: NotRequired[list[str]]
+    """RFC 6962 consistency proof from the size since; absent unless the tree is larger"""
+    digest: NotRequired[str]
+    """of the seal that has its root; absent if the log has changed"""
+    keys: NotRequired[list[str]]
+    """public keys of this broker, newest first"""
+    to: int
+    """last position that it covers"""
+
 LogPartition = TypedDict(
     "LogPartition",
     {
@@ -915,6 +928,11 @@ class LogPin(TypedDict):
     """first position that is needed"""
     what: str
     """what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"""
+
+
+class LogSegments(TypedDict):
+    segments: list[Any]
+    """hashes and salts for each seal; to is its last position"""
 
 
 class LogTransactions(TypedDict):
@@ -1380,6 +1398,42 @@ class ProjectionList(TypedDict):
 class ProjectionResult(TypedDict):
     changed: bool
     """false: the projection was in this state before, or there was nothing to do"""
+
+
+class Proof(TypedDict):
+    checkpoint: str
+    """a signed C2SP checkpoint"""
+    consistency: NotRequired[list[str]]
+    """RFC 6962 consistency proof from that size"""
+    events: list[ProofEvent]
+    """the history, the declarations of its channels, and the records of erasures"""
+    format: str
+    """leat-proof-1"""
+    messageId: int
+    since: NotRequired[int]
+    """size of the older checkpoint that consistency is about"""
+    truncated: NotRequired[bool]
+    """true: events were left out, because the family is very large or an earlier release sealed them"""
+
+
+class ProofEvent(TypedDict):
+    event: Event
+    """the event without its erasable fields"""
+    fields: NotRequired[dict[str, ProofField]]
+    """those of payload, routingKey, headers, data and contentType that the event has"""
+    index: int
+    """of the event's leaf"""
+    path: NotRequired[list[str]]
+    """RFC 6962 inclusion proof"""
+
+
+class ProofField(TypedDict):
+    base64: NotRequired[str]
+    """the value, if it is not UTF-8"""
+    salt: NotRequired[str]
+    text: NotRequired[str]
+    withheld: NotRequired[str]
+    """the commitment to a value that the caller may not read"""
 
 
 class PublishRequest(TypedDict):
