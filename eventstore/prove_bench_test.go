@@ -51,3 +51,29 @@ func BenchmarkProof(b *testing.B) {
 	b.ReportMetric(float64(sealing.Nanoseconds())/float64(events), "seal-ns/event")
 	b.ReportMetric(100*(after-before)/before, "%disk")
 }
+
+// BenchmarkSealCost publishes, polls and acks messages of 200 bytes in one session, and then seals
+// and signs them. It reports the time of that relative to the time of the traffic.
+func BenchmarkSealCost(b *testing.B) {
+	for _, batch := range []int{1, 100} {
+		b.Run("batch="+strconv.Itoa(batch), func(b *testing.B) {
+			pool := dbtest.New(b)
+			store := eventstore.New(pool)
+			signing(b, store)
+			_, err := pool.Exec(b.Context(), `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
+			require.NoError(b, err)
+			for b.Loop() {
+				for _, sql := range []string{
+					`select leat.publish_batch('q', array_fill(convert_to(repeat('x', 200), 'UTF8'), array[$1::integer]))`,
+					`select leat.ack('q', array(select receipt from leat.poll('q', $1)))`,
+				} {
+					_, err := pool.Exec(b.Context(), sql, batch)
+					require.NoError(b, err)
+				}
+			}
+			began := time.Now()
+			require.NoError(b, store.SealAll(b.Context(), 0))
+			b.ReportMetric(100*time.Since(began).Seconds()/b.Elapsed().Seconds(), "%sealing")
+		})
+	}
+}
