@@ -162,7 +162,9 @@ def python(old: Version, new: Version) -> Iterator[str]:
     folders = [version.source / "api/client/python" for version in (old, new)]
     if not folders[0].exists():
         return  # the release had no such client
-    before, after = (griffe.load("leat", search_paths=[folder], resolve_aliases=True) for folder in folders)
+    before, after = (
+        griffe.load("leat", search_paths=[folder], resolve_aliases=True, try_relative_path=False) for folder in folders
+    )
     for change in griffe.find_breaking_changes(before, after):
         if change.kind != griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:  # that compares source text
             yield f"{change.obj.path}: {change.kind.value}"
