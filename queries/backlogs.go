@@ -24,7 +24,8 @@ type Backlog struct {
 }
 
 // A run keeps its due_at when it becomes ready. The messages of a delay queue do not wait for a consumer: it forwards
-// them when they expire, and has never had one.
+// them when they expire, and has never had one. A full join cannot be a nested loop, whose cost would be the
+// square of the queues; coalesce keeps the planner from making it a left join.
 const backlogsSQL = `-- queries.Backlogs
 with counts as materialized (
     select r.channel_id, ` + countsSQL + `,
@@ -43,15 +44,13 @@ select c.name,
        coalesce(n.new_dead, 0),
        coalesce(w.id, 0),
        greatest(clock_timestamp() - w.since, interval '0'),
-       coalesce(u.consumers, 0),
+       (select coalesce(sum(u.consumers), 0) from leat.queue_uses u where u.channel_id = c.id),
        clock_timestamp() - a.last_seen,
        c.paused <> '',
        case when c.limit_messages + c.limit_bytes > 0 then ` + fullSQL + ` end,
-       coalesce(k.circuits, 0)
-from leat.channels c
-left join counts n on n.channel_id = c.id
-left join (select u.channel_id, sum(u.consumers) as consumers from leat.queue_uses u group by 1) u on u.channel_id = c.id
-left join (select k.channel_id, count(*) as circuits from leat.circuits k where k.state <> 'closed' group by 1) k on k.channel_id = c.id
+       (select count(*) from leat.circuits k where k.channel_id = c.id and k.state <> 'closed')
+from (select c.* from leat.channels c where c.kind = 'queue' and c.deleted_at is null) c
+full join counts n on n.channel_id = c.id
 left join lateral (
     select max(a.last_seen) as last_seen
     from leat.consumer_activity a
@@ -68,8 +67,7 @@ left join lateral (
     order by 2
     limit 1
 ) w on true
-where c.kind = 'queue'
-  and c.deleted_at is null
+where coalesce(c.id, 0) > 0
 order by c.id`
 
 // Backlogs describes all queues, the oldest first. A dead letter is new for the time recent.

@@ -56,7 +56,7 @@ test('a message is published by hand, and the lines beside it publish the same',
   await publish.getByLabel('Headers').fill(JSON.stringify(headers))
   await publish.getByLabel('Priority').fill('7')
   await publish.getByLabel('Delay').fill('1h30m')
-  await publish.getByLabel('Expires after').fill('48h')
+  await publish.getByLabel('TTL').fill('48h')
   await publish.getByLabel('Dedup ID').fill(nasty)
   await publish.getByRole('button', { name: 'Publish' }).click()
   const id = await publish.getByRole('status').getByRole('link').textContent()
@@ -114,7 +114,7 @@ test('a text goes through an exchange, and the page says where it went', async (
 test('a message is taken by hand, and settled in every way', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/try.take', { policy: { retry: { baseDelay: '1h', maxDelay: '1h' } } })
   const { take } = await openTry(page, 'try.take')
-  await take.getByRole('button', { name: 'Take' }).click()
+  await take.getByRole('button', { name: 'Poll one message' }).click()
   await expect(take.getByText('No message is ready.')).toBeVisible()
 
   const ways = [
@@ -127,7 +127,7 @@ test('a message is taken by hand, and settled in every way', async ({ page, brok
     const [byHand, byLine] = await broker.publish('try.take', { payload: 1, routingKey: nasty }, { payload: 2, routingKey: way })
     const choose = async (key: string) => {
       await take.getByLabel('Routing key').fill(key)
-      await take.getByRole('button', { name: 'Take' }).click()
+      await take.getByRole('button', { name: 'Poll one message' }).click()
       await expect(take.getByText(/4 min 5\d s/)).toBeVisible()
       await take.getByLabel('What to do').selectOption(way)
       if (state === 'delayed' || state === 'dead') {
@@ -147,7 +147,7 @@ test('a message is taken by hand, and settled in every way', async ({ page, brok
     await take.getByLabel('What to do').selectOption(way === 'ack' ? 'release' : 'ack')
     await take.getByRole('button', { name: 'Settle' }).click()
     await expect(take.getByText('The message was already')).toBeVisible()
-    await expect(take.getByRole('button', { name: 'Take' })).toBeVisible()
+    await expect(take.getByRole('button', { name: 'Poll one message' })).toBeVisible()
     await broker.api('POST', '/v1/queues/try.take/purge')
   }
 
