@@ -12,8 +12,8 @@ type EraseRequest struct {
 	MessageIDs []domain.MessageID `json:"messageIds,omitempty" maxItems:"1000" doc:"ids of messages, or of copies of them"`
 	Channel    string             `json:"channel,omitempty" maxLength:"255" doc:"only messages that were published or copied to this channel, which may be deleted; default: all channels"`
 	RoutingKey *string            `json:"routingKey,omitempty" maxLength:"255" doc:"only messages with this routing key"`
-	Headers    json.RawMessage    `json:"headers,omitempty" doc:"a JSON object: only messages that have these headers with these values"`
-	Reason     string             `json:"reason,omitempty" maxLength:"1024" doc:"why the messages are erased; the log keeps it"`
+	Headers    json.RawMessage    `json:"headers,omitempty" doc:"a JSON object: only messages that have these headers with these values; a number or a boolean also matches its string"`
+	Reason     string             `json:"reason,omitempty" maxLength:"1024" doc:"why the messages are erased; the log keeps it, without the values that select the messages"`
 	DryRun     bool               `json:"dryRun,omitempty" doc:"whether to count the messages only, and change nothing"`
 	From       domain.Position    `json:"from,omitempty" doc:"next of an interrupted request; default: the beginning of the log"`
 }
@@ -25,4 +25,17 @@ type Erasure struct {
 	Next     domain.Position `json:"next" doc:"messages before this position of the log are done"`
 	End      domain.Position `json:"end" doc:"last position of the log when the request came; later messages stay"`
 	Finished bool            `json:"finished" doc:"false: the request still runs"`
+	Remains  *Remains        `json:"remains,omitempty" doc:"what the erasure could not reach; absent until it has finished, and in a dry run"`
+}
+
+// Remains lists what an erasure could not reach.
+type Remains struct {
+	Places []Remnant `json:"places" nullable:"false"`
+}
+
+// Remnant is a place that may still have erased data.
+type Remnant struct {
+	Kind   string `json:"kind" enum:"seal,schedule,declaration,mirror,relay,archive,backup"`
+	Name   string `json:"name,omitempty" doc:"of the schedule, declaration, mirror or relay; of a seal: the field that it keeps"`
+	Detail string `json:"detail" doc:"what is there, and what to do about it"`
 }

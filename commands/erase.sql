@@ -1,45 +1,43 @@
--- Erases messages: removes them from their queues, and their payloads and headers from the log. All
--- copies of a message go with their origin.
+-- How an erasure finds its messages, and the events that repeat something of them.
+
+-- Finds published messages to erase. A copy stands for its origin.
 --
--- With ids, these messages are erased. Otherwise the function looks at the events after the
+-- With ids, these messages are chosen. Otherwise the function looks at the events after the
 -- position after, up to upto, but at most at 100,000 positions. It chooses messages that were
 -- published to the channels, or copied there, with that routing key and these headers. A condition
--- that is null chooses all. A channel may have been deleted.
+-- that is null chooses all. A channel may have been deleted. An erased message is chosen again while it
+-- has its key, as earlier releases left it.
 --
---   next    everything up to here is done
---   erased  how many published messages were erased; without page, how many would be
---   purged  how many messages were removed from queues, copies included
-create function leat_core.erase(
+--   next     everything up to here is searched
+--   fresh    how many of the origins are not erased yet
+--   gone     the ids that have left the log
+create function leat_core.find_erasable(
     ids      bigint[],
     channel  text,
     key      text,
-    headers  jsonb,
+    headers  jsonb,   -- see leat_core.has_headers
     after    bigint,
     upto     bigint,
-    page     integer, -- the greatest number of messages; null: only count them
-    actor    text,
-    reason   text,
-    out next   bigint,
-    out erased bigint,
-    out purged bigint
+    page     integer, -- the greatest number of messages; null: any
+    out next    bigint,
+    out origins bigint[],
+    out fresh   bigint,
+    out gone    bigint[]
 )
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
 declare
-    channels integer[] := case when channel is not null then array(select c.id from leat.channels c where c.name = erase.channel) end;
+    channels integer[] := case when channel is not null then array(select c.id from leat.channels c where c.name = find_erasable.channel) end;
+    names    text[] := (select array_agg(n) from jsonb_array_elements(find_erasable.headers) h, jsonb_object_keys(h -> 0) n);
     chosen   record;
-    gone     bigint[];
 begin
-    purged := 0;
     if channels = '{}' then
         raise exception 'There never was a channel %.', to_json(channel) using errcode = 'LE002', column = 'channel';
     end if;
-    if page is not null then
-        perform pg_advisory_xact_lock(leat_core.lock_class('erase'), 1);
-    end if;
     if ids is not null then
         next := upto;
-        select coalesce(array_agg(distinct e.position) filter (where e.payload is not null), '{}') as origins,
+        select coalesce(array_agg(distinct e.position) filter (where e.position is not null), '{}') as origins,
+            count(distinct e.position) filter (where e.payload is not null) as fresh,
             array_agg(o.id) filter (where o.origin is null) as missing
         into chosen
         from (
@@ -60,7 +58,7 @@ begin
                     where u.id = any (c.message_ids)
                     limit 1
                 )) as origin
-            from unnest(erase.ids) u (id)
+            from unnest(find_erasable.ids) u (id)
             offset 0
         ) o
         left join leat.events e on e.position = o.origin;
@@ -72,20 +70,21 @@ begin
     else
         -- The page counts from its first event, because a restore skips positions.
         next := least(upto, (select min(e.position) from leat.events e where e.position > after) + 99999);
-        select coalesce(array_agg(distinct f.origin) filter (where f.taken), '{}') as origins, min(f.position) filter (where not f.taken) as rest
+        select coalesce(array_agg(distinct f.origin) filter (where f.taken), '{}') as origins,
+            count(distinct f.origin) filter (where f.taken and f.size is not null) as fresh, min(f.position) filter (where not f.taken) as rest
         into chosen
         from (
-            select f.origin, f.position, page is null or (row_number() over w <= page
-                and sum(f.size) over w - f.size < 67108864) as taken -- bytes of payloads, which the digests have to read
+            select f.origin, f.position, f.size, page is null or (row_number() over w <= page
+                and coalesce(sum(f.size) over w - f.size, 0) < 67108864) as taken -- bytes of payloads, which the digests have to read
             from (
                 (
                     select e.position as origin, e.position, octet_length(e.payload) as size
                     from leat.events e
                     where e.position > after and e.position <= next
-                      and e.kind = 'message.published' and e.payload is not null
+                      and e.kind = 'message.published' and (e.payload is not null or e.routing_key <> '')
                       and (channels is null or e.channel_id = any (channels))
-                      and (erase.key is null or e.routing_key = erase.key)
-                      and (erase.headers is null or e.headers @> erase.headers)
+                      and (find_erasable.key is null or e.routing_key = find_erasable.key)
+                      and (names is null or (e.headers ?& names and leat_core.has_headers(e.headers, find_erasable.headers)))
                     order by e.position
                     limit page + 1 -- one more says where the next page begins
                 )
@@ -94,31 +93,139 @@ begin
                 from leat.events e
                 cross join lateral rows from (unnest(e.origin_ids), jsonb_array_elements_text(e.data -> 'keys')) i (origin, key)
                 cross join lateral ( -- the limit keeps PostgreSQL from joining the whole log
-                    select o.* from leat.events o where o.position = i.origin and o.payload is not null limit 1
+                    select o.* from leat.events o where o.position = i.origin and (o.payload is not null or find_erasable.key <> '') limit 1
                 ) o
                 where e.position > after and e.position <= next
                   and e.kind = 'message.copied' and e.origin_ids is not null
                   and (channels is null or e.channel_id = any (channels))
-                  and (erase.key is null or coalesce(e.routing_key, i.key) = erase.key)
-                  and (erase.headers is null or o.headers @> erase.headers)
+                  and (find_erasable.key is null or coalesce(e.routing_key, i.key) = find_erasable.key)
+                  and (names is null or (o.headers ?& names and leat_core.has_headers(o.headers, find_erasable.headers)))
                   -- Otherwise the message was chosen where it was published.
-                  and (o.channel_id <> all (channels) or o.routing_key <> erase.key)
+                  and (o.channel_id <> all (channels) or o.routing_key <> find_erasable.key)
             ) f
             window w as (order by f.position, f.origin)
         ) f;
         next := coalesce(chosen.rest - 1, next);
     end if;
-    erased := cardinality(chosen.origins);
-    if page is null or (erased = 0 and coalesce(gone, '{}') = '{}') then
-        return;
-    end if;
-    if erased > 0 then
-        purged := leat_core.purge_erased(chosen.origins, actor);
-        erased := leat_core.erase_contents(chosen.origins, actor, reason);
-    end if;
-    if gone <> '{}' then
-        -- Archives may have these messages. The next run of leat archive erases them there.
-        perform leat_core.append('message.erased', null, actor, gone, jsonb_strip_nulls(jsonb_build_object('reason', reason, 'archived', true)));
-    end if;
+    origins := chosen.origins;
+    fresh := chosen.fresh;
+end
+$$;
+
+-- Reports whether headers contain one object of each wanted pair (erasure.Headers).
+create function leat_core.has_headers(headers jsonb, wanted jsonb) returns boolean
+language sql immutable as $$
+    select bool_and(headers @> (w.pair -> 0) or headers @> (w.pair -> 1)) from jsonb_array_elements(wanted) w (pair)
+$$;
+
+-- Returns ids as a set that a scan can test quickly.
+create function leat_core.id_set(ids bigint[]) returns int8multirange
+language sql immutable as $$
+    select coalesce(range_agg(int8range(i, i, '[]')), '{}') from unnest(ids) i
+$$;
+
+-- Returns the events after a position that have published or copied these messages.
+create function leat_core.arrivals_of(origins bigint[], after bigint) returns setof bigint
+language plpgsql stable set search_path = '' set enable_seqscan = off set plan_cache_mode = force_custom_plan as $$
+declare
+    wanted int8multirange := leat_core.id_set(origins);
+begin
+    return query
+    select o from unnest(origins) o where o > after
+    union all
+    select e.position from leat.events e where e.origin_ids is not null and e.position > greatest(after, lower(wanted)) and wanted @> any (e.origin_ids);
+end
+$$;
+
+-- A fork of a Durable Stream that begins within a message publishes the first bytes of that message anew. Returns
+-- such parts of the messages at these places, and the wholes of the parts among them.
+create function leat_core.fork_relatives(channels integer[], offsets bigint[]) returns setof bigint
+language sql stable set search_path = '' as $$
+    with cuts as materialized (
+        select f.id as fork, (f.durable_stream #>> '{fork,offset}')::bigint as place, (
+            select s.id from leat.channels s where s.name = f.durable_stream #>> '{fork,source}' and s.id < f.id order by s.id desc limit 1) as source
+        from leat.channels f
+        where f.durable_stream #> '{fork,subOffset}' > '0' and cardinality(channels) > 0
+    ), parts as materialized (
+        select c.*, e.position
+        from cuts c
+        join unnest(channels, offsets) u (channel, place) on u.place = c.place and u.channel in (c.fork, c.source)
+        join leat.events e on e.channel_id = c.fork and e.stream_offset = c.place and e.kind = 'message.published'
+    )
+    select p.position from parts p
+    union
+    select m.origin_id from parts p, leat_core.stream_messages(p.source, p.place, 1) m where m.stream_offset = p.place
+$$;
+
+-- Returns the producer.advanced events of the requests that have appended these published messages. The messages of a
+-- request have one time, and its events come before the next message of the stream.
+create function leat_core.producers_of(origins bigint[]) returns setof bigint
+language sql stable set search_path = '' set enable_seqscan = off as $$
+    select p.position
+    from (
+        select e.channel_id, e.at, max(e.position) as position, max(e.stream_offset) as place
+        from leat.events e
+        where e.position = any (origins) and e.stream_offset is not null
+        group by e.channel_id, e.at
+    ) m
+    cross join lateral (
+        select p.position
+        from leat.events p
+        where p.kind = 'producer.advanced' and leat_core.is_rare(p.kind, p.data) and p.channel_id = m.channel_id and p.position > m.position
+        order by p.position
+        limit 2
+    ) p
+    where p.position < coalesce((
+        select n.position from leat.events n
+        where n.channel_id = m.channel_id and n.stream_offset > m.place and n.at <> m.at
+        order by n.stream_offset
+        limit 1), 9223372036854775807)
+$$;
+
+-- Returns the other events after a position that may repeat something of messages; erasure.Subject decides. ids has the
+-- messages and their copies, and channels where they are. keys are routing keys, and producers the ids of producers.
+create function leat_core.echoes_of(ids bigint[], channels integer[], keys text[], producers text[], after bigint) returns setof bigint
+language plpgsql stable set search_path = '' set enable_seqscan = off set plan_cache_mode = force_custom_plan as $$
+declare
+    wanted int8multirange := leat_core.id_set(ids);
+    later  bigint := greatest(after, coalesce(lower(wanted), 9223372036854775807));
+begin
+    return query
+    select e.position
+    from leat.events e
+    where e.message_ids is not null and e.position > later
+      and (channels is null or e.channel_id = any (channels))
+      and e.kind in ('message.retried', 'message.lease_expired', 'message.discarded', 'message.dead_lettered')
+      and (wanted @> any (e.message_ids) or wanted && e.message_ranges)
+    union all
+    select e.position
+    from leat.events e
+    where e.channel_id is null and e.message_ids is not null and e.kind = 'log.dropped' and e.position > after
+    union all
+    select e.position
+    from leat.events e
+    where e.kind in ('circuit.opened', 'circuit.half_opened', 'circuit.closed', 'stream.indexed', 'point.altered', 'mirror.skipped',
+            'schedule.declared', 'config.applied', 'catalog.snapshot')
+      and leat_core.is_rare(e.kind, e.data) and e.position > after
+      and case
+          when e.routing_key is not null then e.routing_key = any (keys)
+          when e.kind in ('stream.indexed', 'point.altered') then coalesce(e.channel_id = any (channels), false)
+          when e.kind = 'catalog.snapshot' then e.data ->> 'table' in ('schedules', 'configuration', 'stream_producers')
+          else e.kind in ('mirror.skipped', 'schedule.declared', 'config.applied') end
+    union all
+    select e.position
+    from leat.events e
+    where e.kind = 'schedule.advanced' and leat_core.is_rare(e.kind, e.data) and e.position > later
+      and (channels is null or e.channel_id = any (channels)) and wanted @> (e.data ->> 'message_id')::bigint
+    union all
+    select e.position
+    from leat.events e
+    where producers <> '{}' and e.kind = 'producer.advanced' and leat_core.is_rare(e.kind, e.data) and e.channel_id = any (channels)
+      and e.position > after and e.data ->> 'producer' = any (array_remove(producers, ''))
+    union all -- No index has these events. The errors of the broker's own projections quote no message.
+    select e.position
+    from leat.events e
+    where exists (select from leat.projections p where p.name not in ('statistics', 'failures', 'consumers'))
+      and e.position > later and e.kind in ('projection.failed', 'projection.retried', 'projection.skipped');
 end
 $$;

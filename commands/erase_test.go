@@ -231,7 +231,7 @@ func TestEraseInPages(t *testing.T) {
 	}
 	before := reads()
 	var erased int64
-	require.NoError(t, tx.QueryRow(ctx, `select erased from leat_core.erase(null, null, 'k.0', null, 0, 100000, 10, 'test', null)`).Scan(&erased))
+	require.NoError(t, tx.QueryRow(ctx, `select fresh from leat_core.find_erasable(null, null, 'k.0', null, 0, 100000, 10)`).Scan(&erased))
 	read := reads() - before
 	require.NoError(t, tx.Rollback(ctx))
 	require.EqualValues(t, 10, erased)

@@ -91,6 +91,8 @@ type (
 type (
 	EraseRequest = erase.EraseRequest
 	Erasure      = erase.Erasure
+	Remains      = erase.Remains
+	Remnant      = erase.Remnant
 )
 
 // Channel lookups.

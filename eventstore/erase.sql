@@ -1,24 +1,33 @@
 -- Erases the payloads and headers of published messages from the log, and returns the number of
--- these messages. For each channel, message.erased events name up to 1,000 of them each, and have the
--- digests and the sizes of what is gone. Messages that are erased already stay as they are. The caller
--- holds the lock erase. Only the owner may change events, so the function has the owner's rights.
-create function leat_core.erase_contents(ids bigint[], actor text, reason text) returns bigint
+-- these messages. For each channel, message.erased events name up to 1,000 of them each, with their
+-- sizes. Messages that are erased already stay as they are. The last event also records the edits (see
+-- package erasure), which are then applied. The caller holds the lock erase, and has begun a Redaction.
+-- Only the owner may change events, so the function has the owner's rights.
+--
+-- The seals of earlier releases have plain digests of payloads and headers. The event has to keep those.
+create function leat_core.erase_contents(ids bigint[], actor text, reason text, edits jsonb default null) returns bigint
 language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 #variable_conflict use_column
 declare
     low    bigint := (select min(i) from unnest(ids) i);
     high   bigint := (select max(i) from unnest(ids) i);
+    why    jsonb := jsonb_strip_nulls(jsonb_build_object('reason', reason));
+    listed jsonb := case when edits is null then '{}' else jsonb_build_object('edits', edits) end;
     part   record;
     event  bigint;
     erased bigint := 0;
 begin
     for part in
-        select e.channel_id, array_agg(e.position order by e.position) as ids, jsonb_build_object(
-            'payloads', jsonb_agg(encode(sha256(e.payload), 'hex') order by e.position),
-            'headers', jsonb_agg(encode(sha256(convert_to(e.headers::text, 'UTF8')), 'hex') order by e.position),
-            'bytes', jsonb_agg(octet_length(e.payload) order by e.position)) as gone
+        select e.channel_id, array_agg(e.position order by e.position) as ids,
+            jsonb_build_object('bytes', jsonb_agg(octet_length(e.payload) order by e.position))
+                || case when bool_or(e.unsalted) then jsonb_build_object(
+                    'payloads', jsonb_agg(case when e.unsalted then encode(sha256(e.payload), 'hex') end order by e.position),
+                    'headers', jsonb_agg(case when e.unsalted then encode(sha256(convert_to(e.headers::text, 'UTF8')), 'hex') end order by e.position))
+                else '{}' end as gone,
+            row_number() over (order by e.channel_id, e.chunk) = count(*) over () as last
         from (
-            select e.*, row_number() over (partition by e.channel_id order by e.position) / 1000 as chunk
+            select e.*, row_number() over (partition by e.channel_id order by e.position) / 1000 as chunk,
+                leat_core.has_unsalted_digest(e.position) as unsalted
             from leat.events e
             -- The range tells PostgreSQL which partitions to read.
             where e.position = any (erase_contents.ids) and e.position between low and high
@@ -28,13 +37,91 @@ begin
         order by e.channel_id, e.chunk
     loop
         event := leat_core.append('message.erased', part.channel_id, erase_contents.actor, part.ids,
-            part.gone || jsonb_strip_nulls(jsonb_build_object('reason', erase_contents.reason)));
+            part.gone || why || case when part.last then listed else '{}' end);
         update leat.events e
         set payload = null, headers = jsonb_build_object('leat-erased', event)
         where e.position = any (part.ids) and e.position between low and high;
         erased := erased + cardinality(part.ids);
     end loop;
+    if edits is not null then
+        perform leat_core.apply_edits(coalesce(event, leat_core.append('message.erased', null, actor, '{}', why || listed)));
+    end if;
     return erased;
+end
+$$;
+
+-- Applies the edits that a message.erased event has recorded, as erasure.Edit.Apply does in an archive. So
+-- whatever a broker changes in the log is on record there.
+create function leat_core.apply_edits(erasure bigint) returns void
+language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
+declare
+    d record;
+begin
+    perform set_config('leat.editing', 'on', true); -- for the trigger append_only
+    for d in
+        select x.*, l.edit -> 'value' as value
+        from leat.events e
+        cross join lateral jsonb_array_elements(e.data -> 'edits') l (edit)
+        cross join lateral jsonb_to_record(l.edit) x (events bigint[], op text, path text[], indexes integer[], size integer)
+        where e.position = erasure and e.kind = 'message.erased'
+    loop
+        if d.op = 'keys' then
+            update leat.events e
+            set (routing_key, data) = (
+                select case when k.keys[1] = all (k.keys) then k.keys[1] end,
+                    case when k.keys[1] = all (k.keys) then e.data - 'keys' else e.data || jsonb_build_object('keys', k.keys) end
+                from (
+                    select array_agg(case when i.n - 1 = any (d.indexes) then '' else coalesce(e.routing_key, i.key) end order by i.n) as keys
+                    from rows from (unnest(e.message_ids), jsonb_array_elements_text(e.data -> 'keys')) with ordinality i (id, key, n)
+                ) k)
+            where e.position = any (d.events) and e.position between d.events[1] and d.events[cardinality(d.events)];
+            continue;
+        end if;
+        update leat.events e
+        set routing_key = case when d.op = 'routingKey' then d.value #>> '{}' else e.routing_key end,
+            content_type = case when d.op <> 'contentType' then e.content_type end,
+            headers = case when d.op <> 'headers' then e.headers end,
+            data = case
+                when d.path is null or e.data #> d.path is null then e.data
+                when d.op = 'items' then jsonb_set(e.data, d.path, (
+                    select jsonb_agg(case when i.n - 1 <> all (d.indexes) then i.item end order by i.n)
+                    from jsonb_array_elements(e.data #> d.path) with ordinality i (item, n)))
+                when d.op = 'members' then jsonb_set(e.data, d.path, (e.data #> d.path) - (
+                    select case when count(*) = d.size then array_agg(i.name) filter (where i.n - 1 = any (d.indexes)) else '{}' end
+                    from jsonb_object_keys(e.data #> d.path) with ordinality i (name, n)))
+                when d.value is null then nullif(e.data #- d.path, '{}')
+                else jsonb_set(e.data, d.path, d.value) end
+        where e.position = any (d.events) and e.position between d.events[1] and d.events[cardinality(d.events)];
+    end loop;
+    perform set_config('leat.editing', '', true);
+end
+$$;
+
+-- PostgreSQL's planner statistics hold samples of columns. This takes them anew, for the read models and for
+-- the partitions of the log from a position on. analyze keeps the old samples of an empty table, which only a
+-- superuser may delete. analyze needs the owner's rights.
+create function leat_core.resample(from_position bigint) returns void
+language plpgsql security definer set search_path = '' as $$
+declare
+    sampled record;
+    filled  boolean;
+begin
+    for sampled in
+        select format('leat.%I', s.tablename)::regclass as name, string_agg(distinct quote_ident(s.attname), ', ') as columns
+        from pg_catalog.pg_stats s
+        where s.schemaname = 'leat'
+          and s.attname in ('routing_key', 'keys', 'content_type', 'headers', 'payload', 'data', 'cause', 'reason', 'dedup_id', 'producer', 'seq',
+              'paused', 'failure', 'error')
+          and not exists (select from leat.partitions p where p.name = s.tablename and p.high <= from_position)
+        group by s.tablename
+    loop
+        execute format('select exists (select from %s)', sampled.name) into filled;
+        if filled then
+            execute format('analyze %s (%s)', sampled.name, sampled.columns);
+        elsif has_table_privilege('pg_catalog.pg_statistic', 'delete') then
+            delete from pg_catalog.pg_statistic s where s.starelid = sampled.name;
+        end if;
+    end loop;
 end
 $$;
 

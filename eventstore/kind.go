@@ -27,7 +27,7 @@ const (
 	MessageCopied       Kind = "message.copied"        // copies came into a channel; their origins hold the payloads
 	MessageRecovered    Kind = "message.recovered"     // dead letters came back to their queue
 	MessageRedriven     Kind = "message.redriven"      // dead letters left for another channel, as new messages
-	MessageErased       Kind = "message.erased"        // the payloads and headers of messages were erased; the event has their digests
+	MessageErased       Kind = "message.erased"        // messages were erased; the event lists the edits of other events
 	CircuitOpened       Kind = "circuit.opened"        // the messages of a FIFO key go to the dead letters
 	CircuitHalfOpened   Kind = "circuit.half_opened"   // the broker tries one message of the key
 	CircuitClosed       Kind = "circuit.closed"        // the key is delivered again

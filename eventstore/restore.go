@@ -65,7 +65,8 @@ func (s *Store) noticeRestore(ctx context.Context, db querier, starting bool) er
 	s.witness.Store(&next)
 	if epoch != 0 {
 		s.logger().Warn("this database was restored from a copy, and lacks what was written after the copy. Streams have a new epoch: "+
-			"consumers that had read beyond the end of a stream get the error epoch_changed, all others continue", "epoch", epoch, "otherCluster", cluster)
+			"consumers that had read beyond the end of a stream get the error epoch_changed, all others continue. "+
+			"Repeat later erasures with leat erase --archive", "epoch", epoch, "otherCluster", cluster)
 	}
 	return nil
 }

@@ -9,6 +9,8 @@ comment on column leat.channels.erased_until is 'until then, leat.dedup may have
 
 -- +goose StatementBegin
 create or replace function leat_core.refuse_change() returns trigger language plpgsql set search_path = '' as $$
+declare
+    erasing boolean := true;
 begin
     if tg_op = 'UPDATE' then
         -- The payload and the headers of a message may go, if a message.erased event names the
@@ -30,9 +32,9 @@ begin
                 old.headers := new.headers;
             end if;
         else
-            old := null;
+            erasing := false;
         end if;
-        if new is not distinct from old then
+        if erasing and new is not distinct from old then
             return new;
         end if;
     end if;

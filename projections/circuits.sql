@@ -330,7 +330,8 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
             from jsonb_to_recordset((select s.data -> 'circuits' from leat.dropped_state s)) d (channel_id integer, routing_key text, message_id bigint,
                 changed_at timestamptz, state text, reason text, opened_at timestamptz, probe_at timestamptz)
         ) k
-        where fold_circuits.channels is null or k.channel_id = any (fold_circuits.channels)
+        where (fold_circuits.channels is null or k.channel_id = any (fold_circuits.channels))
+          and k.routing_key is not null -- otherwise it was erased
         window w as (partition by k.channel_id, k.routing_key order by k.position rows between 1 preceding and current row)
     ) l
     join leat.channels c on c.id = l.channel_id and (c.deleted_at is null or c.id = any (fold_circuits.channels))

@@ -55,7 +55,8 @@ begin
     where case
         when (h.d).message_id is null then p.expires_at > now_
         when (h.d).message_id = p.position then p.known and ((h.d).expires_at in (p.expires_at, p.otherwise)) is not true
-        else true end;
+        -- The log no longer has the dedup id of an erased message.
+        else p.position is not null or not starts_with((h.d).dedup_id, 'leat-erased:') end;
 end
 $$;
 

@@ -77,6 +77,193 @@ language sql stable as $$ -- runs under its callers' settings
       and exists (select from unnest(coalesce(r.origins, r.ids)) o where wanted @> o)
 $$;
 
+-- Takes the locks that an erasure needs before those of rows: the topology if it edits the catalog, and the append locks
+-- of the streams whose versions or producers it changes. That keeps their retention out, too.
+create function leat_core.hold_for_erasure(catalog boolean, streams integer[]) returns void
+language plpgsql set search_path = '' as $$
+begin
+    if catalog then
+        perform leat_core.lock_topology();
+    end if;
+    perform pg_advisory_xact_lock(leat_core.lock_class('key'), l.number)
+    from (select distinct leat_core.append_lock(s, '') as number from unnest(streams) s order by 1) l;
+    perform from leat.streams s where s.channel_id = any (streams) order by s.channel_id for update;
+    if not pg_try_advisory_xact_lock(leat_core.lock_class('checkpoint'), 1) then
+        raise exception 'a checkpoint copies messages that are being erased' using errcode = '55P03';
+    end if;
+end
+$$;
+
+-- Removes routing keys from FIFO queues that hold no message with them any more, with their circuits. Returns the
+-- keys that stay. The caller has purged the erased messages.
+create function leat_core.forget_lanes(channels integer[], keys text[], actor text) returns table (channel_id integer, routing_key text)
+language plpgsql set search_path = '' set enable_nestloop = off as $$
+#variable_conflict use_column
+declare
+    now_    timestamptz := clock_timestamp();
+    queue   record;
+    locked  text[];
+    held    text[];
+    circuit leat.circuits;
+begin
+    for queue in
+        select u.channel as id, array_agg(u.key) as keys
+        from unnest(channels, keys) u (channel, key)
+        where exists (select from leat.lanes l where l.channel_id = u.channel and l.routing_key = u.key)
+           or exists (select from leat.circuits c where c.channel_id = u.channel and c.routing_key = u.key)
+        group by u.channel
+        order by u.channel
+    loop
+        locked := leat_core.hold_lanes(queue.id, queue.keys);
+        held := array(select distinct r.routing_key from leat.queue_runs r where r.channel_id = queue.id and r.routing_key = any (queue.keys));
+        for circuit in
+            select c.* from leat.circuits c where c.channel_id = queue.id and c.routing_key = any (queue.keys) and c.routing_key <> all (held)
+        loop
+            if circuit.routing_key <> all (locked)
+                or not pg_try_advisory_xact_lock(leat_core.lock_class('key'), leat_core.append_lock(queue.id, circuit.routing_key))
+            then
+                raise exception 'another transaction uses a routing key that is being erased' using errcode = '55P03';
+            end if;
+            perform leat_core.end_circuit(circuit, now_, actor, false, 'erasure');
+        end loop;
+        perform leat_core.free_lanes(now_, array[queue.id], locked) where locked <> '{}';
+        delete from leat.lanes l where l.channel_id = queue.id and l.routing_key = any (locked) and l.state = 3;
+        return query select queue.id, unnest(held);
+    end loop;
+end
+$$;
+
+-- Removes erased messages (erasure.Message) from the index of versioned streams. A key without other messages goes
+-- altogether. Returns the keys that stay, with their versions: if an erased message had the last one, or the last that
+-- retention has removed, a tombstone takes its place, and a stream.indexed event records that.
+--
+-- wanted has the keys. selected: all its messages are erased, also those that have left the log. sealed: it has to stay.
+create function leat_core.forget_versions(wanted jsonb, messages jsonb, actor text) returns table (channel_id integer, routing_key text)
+language plpgsql set search_path = '' as $$
+#variable_conflict use_column
+declare
+    k     record;
+    ends  record;
+    logs  jsonb := '{}'; -- by stream: the keys of the other trimmed messages that the log still has
+    older jsonb := (select d.data -> 'keyVersions' from leat.dropped_state d);
+begin
+    for k in
+        select w.channel, w.name, w.selected, w.sealed, coalesce(m.offsets, '{}') as offsets, coalesce(m.versions, '{}') as versions, m.last
+        from jsonb_to_recordset(wanted) w (channel integer, name text, selected boolean, sealed boolean)
+        join leat.channels c on c.id = w.channel and c.versioned and c.deleted_at is null
+        left join (
+            select m.channel, m.key, array_agg(m."offset") as offsets, array_agg(m.version) as versions, max(m.id) as last
+            from jsonb_to_recordset(messages) m (channel integer, key text, "offset" bigint, version bigint, id bigint, sealed boolean)
+            where not m.sealed
+            group by m.channel, m.key
+        ) m on m.channel = w.channel and m.key = w.name
+    loop
+        select max(s.version) as head, max(s.version) filter (where s.stream_offset is null) as tombstone,
+            bool_or(s.stream_offset <> all (k.offsets) and s.stream_offset is not null) as others
+        into ends
+        from leat.stream_keys s
+        where s.channel_id = k.channel and s.routing_key = k.name;
+        if not ends.others and ends.tombstone is not null and not logs ? k.channel::text then
+            logs := logs || jsonb_build_object(k.channel, array(
+                select distinct l.routing_key
+                from leat_core.logged_keys(k.channel, (select s.first_offset from leat.streams s where s.channel_id = k.channel)) l
+                where l.routing_key in (select w ->> 'name' from jsonb_array_elements(wanted) w)
+                  and l.message_id not in (select (m ->> 'id')::bigint from jsonb_array_elements(messages) m where m -> 'sealed' = 'false')));
+        end if;
+        if (k.sealed or ends.others or (logs -> k.channel::text) ? k.name
+            or (not k.selected and (older -> k.channel::text) ? k.name and cardinality(k.versions) < ends.head)) is not true
+        then
+            delete from leat.stream_keys s where s.channel_id = k.channel and s.routing_key = k.name;
+            continue;
+        end if;
+        delete from leat.stream_keys s where s.channel_id = k.channel and s.stream_offset = any (k.offsets);
+        ends.tombstone := case when ends.head = any (k.versions) then ends.head when ends.tombstone = any (k.versions) then ends.tombstone end;
+        if ends.tombstone is not null then
+            delete from leat.stream_keys s where s.channel_id = k.channel and s.routing_key = k.name and s.stream_offset is null;
+            insert into leat.stream_keys (channel_id, routing_key, version) values (k.channel, k.name, ends.tombstone);
+            perform leat_core.fence();
+            insert into leat.events (kind, channel_id, routing_key, actor, data)
+            values ('stream.indexed', k.channel, k.name, actor, jsonb_build_object('erasedVersion', ends.tombstone, 'message', k.last));
+        end if;
+        return query select k.channel, k.name;
+    end loop;
+end
+$$;
+
+-- Makes the read models follow the edits of an erasure. ids has its messages and their copies, failures the events
+-- in which they have failed, and renames is a list of erasure.Rename.
+create function leat_core.follow_edits(ids bigint[], failures bigint[], renames jsonb) returns void
+language plpgsql set search_path = '' as $$
+#variable_conflict use_column
+declare
+    wanted int8multirange := (select range_agg(int8range(i, i, '[]')) from unnest(ids) i);
+    causes jsonb := (
+        select jsonb_object_agg(e.position, e.data) from leat.events e where e.position = any (failures) and e.kind = 'message.dead_lettered');
+    r      record;
+begin
+    -- Other dead letters may share the reason of an erased one.
+    if causes is not null then
+        update leat.queue_runs q set cause = causes -> q.delivery::text
+        where q.ctid = any (array(select x.ctid from leat.queue_runs x where x.state = 3 and x.cause <> causes -> x.delivery::text for update nowait));
+        if exists (select from leat.queue_runs q where q.state = 3 and q.cause <> causes -> q.delivery::text) then
+            raise exception 'another transaction moves messages whose reason is being erased' using errcode = '55P03';
+        end if;
+        update leat.checkpoint_runs q set cause = causes -> q.delivery::text where q.state = 3 and q.cause <> causes -> q.delivery::text;
+    end if;
+    update leat.checkpoint_runs q
+    set routing_key = null,
+        keys = array(select case when wanted @> i.id then '' else coalesce(q.routing_key, i.key) end from unnest(q.ids, q.keys) i (id, key)),
+        headers = case when not wanted @> all (q.ids) then q.headers end
+    where wanted @> any (q.ids);
+
+    for r in select * from jsonb_to_recordset(renames) x ("table" text, channel integer, old text, new text, message bigint) loop
+        case r."table"
+        when 'dedup' then
+            r.new := leat_core.pseudonym(r.old);
+            continue when not exists (select from leat.dedup d where d.channel_id = r.channel and d.dedup_id = r.old and d.message_id = r.message);
+            delete from leat.dedup d where d.channel_id = r.channel and d.dedup_id = r.new;
+            update leat.dedup d set dedup_id = r.new where d.channel_id = r.channel and d.dedup_id = r.old and d.message_id = r.message;
+        when 'producers' then -- the row under the producer's own name is the later one
+            continue when not exists (select from leat.stream_producers p where p.channel_id = r.channel and p.producer = r.old);
+            delete from leat.stream_producers p where p.channel_id = r.channel and p.producer = r.new;
+            update leat.stream_producers p set producer = r.new where p.channel_id = r.channel and p.producer = r.old;
+        when 'sequences' then
+            update leat.stream_producers p set seq = '' where p.channel_id = r.channel and p.producer = '' and p.seq = r.old;
+        when 'points' then
+            update leat.points p set paused = r.new where p.channel_id = r.channel and p.paused = r.old;
+        when 'configuration' then
+            update leat.configuration c set data = f.state -> 'data' from leat_core.fold_catalog('configuration') f;
+        end case;
+    end loop;
+    update leat.channels c
+    set erased_until = d.until
+    from (
+        select d.channel_id, max(d.expires_at) as until
+        from jsonb_to_recordset(renames) x ("table" text, channel integer, old text)
+        join leat.dedup d on d.channel_id = x.channel and d.dedup_id = leat_core.pseudonym(x.old)
+        where x."table" = 'dedup'
+        group by d.channel_id
+    ) d
+    where c.id = d.channel_id and coalesce(c.erased_until < d.until, true);
+    update leat.projections p set error = 'erased' where wanted @> p.failed_position;
+end
+$$;
+
+-- Completes the erasures that lie after the end of a restore: their messages must not be delivered without a payload, and
+-- their schedules must not run.
+create function leat_core.finish_erasures() returns void
+language plpgsql set search_path = '' as $$
+begin
+    perform leat_core.purge_erased(array_agg(e.position), 'leat')
+    from leat.events e
+    where e.kind = 'message.published' and e.payload is null
+    having count(*) > 0;
+    perform leat_core.record_catalog('schedule.deleted', s.channel_id, 'leat', jsonb_build_object('schedule', s.name))
+    from leat.schedules s
+    where s.headers ? 'leat-erased';
+end
+$$;
+
 -- Replaces the dedup ids of erased messages by their pseudonyms, under which leat.dedup has them until
 -- their window ends. A publish calls this only before leat.channels.erased_until.
 create function leat_core.mask_dedup(channel integer, now_ timestamptz, dedup_ids text[]) returns text[]

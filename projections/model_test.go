@@ -498,7 +498,7 @@ func (m *model) erase(t *rapid.T) {
 	}
 	slices.Sort(origins)
 	origin := rapid.SampledFrom(slices.Compact(origins)).Draw(t, "origin")
-	m.exec(t, `select leat_core.erase(array[$1::bigint], null, null, null, null, 0, 100, 'test', 'asked')`, origin)
+	m.exec(t, `select leat_core.purge_erased(array[$1::bigint], 'test'), leat_core.erase_contents(array[$1::bigint], 'test', 'asked')`, origin)
 	for id, message := range m.messages {
 		if message.origin == origin {
 			delete(m.messages, id)

@@ -165,7 +165,10 @@ begin
         select k.routing_key, max(k.version) as version from leat.stream_keys k where k.channel_id = channel and k.stream_offset < first group by 1
     loop
         delete from leat.stream_keys k where k.channel_id = channel and k.routing_key = one.routing_key and k.version <= one.version;
-        insert into leat.stream_keys (channel_id, routing_key, version) values (channel, one.routing_key, one.version);
+        insert into leat.stream_keys (channel_id, routing_key, version)
+        select channel, one.routing_key, one.version
+        where not exists ( -- an erased message has left a later one
+            select from leat.stream_keys k where k.channel_id = channel and k.routing_key = one.routing_key and k.stream_offset is null);
     end loop;
 end
 $$;
@@ -201,6 +204,10 @@ begin
         select max(t.version), null, null, null, null, s.id, t.routing_key
         from (
             select j.routing_key, j.version from joined j where j.stream_offset < s.first_offset and j.version is not null
+            union all -- see leat_core.forget_versions
+            select e.routing_key collate "C", (e.data ->> 'erasedVersion')::bigint
+            from leat.events e
+            where e.kind = 'stream.indexed' and e.channel_id = s.id and leat_core.is_rare(e.kind, e.data) and e.routing_key is not null
             union all
             select b.key collate "C", b.value::bigint from jsonb_each((select d.data -> 'keyVersions' -> s.id::text from leat.dropped_state d)) b
         ) t

@@ -39,7 +39,7 @@ const keyRowSQL = `
            coalesce(sum(coalesce(octet_length(c.payload), 0) + pg_column_size(c.headers))
                over (page rows between unbounded preceding and 1 preceding), 0) as before`
 
-// Versions have no gaps, so a page is a range of them.
+// Erased messages leave gaps among the versions.
 const keySQL = `-- queries.Key
 with ends as materialized (
     select s.id,
@@ -56,13 +56,16 @@ select m.*
 from (
     select e.head, e.first,` + keyRowSQL + `
     from ends e
-    cross join lateral (
-        select case when $4 then least(nullif($3::bigint, 0), e.head) - $5::integer + 1 else least(greatest($3, e.first), e.head + 1) end as low
-    ) r
     left join lateral (
-        select k.* from leat.stream_keys k
-        where k.channel_id = e.id and k.routing_key = $2 and k.version >= r.low and k.version < r.low + $5
-        offset 0
+        (select k.* from leat.stream_keys k
+        where not $4 and k.channel_id = e.id and k.routing_key = $2 and k.version >= greatest($3::bigint, e.first)
+        order by k.version
+        limit $5::integer)
+        union all
+        (select k.* from leat.stream_keys k
+        where $4 and k.channel_id = e.id and k.routing_key = $2 and k.version <= least(nullif($3, 0), e.head)
+        order by k.version desc
+        limit $5)
     ) k on true
     left join lateral leat_core.key_content(k.message_id, k.origin_id, k.copied) c on true
     window page as (order by case when $4 then -k.version else k.version end)

@@ -1,6 +1,7 @@
 package durable
 
 import (
+	"bytes"
 	"net/http"
 	"strconv"
 	"strings"
@@ -89,6 +90,9 @@ func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.Dura
 	if closed {
 		tag += ":c"
 	}
+	if n := erasedAmong(page.Messages); n > 0 { // a cache must not keep what was erased
+		tag += ":e" + strconv.Itoa(n)
+	}
 	tag += `"`
 	header.Set("ETag", tag)
 	if strings.Contains(r.Header.Get("If-None-Match"), tag) {
@@ -97,6 +101,15 @@ func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.Dura
 	}
 	s.write(w, r, bodyOf(page.Messages, state.ContentType))
 	return nil
+}
+
+func erasedAmong(messages []*eventstore.StreamMessage) (n int) {
+	for _, m := range messages {
+		if len(m.Payload) == 0 && bytes.Contains(m.Headers, []byte(`"leat-erased"`)) {
+			n++
+		}
+	}
+	return n
 }
 
 // write writes a whole body. If the client has gone, it needs no answer.

@@ -8,10 +8,10 @@ import (
 )
 
 var eraseDoc = operation{
-	id: "erase", summary: "Permanently erase message payloads and headers",
-	about: "All copies of a message are erased with it, in all queues and streams. A message that waits in a queue is removed from it. " +
-		"The log keeps the events of the messages. A message.erased event names the user that erased them, and has the digests of what is gone, so that the " +
-		"chain of the log still holds. In place of their payloads, the messages have the header leat-erased. Its value is the position of that event.\n\n" +
+	id: "erase", summary: "Permanently erase the content of messages",
+	about: "Erases payloads, headers, routing keys, dedup ids and failure reasons, with all copies in all queues and streams. A message that waits in a queue is removed from it. " +
+		"The log keeps the events of the messages. A message.erased event names the user that erased them. Seals and " +
+		"proofs stay valid. In place of their payloads, the messages have the header leat-erased. Its value is the position of that event.\n\n" +
 		"If the request ends early, what it has erased stays erased. Repeat it for the rest. Archives are erased by leat archive.",
 	bodies: takes[api.EraseRequest](),
 	answers: []answer{
@@ -36,5 +36,12 @@ func (s *server) erase(c *call) error {
 }
 
 func erasureOf(e commands.Erasure) api.Erasure {
-	return api.Erasure{Messages: e.Messages, Purged: e.Purged, Next: e.Next, End: e.End, Finished: e.Finished()}
+	wire := api.Erasure{Messages: e.Messages, Purged: e.Purged, Next: e.Next, End: e.End, Finished: e.Finished()}
+	if e.Remains != nil {
+		wire.Remains = &api.Remains{}
+		for _, place := range e.Remains.Places {
+			wire.Remains.Places = append(wire.Remains.Places, api.Remnant(place))
+		}
+	}
+	return wire
 }

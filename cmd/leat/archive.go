@@ -45,7 +45,7 @@ func archiveCommand(c *cli) *cobra.Command {
 		})
 		done()
 		if err != nil {
-			return err
+			return c.afterFailedArchive(*to, err)
 		}
 		fresh := manifest.Files[len(manifest.Files)-added:]
 		return c.show(manifest, func(t *table) {

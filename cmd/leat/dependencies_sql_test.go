@@ -23,7 +23,7 @@ var sqlExceptions = []string{
 	"eventstore/retention.go log_base",
 	"eventstore/retention.go log_pins",
 	"eventstore/retention.go snapshot_catalog",
-	"eventstore/archive/restore_finish.go purge_erased",
+	"eventstore/archive/restore_finish.go finish_erasures",
 	"queries/relays.go relay_rows",
 	// A transaction moves a point together with its other work.
 	"commands/points.sql commit_points",

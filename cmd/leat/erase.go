@@ -2,14 +2,10 @@ package main
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/spf13/cobra"
 
 	"leat/api"
-	"leat/commands"
-	"leat/eventstore"
-	"leat/eventstore/archive"
 )
 
 // eraseResult is the answer of leat erase.
@@ -21,21 +17,24 @@ type eraseResult struct {
 func eraseCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "erase",
-		Short: "Permanently erase message payloads and headers",
-		Long: "Permanently erase message payloads and headers, in all queues and streams. Messages that wait in a queue\n" +
-			"are removed from it. The log keeps the events of the messages, and names the user that erased them. Routing keys stay.\n" +
-			"The command counts the messages and asks first. Without a terminal it needs --yes. After an error, repeat it.",
+		Short: "Permanently erase the content of messages",
+		Long: "Permanently erase the payloads, headers, routing keys, dedup ids and failure reasons of messages, in all queues and\n" +
+			"streams. Messages that wait in a queue are removed from it. The log keeps their events, and names the user that erased them.\n" +
+			"The command counts the messages and asks first. Without a terminal it needs --yes. After an error, repeat it.\n" +
+			"At the end it lists what it could not reach. With --archive alone, it repeats the erasures that the archive records:\n" +
+			"do that after restoring a database backup.",
 		Example: `  leat erase --key customer-4711 --reason 'request of the customer' --dry-run
   leat erase --header customer=4711 --archive /backup/leat --yes
-  leat erase --id 1234`,
+  leat erase --id 1234
+  leat erase --archive /backup/leat`,
 	}
 	request := api.EraseRequest{}
 	headers := publishFlags{}
 	flags := cmd.Flags()
 	flags.Var((*messageIDs)(&request.MessageIDs), "id", "id of a message, or of a copy of it (repeatable, comma-separated)")
 	key := flags.StringP("key", "k", "", "only messages with this routing key")
-	flags.VarP(&headers.header, "header", "H", "only messages with this header, as name=value (repeatable)")
-	flags.StringVar(&headers.headers, "headers", "", "only messages with these headers, as a JSON object; for values that are not strings")
+	flags.VarP(&headers.header, "header", "H", "only messages with this header, as name=value; matches a string or a number (repeatable)")
+	flags.StringVar(&headers.headers, "headers", "", "only messages with these headers, as a JSON object; for nested values")
 	flags.StringVar(&request.Channel, "channel", "", "only messages that were published or copied to this channel (default: all channels)")
 	flags.StringVar(&request.Reason, "reason", "", "why the messages are erased; the log keeps it")
 	flags.BoolVar(&request.DryRun, "dry-run", false, "only count the messages")
@@ -48,6 +47,9 @@ func eraseCommand(c *cli) *cobra.Command {
 			return &usageError{cmd, err}
 		}
 		others := request.RoutingKey != nil || request.Headers != nil
+		if *dir != "" && !others && request.MessageIDs == nil && request.Channel == "" {
+			return c.eraseAgain(request, *dir, *yes)
+		}
 		if (request.MessageIDs == nil) != others || (request.MessageIDs != nil && request.Channel != "") {
 			return wrongUsage(cmd, "select messages by --id, or by --key and --header with or without --channel")
 		}
@@ -81,18 +83,51 @@ func (c *call) erase(request api.EraseRequest, dir string) error {
 	}
 	result := eraseResult{Erasure: erasure}
 	if dir != "" {
-		if result.Archived, err = c.eraseInArchive(request, dir); err != nil {
+		if err := c.eraseInArchive(request, dir, &result); err != nil {
 			return err
 		}
 	}
+	return c.showErasure(result, request.DryRun)
+}
+
+// eraseAgain repeats the erasures that an archive records.
+func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error {
+	found, err := c.findRevived(dir)
+	if err != nil {
+		return err
+	}
+	if request.DryRun {
+		return c.showErasure(eraseResult{Erasure: api.Erasure{Messages: found.intact, Finished: true}}, true)
+	}
+	if !yes && found.intact > 0 {
+		if err := c.onTerminal(); err != nil {
+			return err
+		}
+		if err := c.confirm(fmt.Sprintf("Erase %d messages again that the archive records as erased?", found.intact)); err != nil {
+			return err
+		}
+	}
+	erasure, err := c.eraseRevived(found, request.Reason)
+	if err != nil {
+		return err
+	}
+	return c.showErasure(eraseResult{Erasure: erasure}, false)
+}
+
+func (c *call) showErasure(result eraseResult, dryRun bool) error {
 	return c.show(result, func(t *table) {
-		if request.DryRun {
-			t.row(fmt.Sprintf("%d messages would be erased", erasure.Messages))
+		if dryRun {
+			t.row(fmt.Sprintf("%d messages would be erased", result.Messages))
 		} else {
-			t.row(fmt.Sprintf("%d messages erased, %d removed from queues", erasure.Messages, erasure.Purged))
+			t.row(fmt.Sprintf("%d messages erased, %d removed from queues", result.Messages, result.Purged))
 		}
 		if result.Archived > 0 {
 			t.row(fmt.Sprintf("%d more were only in the archive", result.Archived))
+		}
+		if result.Remains != nil {
+			for _, place := range result.Remains.Places {
+				t.row(place.Detail)
+			}
 		}
 	})
 }
@@ -110,30 +145,4 @@ func (c *call) eraseInLog(request api.EraseRequest) (api.Erasure, error) {
 		err = fmt.Errorf("%d messages erased, repeat the command for the others: %w", last.Messages, err)
 	}
 	return erasure, err
-}
-
-// eraseInArchive erases messages in an archive. The log names those that it has lost, too. It
-// returns their number.
-func (c *call) eraseInArchive(request api.EraseRequest, dir string) (only int, err error) {
-	found, err := archive.Find(dir, archive.Selection{
-		MessageIDs: request.MessageIDs, Channel: request.Channel, RoutingKey: request.RoutingKey, Headers: request.Headers,
-	})
-	if err != nil {
-		return 0, err
-	}
-	log, err := c.broker.Log(c.ctx())
-	if err != nil {
-		return 0, err
-	}
-	found = slices.DeleteFunc(found, func(id eventstore.MessageID) bool { return eventstore.Position(id) >= log.Begin })
-	if request.DryRun {
-		return len(found), nil
-	}
-	for ids := range slices.Chunk(found, commands.MaxMessageIDs) {
-		if _, err := c.eraseInLog(api.EraseRequest{MessageIDs: ids, Reason: request.Reason}); err != nil {
-			return 0, err
-		}
-	}
-	_, _, err = archive.Write(c.ctx(), archiveSource{c.broker}, dir, "", func(_, _ eventstore.Position) {})
-	return len(found), err
 }

@@ -233,13 +233,15 @@ func (l *logCheck) published(e api.Event) {
 		l.violation(id, "%s was refused, and is in the log", payload)
 	case m.id != 0 && m.id != id:
 		l.violation(id, "%s was answered with id %d", payload, m.id)
-	case m.channel != e.Channel || m.key != *e.RoutingKey:
+	case payload == "" && *e.RoutingKey != "":
+		l.violation(id, "%s was erased, and has its key", m.name)
+	case m.channel != e.Channel || (payload != "" && m.key != *e.RoutingKey):
 		l.violation(id, "%s was published to %s with key %q", payload, m.channel, m.key)
 	case e.Offset != nil && m.offset >= 0 && m.offset != int64(*e.Offset):
 		l.violation(id, "%s was answered with offset %d", payload, m.offset)
 	}
 	m.logged = id
-	l.enter(id, m, e.Channel, *e.RoutingKey, e.Offset, 0)
+	l.enter(id, m, e.Channel, m.key, e.Offset, 0)
 }
 
 func (l *logCheck) copied(e api.Event) {
@@ -261,7 +263,7 @@ func (l *logCheck) copied(e api.Event) {
 		}
 		origin.copies = append(origin.copies, e.Channel)
 		key := origin.key
-		if data.Keys != nil && data.Keys[i] != key {
+		if data.Keys != nil && data.Keys[i] != key && (data.Keys[i] != "" || !origin.erased) {
 			l.violation(int64(id), "the copy has key %q, and its origin %q", data.Keys[i], key)
 		}
 		l.enter(int64(id), origin.publication, e.Channel, key, e.Offset, i)

@@ -231,7 +231,8 @@ func (g *group) check() {
 		last[m.RoutingKey] = offset
 	}
 	for offset := range int64(len(g.answers.stream)) {
-		if !seen[offset] {
+		// An erased message has lost its key, and with it its partition.
+		if !seen[offset] && !g.answers.sent[g.answers.stream[offset]].erased {
 			g.violation(0, "the group never handled offset %d, %s", offset, g.answers.stream[offset])
 		}
 	}

@@ -1,103 +1,230 @@
 package archive
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
+	"reflect"
+	"slices"
+	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
 
-// erased maps each erased message to the position of its message.erased event.
-type erased map[eventstore.MessageID]eventstore.Position
-
-// note adds the messages of a message.erased event.
-func (gone erased) note(e *wire.Event) {
-	if e.Kind == string(eventstore.MessageErased) {
-		for _, id := range e.Messages {
-			gone[id] = e.Position
-		}
-	}
+// erasures is what message.erased events have recorded.
+type erasures struct {
+	messages map[eventstore.MessageID]eventstore.Position // each with the position of its event
+	edits    map[eventstore.Position][]*erasure.Edit      // of each event, in their order
 }
 
-// headers returns the headers of an erased message, with the same bytes as in the log.
-func (gone erased) headers(e *wire.Event) string {
-	return fmt.Sprintf(`{"leat-erased": %d}`, gone[eventstore.MessageID(e.Position)])
+func newErasures() *erasures {
+	return &erasures{map[eventstore.MessageID]eventstore.Position{}, map[eventstore.Position][]*erasure.Edit{}}
 }
 
-// holds reports whether an event still has the contents of an erased message.
-func (gone erased) holds(e *wire.Event) bool {
-	return e.Kind == string(eventstore.MessagePublished) && gone[eventstore.MessageID(e.Position)] > 0 &&
-		(len(e.Bytes()) > 0 || string(e.Headers) != gone.headers(e))
-}
-
-// erase removes the contents of erased messages from the files of the archive. since is the last
-// position of the archive before this run.
-func (m *Manifest) erase(ctx context.Context, from Source, dir string, since eventstore.Position) error {
-	gone, last := erased{}, m.last()
-	for _, f := range m.Files { // an earlier run may have ended before its erasures
-		if f.To <= m.Erased || f.To > since {
-			continue
-		}
-		err := f.each(dir, func(e *wire.Event, _ []byte) error {
-			gone.note(e)
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	for e, err := range from.Events(ctx, eventstore.MessageErased, max(since, m.Erased)+1) {
-		if err != nil {
-			return fmt.Errorf("ask which messages were erased: %w", err)
-		}
-		gone.note(&e)
-		last = max(last, e.Position)
-	}
-	for i := range m.Files {
-		if err := m.rewrite(ctx, from, dir, i, gone, last); err != nil {
-			return fmt.Errorf("erase messages in %s: %w", m.Files[i].Name, err)
-		}
-	}
-	if m.Erased == last {
+// note adds a message.erased event, and ignores all others.
+func (x *erasures) note(e *wire.Event) error {
+	if e.Kind != string(eventstore.MessageErased) {
 		return nil
 	}
-	m.Erased = last
-	return m.save(dir)
+	for _, id := range e.Messages {
+		x.messages[id] = cmp.Or(x.messages[id], e.Position)
+	}
+	var data struct {
+		Edits []erasure.Edit `json:"edits"`
+	}
+	if len(e.Data) > 0 {
+		if err := json.Unmarshal(e.Data, &data); err != nil {
+			return fmt.Errorf("read the erasure at position %d: %w", e.Position, err)
+		}
+	}
+	x.add(data.Edits, e.Position)
+	return nil
 }
 
-// rewrite writes a file anew if it has erased messages. The old file stays until the manifest
-// names the new one. The log gets the digest of the new file.
-func (m *Manifest) rewrite(ctx context.Context, from Source, dir string, i int, gone erased, last eventstore.Position) error {
-	old := m.Files[i]
-	if !old.mayHold(gone) {
-		return nil
-	}
-	found := false
-	err := old.each(dir, func(e *wire.Event, _ []byte) error {
-		if found = gone.holds(e); found {
-			return errStop
+// add adds the edits of events up to a position.
+func (x *erasures) add(edits []erasure.Edit, upTo eventstore.Position) {
+	for i := range edits {
+		for _, position := range edits[i].Events {
+			if position <= upTo {
+				x.edits[position] = append(x.edits[position], &edits[i])
+			}
 		}
-		return nil
-	})
-	if !found {
-		return err
 	}
-	return m.redact(ctx, from, dir, i, last, func(e *wire.Event, _ bool) bool {
-		if !gone.holds(e) {
-			return false
-		}
-		e.Content = wire.NewContent(nil, e.ContentType, []byte(gone.headers(e)))
-		return true
-	})
 }
 
-// mayHold reports whether messages of the file's range were erased.
-func (f *File) mayHold(gone erased) bool {
-	for id := range gone {
+// apply erases in an event, and reports whether that has changed it. An earlier release has sealed a limited event.
+func (x *erasures) apply(e *wire.Event, limited bool) (changed bool, err error) {
+	if event := x.messages[eventstore.MessageID(e.Position)]; event > 0 && e.Kind == string(eventstore.MessagePublished) && !isErased(e) {
+		e.Content, changed = wire.NewContent(nil, e.ContentType, fmt.Appendf(nil, `{"leat-erased": %d}`, event)), true
+	}
+	edits := x.edits[e.Position]
+	if limited || edits == nil {
+		return changed, nil
+	}
+	before := *e
+	for _, d := range edits {
+		if err := d.Apply(e); err != nil {
+			return false, err
+		}
+	}
+	return changed || !reflect.DeepEqual(before, *e), nil
+}
+
+// isErased reports whether a published message has lost its payload and headers.
+func isErased(e *wire.Event) bool {
+	return len(e.Bytes()) == 0 && bytes.HasPrefix(e.Headers, []byte(`{"leat-erased": `))
+}
+
+// concern reports whether events of the file's range may change.
+func (x *erasures) concern(f *File) bool {
+	for id := range x.messages {
 		if position := eventstore.Position(id); position >= f.From && position <= f.To {
 			return true
 		}
 	}
+	for position := range x.edits {
+		if position >= f.From && position <= f.To {
+			return true
+		}
+	}
 	return false
+}
+
+// Leftovers is what an erasure in an archive has learned from the events that the log has dropped.
+type Leftovers struct {
+	Sealed []string      // fields that seals of an earlier release keep in the archive
+	Keys   []erasure.Key // of versioned streams: all their messages are erased, but the log still has their versions
+}
+
+// Erase applies the erasures of the log to an archive, as Write does. Among the events that the log has dropped, it also
+// erases what a selection matches outside of messages: traces of the routing key, and former schedules.
+func Erase(ctx context.Context, from Source, dir string, r Selection) (left Leftovers, err error) {
+	unlock, err := lock(dir)
+	if err != nil {
+		return left, err
+	}
+	defer func() { err = errors.Join(err, unlock()) }()
+	m, err := begin(dir)
+	if err != nil {
+		return left, err
+	}
+	selection := erasure.Selection{RoutingKey: r.RoutingKey, Headers: erasure.ParseHeaders(r.Headers)}
+	if r.Channel != "" {
+		selection.Channels = []string{r.Channel}
+	}
+	return m.eraseSelected(ctx, from, dir, m.last(), selection)
+}
+
+// erase applies the erasures of the log to the files of the archive. since is the last position of the
+// archive before this run.
+func (m *Manifest) erase(ctx context.Context, from Source, dir string, since eventstore.Position) error {
+	_, err := m.eraseSelected(ctx, from, dir, since, erasure.Selection{})
+	return err
+}
+
+func (m *Manifest) eraseSelected(ctx context.Context, from Source, dir string, since eventstore.Position, selection erasure.Selection) (left Leftovers, err error) {
+	x, last, err := m.pending(ctx, from, dir, since)
+	if err != nil {
+		return left, err
+	}
+	if len(x.messages) > 0 || len(x.edits) > 0 || selection.RoutingKey != nil || selection.Headers != nil {
+		if left, err = m.planDropped(ctx, from, dir, x, selection); err != nil {
+			return left, err
+		}
+	}
+	// Backwards, so that a run after an interrupted one still finds the routing keys of the messages.
+	for i := range slices.Backward(m.Files) {
+		if err := m.rewrite(ctx, from, dir, i, x, last); err != nil {
+			return left, fmt.Errorf("erase messages in %s: %w", m.Files[i].Name, err)
+		}
+	}
+	if m.Erased == last {
+		return left, nil
+	}
+	m.Erased = last
+	return left, m.save(dir)
+}
+
+// pending returns the erasures that the files may lack, and the position up to which it has looked.
+func (m *Manifest) pending(ctx context.Context, from Source, dir string, since eventstore.Position) (x *erasures, last eventstore.Position, err error) {
+	x, last = newErasures(), max(m.last(), m.Erased)
+	for _, f := range m.Files { // an earlier run may have ended before its erasures
+		if f.To > m.Erased && f.To <= since {
+			if err := f.each(dir, func(e *wire.Event, _ []byte) error { return x.note(e) }); err != nil {
+				return nil, 0, err
+			}
+		}
+	}
+	for e, err := range from.Events(ctx, eventstore.MessageErased, max(since, m.Erased)+1) {
+		if err = cmp.Or(err, x.note(&e)); err != nil {
+			return nil, 0, fmt.Errorf("ask which messages were erased: %w", err)
+		}
+		last = max(last, e.Position)
+	}
+	return x, last, nil
+}
+
+// rewrite writes a file anew if erasures change it.
+func (m *Manifest) rewrite(ctx context.Context, from Source, dir string, i int, x *erasures, last eventstore.Position) error {
+	if !x.concern(&m.Files[i]) {
+		return nil
+	}
+	found := false
+	err := m.Files[i].eachSealed(dir, func(e *wire.Event, limited bool) (err error) {
+		changed, err := x.apply(e, limited)
+		found = found || changed
+		return err
+	})
+	if !found || err != nil {
+		return err
+	}
+	return m.redact(ctx, from, dir, i, last, func(e *wire.Event, limited bool) bool {
+		changed, _ := x.apply(e, limited) // it has just worked
+		return changed
+	})
+}
+
+// eachSealed visits the events of a file, and says of each whether an earlier release has sealed it.
+func (f *File) eachSealed(dir string, visit func(e *wire.Event, limited bool) error) error {
+	if err := f.verify(dir); err != nil {
+		return err
+	}
+	_, segments, err := f.openTree(dir)
+	if err != nil {
+		return err
+	}
+	return f.each(dir, func(e *wire.Event, _ []byte) error { return visit(e, segments.At(e.Position) == nil) })
+}
+
+// Erased is what an archive records as erased.
+type Erased struct {
+	Messages  map[eventstore.MessageID]time.Time // with the times of their events, which tell this log from another
+	Schedules map[eventstore.Position]time.Time  // schedule.declared events
+}
+
+// ReadErased returns what an archive records as erased. A database from an earlier backup may have it again.
+func ReadErased(dir string) (Erased, error) {
+	all := Erased{map[eventstore.MessageID]time.Time{}, map[eventstore.Position]time.Time{}}
+	m, err := openFilled(dir)
+	if err != nil {
+		return all, err
+	}
+	x := newErasures() // those that are not applied yet
+	if m.Erased < m.last() {
+		err = Read(dir, max(m.Erased+1, m.Files[0].From), 0, func(e *wire.Event, _ []byte) (bool, error) { return true, x.note(e) })
+	}
+	return all, cmp.Or(err, Read(dir, 0, 0, func(e *wire.Event, _ []byte) (bool, error) {
+		_, err := x.apply(e, false)
+		if e.Kind == string(eventstore.MessagePublished) && isErased(e) {
+			all.Messages[eventstore.MessageID(e.Position)] = e.At
+		} else if e.Kind == string(eventstore.ScheduleDeclared) && bytes.Contains(e.Data, []byte(`{"leat-erased": true}`)) {
+			all.Schedules[e.Position] = e.At
+		}
+		return true, err
+	}))
 }

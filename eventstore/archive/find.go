@@ -1,14 +1,13 @@
 package archive
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"maps"
-	"math/big"
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
 
@@ -21,117 +20,78 @@ type Selection struct {
 }
 
 // Find returns the messages of the archive that a request would erase in the log. The log may
-// have lost them. For a copy, it returns the origin. Messages that are erased already do not
-// count.
+// have lost them. For a copy, it returns the origin, and for a message that forks have cut, also their parts.
+// Messages that are erased already do not count.
 func Find(dir string, r Selection) ([]eventstore.MessageID, error) {
-	wanted, err := headersOf(r.Headers)
-	if err != nil {
+	if err := json.Unmarshal(r.Headers, new(map[string]json.RawMessage)); len(r.Headers) > 0 && err != nil {
 		return nil, fmt.Errorf("read headers: %w", err)
 	}
-	var (
-		found   []eventstore.MessageID
-		origins = map[eventstore.MessageID]bool{} // of copies that match
-	)
-	err = Read(dir, 0, 0, func(e *wire.Event, _ []byte) (bool, error) {
-		switch eventstore.Kind(e.Kind) {
-		case eventstore.MessagePublished:
-			if chosen(&r, e, 0) && kept(e, wanted) {
-				found = append(found, eventstore.MessageID(e.Position))
-			}
-		case eventstore.MessageCopied:
-			for i := range min(len(e.Messages), len(e.Origins)) {
-				if chosen(&r, e, i) {
-					origins[e.Origins[i]] = true
+	candidates := map[eventstore.MessageID]bool{} // the origins of what matches, apart from the headers
+	wanted := erasure.ParseHeaders(r.Headers)
+	err := Read(dir, 0, 0, func(e *wire.Event, _ []byte) (bool, error) {
+		if origins := originsOf(e); origins != nil && (e.Origins != nil || wanted.Match(e.Headers)) {
+			for i, key := range erasure.KeysOf(e) {
+				if i < len(origins) && r.chooses(e, i, key) {
+					candidates[origins[i]] = true
 				}
 			}
 		}
 		return true, nil
 	})
-	for _, id := range found {
-		delete(origins, id)
+	if err != nil || len(candidates) == 0 {
+		return nil, err
 	}
-	if err != nil || len(origins) == 0 {
-		return found, err
-	}
-	low := slices.Min(slices.Collect(maps.Keys(origins)))
-	err = Read(dir, max(eventstore.Position(low), 1), 0, func(e *wire.Event, _ []byte) (bool, error) {
-		id := eventstore.MessageID(e.Position)
-		if origins[id] && e.Kind == string(eventstore.MessagePublished) {
-			delete(origins, id)
-			if kept(e, wanted) {
-				found = append(found, id)
-			}
-		}
-		return len(origins) > 0, nil
+	found := &family{ids: map[eventstore.MessageID]bool{}, places: map[erasure.Place]bool{}}
+	err = Read(dir, 0, 0, func(e *wire.Event, _ []byte) (bool, error) {
+		found.visit(e, candidates[eventstore.MessageID(e.Position)] && wanted.Match(e.Headers))
+		return true, nil
 	})
-	return found, err
+	return slices.Sorted(maps.Keys(found.ids)), err
 }
 
-// chosen reports whether a request selects the message with an index in an event, apart from
-// its headers.
-func chosen(r *Selection, e *wire.Event, i int) bool {
+// originsOf returns the published messages that an event brings into its channel.
+func originsOf(e *wire.Event) []eventstore.MessageID {
+	if e.Kind == string(eventstore.MessagePublished) {
+		return e.Messages
+	}
+	return e.Origins
+}
+
+// chooses reports whether the message with an index in an event is selected, apart from its headers.
+func (r *Selection) chooses(e *wire.Event, i int, key string) bool {
 	if r.MessageIDs != nil {
 		return slices.Contains(r.MessageIDs, e.Messages[i])
 	}
-	return (r.Channel == "" || e.Channel == r.Channel) && (r.RoutingKey == nil || keyOf(e, i) == *r.RoutingKey)
+	return (r.Channel == "" || e.Channel == r.Channel) && (r.RoutingKey == nil || key == *r.RoutingKey)
 }
 
-// keyOf returns the routing key of a message in an event. Copies with different keys have them
-// in the data.
-func keyOf(e *wire.Event, i int) string {
-	if e.RoutingKey != nil {
-		return *e.RoutingKey
-	}
-	var data struct {
-		Keys []string `json:"keys"`
-	}
-	if json.Unmarshal(e.Data, &data) != nil || i >= len(data.Keys) {
-		return ""
-	}
-	return data.Keys[i]
+// family collects published messages, and the parts of them with which forks of Durable Streams begin.
+type family struct {
+	ids    map[eventstore.MessageID]bool
+	places map[erasure.Place]bool // where the messages are, and where parts of them would be
 }
 
-// kept reports whether a published message is not erased, and has the wanted headers.
-func kept(e *wire.Event, wanted map[string]any) bool {
-	headers, err := headersOf(e.Headers)
-	if _, gone := headers["leat-erased"]; err != nil || (gone && len(e.Bytes()) == 0) {
-		return false
-	}
-	return contains(headers, wanted)
-}
-
-func headersOf(text json.RawMessage) (headers map[string]any, err error) {
-	if len(text) == 0 {
-		return nil, nil
-	}
-	decoder := json.NewDecoder(bytes.NewReader(text))
-	decoder.UseNumber()
-	err = decoder.Decode(&headers)
-	return headers, err
-}
-
-// contains compares values of headers like the operator @> of PostgreSQL: an object may have further members, an array
-// further elements, and 1.50 is 1.5.
-func contains(has, wanted any) bool {
-	switch wanted := wanted.(type) {
-	case map[string]any:
-		object, ok := has.(map[string]any)
-		for name, value := range wanted {
-			member, there := object[name]
-			ok = ok && there && contains(member, value)
+func (f *family) visit(e *wire.Event, chosen bool) {
+	if e.Kind == string(eventstore.ChannelDeclared) {
+		var data struct {
+			Stream eventstore.DurableStream `json:"durable_stream"` //nolint:tagliatelle // the column's name
 		}
-		return ok
-	case []any:
-		array, ok := has.([]any)
-		return ok && !slices.ContainsFunc(wanted, func(value any) bool {
-			return !slices.ContainsFunc(array, func(element any) bool { return contains(element, value) })
-		})
-	case json.Number:
-		number, ok := has.(json.Number)
-		m, _ := new(big.Rat).SetString(wanted.String())
-		n, _ := new(big.Rat).SetString(number.String())
-		return ok && m != nil && n != nil && m.Cmp(n) == 0
-	default:
-		return has == wanted
+		maps.DeleteFunc(f.places, func(p erasure.Place, _ bool) bool { return p.Channel == e.Channel })
+		if json.Unmarshal(e.Data, &data) != nil {
+			return
+		}
+		if fork := data.Stream.Fork; fork != nil && fork.SubOffset > 0 && f.places[erasure.Place{Channel: fork.Source, Offset: int64(fork.Offset)}] {
+			f.places[erasure.Place{Channel: e.Channel, Offset: int64(fork.Offset)}] = true
+		}
+		return
+	}
+	for i, origin := range originsOf(e) {
+		place := erasure.Place{Channel: e.Channel, Offset: int64(orZero(e.Offset)) + int64(i)}
+		if e.Origins == nil && !isErased(e) && (chosen || (e.Offset != nil && f.places[place])) {
+			f.ids[origin] = true
+		}
+		if e.Offset != nil && f.ids[origin] {
+			f.places[place] = true
+		}
 	}
 }

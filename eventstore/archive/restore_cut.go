@@ -57,6 +57,7 @@ where e.position > $1
       when e.kind in ('log.sealed', 'log.dropped') then (e.data ->> 'to')::bigint
       when e.kind = 'catalog.snapshot' then (e.data ->> 'as_of')::bigint
       when e.kind = 'message.erased' then e.message_ids[1]
+      when e.kind = 'stream.indexed' and e.data ? 'erasedVersion' then (e.data ->> 'message')::bigint
       when e.kind = 'log.resealed' then 0
       else e.position
   end > $1`

@@ -6,12 +6,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// A message that was erased after the end of the restore must not be delivered without its payload.
-const purgeErasedSQL = `-- archive.purgeErased
-select leat_core.purge_erased(array_agg(e.position), 'leat')
-from leat.events e
-where e.kind = 'message.published' and e.payload is null
-having count(*) > 0`
+const finishErasuresSQL = `-- archive.finishErasures
+select leat_core.finish_erasures()`
 
 const lastTimeSQL = `-- archive.lastTime
 select max(e.at) from (select e.at from leat.events e where e.position <= $1 order by e.position desc limit 100000) e`
@@ -66,7 +62,7 @@ func (r *Restore) finish(ctx context.Context, tx pgx.Tx) error {
 	batch.Queue(`delete from leat.home`)
 	batch.Queue(`select leat_core.notice_restore(true)`) // records the identity of this database
 	batch.Queue(beginEpochSQL, r.result.At, r.manifest.digest()).QueryRow(func(row pgx.Row) error { return row.Scan(&r.result.Epoch) })
-	batch.Queue(purgeErasedSQL)
+	batch.Queue(finishErasuresSQL)
 	batch.Queue(`delete from leat.last_crash`) // waiting messages may have been delivered since
 	batch.Queue(missingSQL).Query(func(rows pgx.Rows) (err error) {
 		r.result.Notes, err = pgx.AppendRows(r.result.Notes, rows, pgx.RowTo[string])

@@ -11,14 +11,6 @@ import (
 	"leat/eventstore"
 )
 
-// A run of leat archive may have ended before it applied an erasure to the files.
-const applyErasuresSQL = `-- archive.applyErasures
-update leat.events e
-set payload = null, headers = jsonb_build_object('leat-erased', x.position)
-from leat.events x, unnest(x.message_ids) i (id)
-where x.kind = 'message.erased' and leat_core.is_rare(x.kind, x.data) and x.data ? 'payloads'
-  and e.position = i.id and e.payload is not null`
-
 // Nobody kept the digests of a message that was erased after it had left the log.
 const unprovableSQL = `-- archive.unprovable
 select exists (
@@ -35,33 +27,9 @@ const dropSealsSQL = `-- archive.dropSeals
 delete from leat.events e
 where e.channel_id is null and e.message_ids is not null and e.kind = 'log.sealed' and (e.data ->> 'to')::bigint >= $1`
 
-const unappliedSQL = `-- archive.unapplied
-select e.position
-from leat.events e, leat.events x, unnest(x.message_ids) i (id)
-where x.kind = 'message.erased' and leat_core.is_rare(x.kind, x.data) and e.position = i.id and e.payload is not null`
-
-func applyErasures(ctx context.Context, tx pgx.Tx) error {
-	rows, err := tx.Query(ctx, unappliedSQL)
-	if err != nil {
-		return err
-	}
-	positions, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Position])
-	if err != nil {
-		return err
-	}
-	redaction, err := eventstore.BeginRedaction(ctx, tx, positions)
-	if err != nil {
-		return err
-	}
-	if _, err := tx.Exec(ctx, applyErasuresSQL); err != nil {
-		return err
-	}
-	return redaction.Finish(ctx, "leat")
-}
-
 // verify compares the loaded events with their seals and with the digest in the manifest.
 func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
-	if err := applyErasures(ctx, tx); err != nil {
+	if err := r.applyErasures(ctx, tx); err != nil {
 		return err
 	}
 	faults, err := r.faults(ctx, tx)

@@ -32,7 +32,10 @@ set failures = k.failures + excluded.failures,
     last_at = greatest(k.last_at, excluded.last_at),
     last_message = greatest(k.last_message, excluded.last_message)`
 
-const failingKeysSQL = `
+const failingKeysSQL = failingKeysHead + failingKeysTail
+
+// A further condition on the event e fits between the head and the tail.
+const failingKeysHead = `
 select $1::integer,
        f.channel_id,
        coalesce(
@@ -86,7 +89,9 @@ from (
     where e.position > $2
       and e.position <= $3
       and (e.kind in ('message.retried', 'message.lease_expired')
-           or (e.kind = 'message.dead_lettered' and e.data ->> 'reason' <> 'circuit_open'))
+           or (e.kind = 'message.dead_lettered' and e.data ->> 'reason' <> 'circuit_open'))`
+
+const failingKeysTail = `
 ) f
 group by f.channel_id, routing_key, f.reason`
 

@@ -56,6 +56,9 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		} else if digest == "" {
 			return eventstore.NewError(eventstore.NotFound, "No configuration was applied yet.")
 		}
+		if err := before.recognize(ctx, tx, digest); err != nil {
+			return err
+		}
 		if !how.Users {
 			to.Users, to.VHosts = nil, nil
 		}
@@ -93,6 +96,21 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 		err = nil
 	}
 	return plan, instead, err
+}
+
+const pseudonymSQL = `-- commands.pseudonym
+select leat_core.pseudonym($1)`
+
+// recognize puts the digest of a file back where an erasure has replaced it, so that the file is not applied twice.
+func (a applied) recognize(ctx context.Context, tx pgx.Tx, digest string) error {
+	var alias string
+	if err := tx.QueryRow(ctx, pseudonymSQL, digest).Scan(&alias); err != nil {
+		return err
+	}
+	if i := slices.Index(a.Files, alias); i >= 0 {
+		a.Files[i] = digest
+	}
+	return nil
 }
 
 // Drift describes the configuration that was applied last, and counts the objects that differ from it. It

@@ -1,4 +1,7 @@
-// Package erase removes the content of messages from the log and from all queues.
+// Package erase removes messages from the log and from all read models.
+//
+// erase.go searches for the messages, page.go erases some of them in one transaction, and remains.go reports what
+// is out of reach. Package erasure decides what else the log repeats of them.
 package erase
 
 import (
@@ -8,12 +11,14 @@ import (
 	"errors"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/erasure"
 )
 
 // Broker has the commands of this package. commands.Broker embeds it, so its exported methods are public.
@@ -31,7 +36,7 @@ type EraseRequest struct {
 	IDs        []eventstore.MessageID // of any members of their families
 	Channel    string                 // where the messages were published, or copied; it may be deleted; "" selects all
 	RoutingKey *string                // in that channel
-	Headers    json.RawMessage        // an object whose names and values the messages must have
+	Headers    json.RawMessage        // an object whose names and values the messages must have; 1 also matches "1"
 
 	Actor  string // for the log; "" when not known
 	Reason string // for the log
@@ -48,16 +53,27 @@ type Erasure struct {
 	Purged   int64               // messages that were removed from queues, copies included
 	Next     eventstore.Position // messages before this position are done
 	End      eventstore.Position // the erasure ends here: later messages stay
+	Remains  *Remains            // nil until it has finished, and in a dry run
 }
 
 // Finished reports whether everything up to the end is done.
 func (e Erasure) Finished() bool { return e.Next > e.End }
 
-const eraseSQL = `-- commands.erase
-select e.next,
-       e.erased,
-       e.purged
-from leat_core.erase($1, $2, $3, $4::text::jsonb, $5, $6, $7, nullif($8, ''), nullif($9, '')) e`
+// Remains lists what an erasure could not reach.
+type Remains struct {
+	Places []Remnant
+}
+
+// Remnant is a place that may still have erased data.
+type Remnant struct {
+	Kind   string // seal, schedule, declaration, mirror, relay, archive or backup
+	Name   string // of the schedule, mirror and so on; of a seal: the field that it keeps
+	Detail string // what is there, and what to do about it
+}
+
+const findSQL = `-- commands.findErasable
+select f.next, f.origins, f.fresh, f.gone
+from leat_core.find_erasable($1, $2, $3, $4::text::jsonb, $5, $6, $7) f`
 
 const lastEventSQL = `-- commands.lastEvent
 select coalesce(max(e.position), 0) from leat.events e`
@@ -67,10 +83,11 @@ const (
 	erasePatience = time.Minute // how long a page tries again while another transaction holds what it needs
 )
 
-// Erase removes the payloads and headers of messages for good: from the log, and so from all
-// queues and streams that have copies. The events of the messages stay, and a message.erased
-// event names the user that erased them. Messages that are published after the call stay. Without
-// IDs, the error is Busy if an open transaction that began before holds the log back for 5 seconds.
+// Erase removes messages for good: their payloads, headers, routing keys and whatever else the log and
+// the read models repeat of them, in all queues and streams that have copies. The events of the messages
+// stay, and a message.erased event names the user that erased them. Messages that are published after the
+// call stay. Without IDs, the error is Busy if an open transaction that began before holds the log back
+// for 5 seconds.
 //
 // Many messages take several transactions. After an error, call Erase again.
 func (b *Broker) Erase(ctx context.Context, req EraseRequest) (Erasure, error) {
@@ -82,66 +99,120 @@ func (b *Broker) Erase(ctx context.Context, req EraseRequest) (Erasure, error) {
 	if err := req.check(); err != nil {
 		return Erasure{}, err
 	}
-	done := Erasure{Next: max(req.From, 1)}
-	if err := stmt.QueryRow(ctx, b.env.Pool, lastEventSQL, nil, &done.End); err != nil {
-		return done, err
+	j := newJob(b.env, &req)
+	if err := j.begin(ctx); err != nil {
+		return j.done, err
 	}
-	if req.IDs == nil { // otherwise a message could appear behind the search
-		if _, err := eventstore.New(b.env.Pool).Settle(ctx, done.End, time.Time{}, eventstore.SettlePatience); err != nil {
-			return done, err
-		}
-	}
-	if !req.DryRun {
-		if err := eventstore.New(b.env.Pool).PrepareErasure(ctx); err != nil {
-			return done, err
-		}
-	}
-	for {
-		if err := b.erasePage(ctx, &req, &done); err != nil {
-			return done, err
+	for searched := j.done.Next - 1; ; {
+		if searched, err = j.step(ctx, searched); err != nil {
+			return j.done, err
 		}
 		if req.Progress != nil {
-			req.Progress(done)
+			req.Progress(j.done)
 		}
-		if done.Finished() {
-			return done, nil
+		if j.done.Finished() {
+			return j.done, nil
 		}
 		if err := b.env.Pause(ctx, 0); err != nil { // the broker stops
-			return done, err
+			return j.done, err
 		}
 	}
 }
 
-// erasePage erases the next page. It tries again while another transaction holds some of its
-// messages.
-func (b *Broker) erasePage(ctx context.Context, req *EraseRequest, done *Erasure) error {
-	var ids []int64 // nil becomes null, which selects by the other fields
-	for _, id := range req.IDs {
-		ids = append(ids, int64(id))
+// job is a running erasure.
+type job struct {
+	*EraseRequest
+	env       *core.Env
+	selection erasure.Selection
+	scope     []eventstore.ChannelID // of Channel; nil: all
+	done      Erasure
+
+	origins, dropped []eventstore.MessageID // found, and not erased yet; the log has lost the dropped ones
+	findings
+}
+
+func newJob(env *core.Env, req *EraseRequest) *job {
+	return &job{
+		EraseRequest: req, env: env, done: Erasure{Next: max(req.From, 1)},
+		selection: erasure.Selection{RoutingKey: req.RoutingKey, Headers: erasure.ParseHeaders(req.Headers)},
 	}
-	args := []any{
-		ids,
-		pgtype.Text{String: req.Channel, Valid: req.Channel != ""},
-		req.RoutingKey,
-		pgtype.Text{String: string(req.Headers), Valid: len(req.Headers) > 0},
-		done.Next - 1, done.End,
-		pgtype.Int4{Int32: erasePage, Valid: !req.DryRun},
-		req.Actor, req.Reason,
+}
+
+const scopeSQL = `-- commands.eraseScope
+select array_agg(c.id) from leat.channels c where c.name = $1`
+
+func (j *job) begin(ctx context.Context) error {
+	err := stmt.Run(ctx, j.env.Pool, stmt.OneRow(lastEventSQL, nil, &j.done.End), stmt.OneRow(scopeSQL, []any{j.Channel}, &j.scope))
+	if err != nil {
+		return err
 	}
+	for _, id := range j.scope { // configurations have the name
+		j.selection.Channels = append(j.selection.Channels, nameOf(id), j.Channel)
+	}
+	if j.IDs == nil { // otherwise a message could appear behind the search
+		if _, err := eventstore.New(j.env.Pool).Settle(ctx, j.done.End, time.Time{}, eventstore.SettlePatience); err != nil {
+			return err
+		}
+	}
+	if j.DryRun {
+		return nil
+	}
+	return eventstore.New(j.env.Pool).PrepareErasure(ctx)
+}
+
+// step searches on after a position, and returns how far it has come. It collects a page of messages before it erases
+// them, because each transaction searches the later log for their copies and failures.
+func (j *job) step(ctx context.Context, after eventstore.Position) (searched eventstore.Position, err error) {
+	var (
+		headers          pgtype.Text
+		origins, dropped []eventstore.MessageID
+		fresh            int64
+	)
+	if j.selection.Headers != nil {
+		headers = pgtype.Text{String: jsonOf(j.selection.Headers), Valid: true}
+	}
+	room := pgtype.Int4{Int32: int32(erasePage - len(j.origins)), Valid: !j.DryRun} //nolint:gosec // at most erasePage
+	args := []any{j.IDs, pgtype.Text{String: j.Channel, Valid: j.Channel != ""}, j.RoutingKey, headers, after, j.done.End, room}
+	if err := stmt.QueryRow(ctx, j.env.Pool, findSQL, args, &searched, &origins, &fresh, &dropped); err != nil {
+		return after, err
+	}
+	if j.DryRun {
+		j.done.Next, j.done.Messages = searched+1, j.done.Messages+fresh
+		return searched, nil
+	}
+	j.origins, j.dropped = append(j.origins, origins...), append(j.dropped, dropped...)
+	last := searched >= j.done.End
+	if !last && len(j.origins) > 0 && len(j.origins) < erasePage/2 {
+		return searched, nil
+	}
+	if last || len(j.origins) > 0 {
+		if err := j.erasePage(ctx, last); err != nil {
+			return after, err
+		}
+	}
+	if last {
+		if j.done.Remains, err = j.finish(ctx); err != nil {
+			return after, err
+		}
+	}
+	j.origins, j.done.Next = nil, searched+1
+	return searched, nil
+}
+
+// erasePage erases what was found. It tries again while another transaction holds some of it.
+func (j *job) erasePage(ctx context.Context, last bool) error {
 	for begin, wait := time.Now(), core.BusyBackoff.Min; ; wait = core.BusyBackoff.Next(wait) {
-		var (
-			next           eventstore.Position
-			erased, purged int64
-		)
-		err := stmt.QueryRow(ctx, b.env.Pool, eraseSQL, args, &next, &erased, &purged)
+		p := j.newPage(last)
+		err := eventstore.FromPg(pgx.BeginFunc(ctx, j.env.Pool, func(tx pgx.Tx) error { return p.erase(ctx, tx) }))
 		if err == nil {
-			done.Next, done.Messages, done.Purged = next+1, done.Messages+erased, done.Purged+purged
+			j.done.Messages, j.done.Purged = j.done.Messages+p.erased, j.done.Purged+p.purged
+			j.note(p)
 			return nil
 		}
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(begin) > erasePatience {
 			return err
 		}
-		if err := b.env.Pause(ctx, wait); err != nil {
+		if err := j.env.Pause(ctx, wait); err != nil {
 			return err
 		}
 	}

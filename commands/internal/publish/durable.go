@@ -83,7 +83,12 @@ where c.name = $1 and c.deleted_at is null and c.kind = 'stream'`
 select c.id, h.next_offset, h.closed, coalesce(p.epoch, $3), coalesce(p.seq, '-1')::bigint, coalesce(l.seq, '')
 from leat.channels c
 join leat.stream_ends h on h.channel_id = c.id
-left join leat.stream_producers p on p.channel_id = c.id and p.producer = $2 and $2 <> ''
+left join lateral (
+    select p.epoch, p.seq from leat.stream_producers p where p.channel_id = c.id and p.producer = $2
+    union all -- an erasure has renamed it
+    select p.epoch, p.seq from leat.stream_producers p where p.channel_id = c.id and p.producer = (select leat_core.pseudonym($2))
+    limit 1
+) p on $2 <> ''
 left join leat.stream_producers l on l.channel_id = c.id and l.producer = ''
 where c.name = $1 and c.deleted_at is null and c.kind = 'stream'`
 
@@ -250,6 +255,10 @@ from leat_core.write_copies(array(
     order by m.stream_offset), 'republish', false) a
 where a.status = 0`
 
+	// The fork has read the message that it cuts before it got the lock.
+	cutErasedSQL = `-- commands.cutErased
+select exists (select from leat_core.stream_messages($1, $2, 1) m join leat.events e on e.position = m.origin_id where e.payload is null)`
+
 	forkPage = 10_000 // messages
 )
 
@@ -285,9 +294,13 @@ func (b *Broker) DeclareDurable(ctx context.Context, actor string, spec DurableS
 
 // fillDurable gives a new stream its messages.
 func (b *Broker) fillDurable(ctx context.Context, tx pgx.Tx, actor string, stream eventstore.ChannelID, spec *DurableSpec) error {
-	if spec.Stream.Fork != nil {
-		if err := stmt.Run(ctx, tx, stmt.NoRow(beginForkSQL, stream, spec.First, actor)); err != nil {
+	if fork := spec.Stream.Fork; fork != nil {
+		var erased bool
+		if err := stmt.Run(ctx, tx, stmt.NoRow(beginForkSQL, stream, spec.First, actor), stmt.OneRow(cutErasedSQL, []any{spec.Source, spec.End}, &erased)); err != nil {
 			return err
+		}
+		if erased && fork.SubOffset > 0 && spec.End == fork.Offset {
+			return eventstore.NewError(eventstore.EventsGone, "The message in which the fork begins was erased.")
 		}
 		for at := spec.First; at < spec.End; at += forkPage {
 			var copied eventstore.Offset

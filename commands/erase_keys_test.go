@@ -1,0 +1,117 @@
+package commands_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/eventstore"
+	"leat/queries"
+)
+
+// The other messages of a key keep their versions, and no version is given twice. The key goes with its last message.
+func TestEraseKeepsVersions(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.stream("s", commands.PolicyPatch{Versioned: new(true)})
+	const key = "Lovelace"
+	var ids []eventstore.MessageID
+	publish := func() { ids = append(ids, b.publish("s", message(key, "1"))...) }
+	expect := func(head int64, versions ...int64) {
+		t.Helper()
+		b.verify()
+		require.Empty(t, texts(t, b.pool, `select v::text from leat_core.verify_keys() v`))
+		var got []int64
+		for filter := (queries.KeyFilter{From: 1, Limit: 1}); filter.From > 0; {
+			page, err := queries.New(b.pool).Key(ctx, "s", key, filter)
+			require.NoError(t, err)
+			require.Equal(t, head, page.Version)
+			for _, m := range page.Messages {
+				got = append(got, m.Version)
+			}
+			filter.From = page.Next
+		}
+		require.Equal(t, versions, got)
+	}
+	for range 5 {
+		publish()
+	}
+	b.erase(commands.EraseRequest{IDs: ids[1:3]})
+	expect(5, 1, 4, 5)
+	b.erase(commands.EraseRequest{IDs: ids[4:]})
+	expect(5, 1, 4)
+	exec(t, b.pool, `select leat_core.alter_channel('s', '{"retention_messages": 4}', 'test'), leat_core.trim_streams(100)`)
+	expect(5, 4)
+	publish()
+	exec(t, b.pool, `select leat_core.trim_streams(100)`)
+	expect(6, 4, 6)
+	b.erase(commands.EraseRequest{IDs: []eventstore.MessageID{ids[3], ids[5]}})
+	expect(6) // the log still has the first message
+	b.erase(commands.EraseRequest{IDs: ids[:1]})
+	expect(0)
+	require.Empty(t, b.traces(key))
+}
+
+// A circuit holds back the other messages of its key until the last one is erased. Dead letters that have shared a
+// reason with an erased one lose it.
+func TestEraseKeepsCircuit(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	ids := b.publish("q", message("Lovelace", "1"), message("other", "2"))
+	_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", b.receive("q", 2)...), Action: commands.DeadLetterAction, Reason: "Ada"})
+	require.NoError(t, err)
+	later := b.publish("q", message("Lovelace", "3"))
+	exec(t, b.pool, `select leat_core.checkpoint(0)`)
+	circuits := func() []string {
+		return texts(t, b.pool, `select routing_key from leat.circuits where state = 'open' order by routing_key collate "C"`)
+	}
+
+	b.erase(commands.EraseRequest{IDs: ids[:1]})
+	require.Empty(t, b.traces("Ada"))
+	require.Equal(t, []string{"Lovelace", "other"}, circuits())
+	require.Equal(t, "dead:2", b.states("q"))
+	b.verify()
+	b.erase(commands.EraseRequest{IDs: later})
+	require.Equal(t, []string{"other"}, circuits())
+	require.Empty(t, b.traces("Lovelace"))
+	b.verify()
+	b.publish("q", message("Lovelace", "4"))
+	require.Equal(t, []string{"4"}, payloads(b.receive("q", 1)))
+}
+
+func TestEraseByHeaderInEitherSpelling(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	for _, headers := range []string{`{"c":4711,"ok":true}`, `{"c":"4711","ok":"true"}`, `{"c":4711.0}`, `{"c":47110}`, `{"c":"04711"}`, `{"d":4711}`} {
+		b.publish("q", commands.Message{Payload: []byte("1"), Headers: []byte(headers)})
+	}
+	for headers, want := range map[string]int64{`{"c":4711}`: 3, `{"c":"4711"}`: 3, `{"c":"04711"}`: 1, `{"c":4711,"ok":"true"}`: 2, `{"c":"x"}`: 0} {
+		require.Equal(t, want, b.erase(commands.EraseRequest{Headers: []byte(headers), DryRun: true}).Messages, headers)
+	}
+}
+
+// An erasure names what it cannot reach, and leaves a schedule that is in use alone.
+func TestEraseNamesWhatRemains(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.stream("s", commands.PolicyPatch{})
+	b.stream("elsewhere", commands.PolicyPatch{})
+	for _, stream := range []string{"s", "elsewhere"} {
+		_, err := b.DeclareMirror(ctx, "test", commands.MirrorSpec{Name: "of-" + stream, Stream: stream, Target: "nats://127.0.0.1:1/" + stream})
+		require.NoError(t, err)
+	}
+	_, err := b.DeclareSchedule(ctx, "test", commands.ScheduleSpec{Name: "yearly", Cron: "0 3 1 1 *", Channel: "s", RoutingKey: "k", Payload: []byte(`"Ada"`)})
+	require.NoError(t, err)
+	exec(t, b.pool, `select leat.declare_link('elsewhere', 's', rewrite_key => 'k')`)
+	b.publish("s", message("k", "1"))
+	var places []string
+	for _, place := range b.erase(commands.EraseRequest{RoutingKey: new("k")}).Remains.Places {
+		places = append(places, place.Kind+" "+place.Name)
+	}
+	require.Equal(t, []string{"schedule yearly", "declaration 1", "mirror of-s", "backup "}, places)
+	require.NotEmpty(t, b.traces("Ada"))
+	b.verify()
+}

@@ -1,0 +1,100 @@
+package erase
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// findings is what the pages of an erasure have met.
+type findings struct {
+	sealed    []string // fields
+	unsalted  bool
+	schedules []string
+	channels  []eventstore.ChannelID
+	first     eventstore.Position // the lowest edited position; 0: none
+}
+
+func (f *findings) note(p *page) {
+	_, channels := p.messages()
+	f.sealed, f.schedules = union(f.sealed, p.plan.Sealed), union(f.schedules, p.plan.Live)
+	f.channels, f.unsalted = union(f.channels, channels), f.unsalted || p.unsalted
+	if edited := p.edited(); len(edited) > 0 {
+		f.first = min(cmp.Or(f.first, edited[0]), edited[0])
+	}
+}
+
+func union[T cmp.Ordered](a, b []T) []T {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(a, b))))
+}
+
+const resampleSQL = `-- commands.resample
+select leat_core.resample($1) where $1::bigint > 0`
+
+// remainsSQL lists the places that may have the messages of the channels $1 (null: of any), or the routing key $2.
+// A mirror that was deleted has left its messages at its target.
+const remainsSQL = `-- commands.remains
+select 'declaration', d.name, format('%s has the routing key, and declarations are not erased.', d.what)
+from (
+    select c.name, format('The name or the policy of channel %s', to_json(c.name)) from leat.channels c where $2 in (c.name, c.dead_letter_key)
+    union
+    select l.id, 'Link ' || l.id
+    from (
+        select l.id::text, l.pattern, l.rewrite_key from leat.links l
+        union all
+        select e.data ->> 'id', e.data ->> 'pattern', e.data ->> 'rewrite_key'
+        from leat.events e
+        where $2 is not null and e.kind in ('link.declared', 'link.altered') and leat_core.is_rare(e.kind, e.data)
+    ) l
+    where $2 in (l.pattern, l.rewrite_key)
+    union
+    select r.id::text, 'The pattern of republish ' || r.id from leat.republishes r where r.pattern = $2
+) d (name, what)
+union
+select 'mirror', m.name, format('Mirror %s may have copied the messages to %s. Delete them there.', to_json(m.name), m.target)
+from (
+    select m.name, m.target, m.channel_id from leat.mirrors m
+    union
+    select e.data ->> 'mirror', e.data ->> 'target', e.channel_id from leat.events e where e.kind = 'mirror.declared' and leat_core.is_rare(e.kind, e.data)
+) m
+where coalesce(m.channel_id = any ($1), true)
+union
+select 'relay', r.name, format('Relay %s leaves its rows in the table %s. Delete them there.', to_json(r.name), r.source)
+from leat.relays r
+where not r.remove and coalesce(r.channel_id = any ($1), true)
+union
+select 'archive', '', 'The log has an archive. The next leat archive erases the messages there; leat erase --archive also finds those that the log has dropped.'
+where exists (select from leat.events e where e.channel_id is null and e.message_ids is not null and e.kind = 'log.archived')
+order by 1, 2, 3`
+
+// finish renews PostgreSQL's samples of the tables, and reports what remains.
+func (j *job) finish(ctx context.Context) (*Remains, error) {
+	if err := stmt.Run(ctx, j.env.Pool, stmt.NoRow(resampleSQL, j.first)); err != nil {
+		return nil, err
+	}
+	var places []Remnant
+	for _, field := range j.sealed {
+		places = append(places, Remnant{"seal", field, fmt.Sprintf("Some %s cannot be erased, because a seal of an earlier release covers them.", field)})
+	}
+	if j.unsalted {
+		places = append(places, Remnant{"seal", "digests", "A seal of an earlier release needs the digests of some payloads and headers, which can confirm a guess of them."})
+	}
+	for _, name := range j.schedules {
+		places = append(places, Remnant{"schedule", name, fmt.Sprintf("Schedule %q still has the message. Delete or change it, and erase again.", name)})
+	}
+	// Without messages, an earlier run may have erased them anywhere.
+	rows, _ := j.env.Pool.Query(ctx, remainsSQL, j.channels, j.RoutingKey)
+	places, err := pgx.AppendRows(places, rows, pgx.RowToStructByPos[Remnant])
+	if err != nil {
+		return nil, eventstore.FromPg(err)
+	}
+	return &Remains{append(places, Remnant{
+		Kind: "backup", Detail: "Backups, archived WAL and copies of archives keep the data until you delete them.",
+	})}, nil
+}

@@ -1,0 +1,240 @@
+package erasure
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+
+	"leat/eventstore/domain"
+	"leat/eventstore/wire"
+)
+
+// Op is the operation of an Edit.
+type Op string
+
+// The operations. Repeating one changes nothing, and those of one erasure commute.
+const (
+	OpRoutingKey  Op = "routingKey"  // sets the routing key to Value, or removes it
+	OpContentType Op = "contentType" // resets the content type
+	OpHeaders     Op = "headers"     // removes the headers of copies
+	OpKeys        Op = "keys"        // empties the routing keys of the copies at Indexes
+	OpData        Op = "data"        // replaces what the data has at Path by Value, or removes it
+	OpItems       Op = "items"       // sets the items at Indexes of the array at Path to null
+	OpMembers     Op = "members"     // removes the members at Indexes of the object at Path, if it still has Size members
+)
+
+// Edit is one change to some events.
+type Edit struct {
+	Events  []domain.Position `json:"events"`
+	Op      Op                `json:"op"`
+	Path    []string          `json:"path,omitempty"`
+	Value   json.RawMessage   `json:"value,omitempty"`
+	Indexes []int             `json:"indexes,omitempty"` // members count in the order of jsonb
+	Size    int               `json:"size,omitempty"`
+}
+
+// Apply changes an event as leat_core.apply_edits changes its row. It does not write to the event's slices.
+func (d *Edit) Apply(e *wire.Event) error {
+	switch d.Op {
+	case OpRoutingKey:
+		e.RoutingKey = nil
+		if d.Value != nil {
+			return json.Unmarshal(d.Value, &e.RoutingKey)
+		}
+	case OpContentType:
+		e.Content = wire.NewContent(e.Bytes(), wire.ContentJSON, e.Headers)
+	case OpHeaders:
+		e.Headers = nil
+	case OpKeys, OpData, OpItems, OpMembers:
+		data, _ := decode(e.Data).(map[string]any)
+		if data == nil {
+			return nil
+		}
+		if d.Op == OpKeys {
+			d.emptyKeys(e, data)
+		} else {
+			d.change(data)
+		}
+		if e.Data = nil; len(data) > 0 {
+			e.Data = appendJSONB(nil, data)
+		}
+	default:
+		return fmt.Errorf("an erasure has the edit %q, which this release does not know", d.Op)
+	}
+	return nil
+}
+
+func (d *Edit) emptyKeys(e *wire.Event, data map[string]any) {
+	keys := KeysOf(e)
+	listed := make([]any, len(keys))
+	for i := range keys {
+		if slices.Contains(d.Indexes, i) {
+			keys[i] = ""
+		}
+		listed[i] = keys[i]
+	}
+	if e.RoutingKey, data["keys"] = nil, listed; len(slices.Compact(keys)) == 1 {
+		e.RoutingKey = &keys[0]
+		delete(data, "keys")
+	}
+}
+
+func (d *Edit) change(data any) {
+	if len(d.Path) == 0 {
+		return
+	}
+	last := d.Path[len(d.Path)-1]
+	parent := at(data, d.Path[:len(d.Path)-1]...)
+	target := at(parent, last)
+	object, _ := parent.(map[string]any)
+	switch {
+	case target == nil:
+	case d.Op == OpItems:
+		items, _ := target.([]any)
+		for _, i := range d.Indexes {
+			if i >= 0 && i < len(items) {
+				items[i] = nil
+			}
+		}
+	case d.Op == OpMembers:
+		if members, _ := target.(map[string]any); len(members) == d.Size {
+			for i, name := range namesOf(members) {
+				if slices.Contains(d.Indexes, i) {
+					delete(members, name)
+				}
+			}
+		}
+	case d.Value == nil:
+		delete(object, last)
+	case object != nil:
+		object[last] = decode(d.Value)
+	default:
+		if items, ok := parent.([]any); ok {
+			items[number(last)] = decode(d.Value)
+		}
+	}
+}
+
+// KeysOf returns the routing key of each message of a message.published or message.copied event.
+func KeysOf(e *wire.Event) []string {
+	keys := make([]string, len(e.Messages))
+	var listed any
+	if e.RoutingKey == nil {
+		listed = at(decode(e.Data), "keys")
+	}
+	for i := range keys {
+		if e.RoutingKey != nil {
+			keys[i] = *e.RoutingKey
+		} else {
+			keys[i] = text(at(listed, strconv.Itoa(i)))
+		}
+	}
+	return keys
+}
+
+// decode returns a JSON value with its numbers as they are written, or nil if it is none.
+func decode(raw []byte) (value any) {
+	decoder := json.NewDecoder(bytes.NewReader(raw))
+	decoder.UseNumber()
+	if decoder.Decode(&value) != nil {
+		return nil
+	}
+	return value
+}
+
+// at is the operator #> of PostgreSQL.
+func at(value any, path ...string) any {
+	for _, step := range path {
+		switch v := value.(type) {
+		case map[string]any:
+			value = v[step]
+		case []any:
+			i, err := strconv.Atoi(step)
+			if err != nil || i < 0 || i >= len(v) {
+				return nil
+			}
+			value = v[i]
+		default:
+			return nil
+		}
+	}
+	return value
+}
+
+// text returns a string, the digits of a number, or "".
+func text(value any) string {
+	if n, ok := value.(json.Number); ok {
+		return n.String()
+	}
+	s, _ := value.(string)
+	return s
+}
+
+// number returns an integer that may be written as a string, or -1.
+func number(value any) int64 {
+	n, err := strconv.ParseInt(text(value), 10, 64)
+	if err != nil {
+		return -1
+	}
+	return n
+}
+
+func list(value any) []any {
+	items, _ := value.([]any)
+	return items
+}
+
+// namesOf returns the names of an object's members in the order of jsonb.
+func namesOf(value any) []string {
+	object, _ := value.(map[string]any)
+	return slices.SortedFunc(maps.Keys(object), func(a, b string) int { return cmp.Or(len(a)-len(b), cmp.Compare(a, b)) })
+}
+
+// appendJSONB writes a decoded value as PostgreSQL writes a jsonb, because seals cover that text.
+func appendJSONB(b []byte, value any) []byte {
+	switch v := value.(type) {
+	case map[string]any:
+		b = append(b, '{')
+		for i, name := range namesOf(v) {
+			if i > 0 {
+				b = append(b, ", "...)
+			}
+			b = appendJSONB(append(appendString(b, name), ": "...), v[name])
+		}
+		return append(b, '}')
+	case []any:
+		b = append(b, '[')
+		for i, item := range v {
+			if i > 0 {
+				b = append(b, ", "...)
+			}
+			b = appendJSONB(b, item)
+		}
+		return append(b, ']')
+	case string:
+		return appendString(b, v)
+	case nil:
+		return append(b, "null"...)
+	default:
+		return fmt.Append(b, v)
+	}
+}
+
+func appendString(b []byte, s string) []byte {
+	const escaped, letters = "\"\\\b\f\n\r\t", `"\bfnrt`
+	b = append(b, '"')
+	for _, c := range []byte(s) {
+		if i := bytes.IndexByte([]byte(escaped), c); i >= 0 {
+			b = append(b, '\\', letters[i])
+		} else if c < ' ' {
+			b = fmt.Appendf(b, `\u%04x`, c)
+		} else {
+			b = append(b, c)
+		}
+	}
+	return append(b, '"')
+}

@@ -1,0 +1,316 @@
+package erasure
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+
+	"leat/eventstore"
+)
+
+// Plan is what an erasure has to do besides removing payloads and headers.
+type Plan struct {
+	Edits   []Edit
+	Renames []Rename // the same changes, for the read models
+	Sealed  []string // the fields that old seals keep, such as "routing keys"
+	Live    []string // the schedules that still have an erased message
+}
+
+// Rename is a value that a read model has to replace.
+type Rename struct {
+	Table   string               `json:"table"` // dedup, producers, sequences, points or configuration
+	Channel string               `json:"channel,omitempty"`
+	Old     string               `json:"old"`
+	New     string               `json:"new"`
+	Message eventstore.MessageID `json:"message,omitempty"`
+}
+
+// erasedText replaces a text that must not be empty.
+const erasedText = "erased"
+
+// Fields, as Plan.Sealed has them.
+const (
+	fieldKeys      = "routing keys"
+	fieldDedup     = "dedup ids"
+	fieldTypes     = "content types"
+	fieldReasons   = "failure reasons"
+	fieldDeaths    = "dead-letter headers"
+	fieldProducers = "producer ids"
+	fieldSchedules = "schedule payloads"
+)
+
+type planner struct {
+	*Subject
+	pseudonyms map[string]string
+	keys       map[Key]bool // of the messages
+	sealedKeys map[Key]bool
+	places     map[Place]*Message
+	files      map[string]bool
+	edits      []Edit
+	same       map[string]int // the index of each edit, apart from its events
+	renames    map[Rename]bool
+	sealed     map[string]bool
+}
+
+// Names returns the identifiers that the broker must still recognize, so that Plan needs pseudonyms for them: producer
+// ids, and the digests of configuration files.
+func (s *Subject) Names() []string {
+	names := slices.Collect(maps.Keys(s.schedules.files(s)))
+	for k := range s.producers {
+		names = append(names, k.Name)
+	}
+	return names
+}
+
+// Plan plans the edits. A name without a pseudonym is replaced by a constant.
+func (s *Subject) Plan(pseudonyms map[string]string) Plan {
+	p := &planner{
+		Subject: s, pseudonyms: pseudonyms, keys: s.Keys(), sealedKeys: s.SealedKeys(), places: map[Place]*Message{},
+		files: s.schedules.files(s), same: map[string]int{}, renames: map[Rename]bool{}, sealed: map[string]bool{},
+	}
+	for _, m := range s.Messages() {
+		if m.Offset >= 0 {
+			p.places[m.Place] = m
+		}
+	}
+	for _, e := range s.events {
+		p.spareSealedProducers(e)
+	}
+	for _, position := range slices.Sorted(maps.Keys(s.events)) {
+		p.plan(s.events[position])
+	}
+	return Plan{Edits: p.edits, Renames: slices.Collect(maps.Keys(p.renames)), Sealed: slices.Sorted(maps.Keys(p.sealed)), Live: s.schedules.stillLive()}
+}
+
+func (p *planner) plan(e *event) {
+	switch e.kind {
+	case eventstore.MessagePublished:
+		p.published(e)
+	case eventstore.MessageCopied:
+		p.copied(e)
+	case eventstore.MessageRetried, eventstore.MessageDiscarded, eventstore.MessageDeadLettered:
+		// The messages of a batch share their reason, which may quote any of them.
+		p.blank(e, "detail")
+		p.blank(e, "errorClass")
+	case eventstore.StreamIndexed:
+		p.indexed(e)
+	case eventstore.PointAltered:
+		if p.places[Place{e.channel, number(at(e.data, "failures", "offset"))}] != nil {
+			p.blank(e, "reason")
+		}
+		p.paused(e, e.channel, "paused")
+	case eventstore.MirrorSkipped:
+		offset := number(at(e.data, "offset"))
+		if p.places[Place{e.channel, offset}] != nil || (e.channel == "" && p.events[eventstore.Position(offset)] != nil) {
+			p.blank(e, "failure")
+		}
+	case eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped:
+		if p.events[eventstore.Position(number(at(e.data, "position")))] != nil {
+			p.blank(e, "error")
+		}
+	case eventstore.LogDropped:
+		for i, point := range list(at(e.data, "points")) {
+			p.paused(e, p.channel(at(point, "channel_id")), "points", strconv.Itoa(i), "paused")
+		}
+	default:
+		p.eachProducer(e, func(channel string, path ...string) { p.producer(e, channel, path) })
+		p.schedule(e)
+	}
+	p.forgetKeys(e)
+}
+
+// edit adds edits of an event, and reports whether its seal allows them.
+func (p *planner) edit(e *event, field string, edits ...Edit) bool {
+	if e.sealed {
+		p.sealed[field] = true
+		return false
+	}
+	for _, d := range edits {
+		id := fmt.Sprintf("%s %q %s %v %d", d.Op, d.Path, d.Value, d.Indexes, d.Size)
+		i, known := p.same[id]
+		if !known {
+			i, p.same[id], p.edits = len(p.edits), len(p.edits), append(p.edits, d)
+		}
+		p.edits[i].Events = append(p.edits[i].Events, e.position)
+	}
+	return true
+}
+
+func set(value any, path ...string) Edit {
+	return Edit{Op: OpData, Path: slices.Clone(path), Value: appendJSONB(nil, value)}
+}
+
+func remove(path ...string) Edit { return Edit{Op: OpData, Path: slices.Clone(path)} }
+
+func with(path []string, more ...string) []string { return slices.Concat(path, more) }
+
+func (p *planner) blank(e *event, name string) {
+	if was := text(at(e.data, name)); was != "" && was != erasedText {
+		p.edit(e, fieldReasons, set(erasedText, name))
+	}
+}
+
+func (p *planner) published(e *event) {
+	if e.key != "" {
+		p.edit(e, fieldKeys, Edit{Op: OpRoutingKey, Value: json.RawMessage(`""`)})
+		if at(e.data, "keyVersion") != nil {
+			p.edit(e, fieldKeys, remove("keyVersion"))
+		}
+	}
+	if e.typed {
+		p.edit(e, fieldTypes, Edit{Op: OpContentType})
+	}
+	if id := text(at(e.data, "dedupId")); id != "" && p.edit(e, fieldDedup, remove("dedupId")) {
+		p.renames[Rename{Table: "dedup", Channel: e.channel, Old: id, Message: e.ids[0]}] = true
+	}
+}
+
+func (p *planner) copied(e *event) {
+	var keyed []int
+	for i, id := range e.ids {
+		if m := p.messages[id]; m != nil && m.Key != "" {
+			keyed = append(keyed, i)
+		}
+	}
+	if keyed != nil {
+		p.edit(e, fieldKeys, Edit{Op: OpKeys, Indexes: keyed})
+		if at(e.data, "keyVersions") != nil {
+			p.edit(e, fieldKeys, Edit{Op: OpItems, Path: []string{"keyVersions"}, Indexes: keyed})
+		}
+	}
+	// The copies of an event share its headers, so they belong to each copy that is left.
+	left := slices.ContainsFunc(e.origins, func(id eventstore.MessageID) bool {
+		_, erased := p.origins[id]
+		return !erased
+	})
+	if e.overlaid && !left {
+		p.edit(e, fieldDeaths, Edit{Op: OpHeaders})
+	}
+}
+
+// indexed removes the versions of messages that lose their key.
+func (p *planner) indexed(e *event) {
+	var unkeyed []int
+	first := number(at(e.data, "offset"))
+	for i := range list(at(e.data, "keyVersions")) {
+		if m := p.places[Place{e.channel, first + int64(i)}]; m != nil && m.Key != "" && !m.Sealed {
+			unkeyed = append(unkeyed, i)
+		}
+	}
+	if unkeyed != nil {
+		p.edit(e, fieldKeys, Edit{Op: OpItems, Path: []string{"keyVersions"}, Indexes: unkeyed})
+	}
+}
+
+// stopped matches why leat_core.count_failure has paused a point.
+var stopped = regexp.MustCompile(`^offset (\d+) failed[^:]*: `)
+
+func (p *planner) paused(e *event, channel string, path ...string) {
+	was := text(at(e.data, path...))
+	m := stopped.FindStringSubmatch(was)
+	if m == nil || p.places[Place{channel, number(m[1])}] == nil || was == m[0]+erasedText {
+		return
+	}
+	if p.edit(e, fieldReasons, set(m[0]+erasedText, path...)) {
+		p.renames[Rename{Table: "points", Channel: channel, Old: was, New: m[0] + erasedText}] = true
+	}
+}
+
+// eachKey visits the routing keys that an event has for a circuit or for the versions of a stream, with the edits that
+// remove them. A member of keyVersions has none.
+func (s *Subject) eachKey(e *event, visit func(Key, ...Edit)) {
+	if e.key != "" && e.ids == nil {
+		edits := []Edit{{Op: OpRoutingKey}}
+		if e.kind == eventstore.CircuitOpened && at(e.data, "by") == "hand" {
+			edits = append(edits, set(erasedText, "reason"))
+		}
+		visit(Key{e.channel, e.key}, edits...)
+	}
+	if e.kind != eventstore.LogDropped {
+		return
+	}
+	for i, circuit := range list(at(e.data, "circuits")) {
+		path := []string{"circuits", strconv.Itoa(i)}
+		visit(Key{s.channel(at(circuit, "channel_id")), text(at(circuit, "routing_key"))},
+			remove(with(path, "routing_key")...), remove(with(path, "reason")...))
+	}
+	for _, id := range namesOf(at(e.data, "keyVersions")) {
+		for _, name := range namesOf(at(e.data, "keyVersions", id)) {
+			visit(Key{s.channel(id), name})
+		}
+	}
+}
+
+// forgets reports whether a routing key has to leave circuits and versions.
+func (p *planner) forgets(k Key) bool {
+	if !p.keys[k] && !p.selection.SelectsKey(k) {
+		return false
+	}
+	if p.sealedKeys[k] {
+		p.sealed[fieldKeys] = true
+	}
+	return !p.held[k] && !p.sealedKeys[k]
+}
+
+func (p *planner) forgetKeys(e *event) {
+	p.eachKey(e, func(k Key, edits ...Edit) {
+		if p.forgets(k) {
+			p.edit(e, fieldKeys, edits...)
+		}
+	})
+	for _, id := range namesOf(at(e.data, "keyVersions")) {
+		names := namesOf(at(e.data, "keyVersions", id))
+		d := Edit{Op: OpMembers, Path: []string{"keyVersions", id}, Size: len(names)}
+		for i, name := range names {
+			if p.forgets(Key{p.channel(id), name}) {
+				d.Indexes = append(d.Indexes, i)
+			}
+		}
+		if d.Indexes != nil {
+			p.edit(e, fieldKeys, d)
+		}
+	}
+}
+
+// eachProducer visits the paths at which an event has the state of a producer.
+func (s *Subject) eachProducer(e *event, visit func(channel string, path ...string)) {
+	if e.kind == eventstore.ProducerAdvanced {
+		visit(e.channel)
+	}
+	for i, row := range rowsOf(e, "stream_producers") {
+		visit(s.channel(at(row, "channel_id")), "rows", strconv.Itoa(i))
+	}
+}
+
+// spareSealedProducers keeps one name for each producer: its state must not be split between two.
+func (p *planner) spareSealedProducers(e *event) {
+	p.eachProducer(e, func(channel string, path ...string) {
+		if k := (Key{channel, text(at(e.data, with(path, "producer")...))}); e.sealed && p.producers[k] {
+			p.sealed[fieldProducers], p.producers[k] = true, false
+		}
+	})
+}
+
+func (p *planner) producer(e *event, channel string, path []string) {
+	name, seq := text(at(e.data, with(path, "producer")...)), text(at(e.data, with(path, "seq")...))
+	if alias := p.pseudonym(name); p.producers[Key{channel, name}] && p.edit(e, fieldProducers, set(alias, with(path, "producer")...)) {
+		p.renames[Rename{Table: "producers", Channel: channel, Old: name, New: alias}] = true
+	}
+	if name == "" && seq != "" && p.sequences[Key{channel, seq}] && p.edit(e, fieldProducers, set("", with(path, "seq")...)) {
+		p.renames[Rename{Table: "sequences", Channel: channel, Old: seq}] = true
+	}
+}
+
+func (p *planner) pseudonym(name string) string { return cmp.Or(p.pseudonyms[name], pseudonymPrefix) }
+
+// rowsOf returns the rows of a table, if the event is a page of its snapshot.
+func rowsOf(e *event, table string) []any {
+	if e.kind != eventstore.CatalogSnapshot || at(e.data, "table") != table {
+		return nil
+	}
+	return list(at(e.data, "rows"))
+}

@@ -1,0 +1,239 @@
+package erasure
+
+import (
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"leat/eventstore"
+	"leat/eventstore/wire"
+)
+
+// scheduleHeader names the schedule that has published a message.
+const scheduleHeader = "leat-schedule"
+
+// definition is the message of a schedule, spelled alike wherever the log has it.
+type definition struct{ name, key, payload, headers string }
+
+// scheduled is a place where an event has a definition.
+type scheduled struct {
+	definition
+	channel string
+	headers map[string]any
+	since   eventstore.Position
+	listed  bool // in a configuration, which the schedule may no longer follow
+	edits   []Edit
+}
+
+// schedules decides which definitions are erased: those that the selection matches, and those that have published
+// one of the messages. The current definition of a schedule stays, because the schedule needs it.
+type schedules struct {
+	runs   map[eventstore.Position]string // the schedule of each message
+	live   map[string]*scheduled          // nil: the schedule was deleted
+	erased map[definition]bool
+}
+
+// learn follows the schedules, and reports whether the event has nothing else to offer.
+func (c *schedules) learn(s *Subject, e *event) (done bool) {
+	name := text(at(e.data, "schedule"))
+	switch e.kind {
+	case eventstore.ScheduleAdvanced:
+		if id := number(at(e.data, "message_id")); s.origins[eventstore.MessageID(id)] {
+			c.runs[eventstore.Position(id)] = name
+		}
+	case eventstore.ScheduleDeleted:
+		c.live[name] = nil
+	case eventstore.ChannelDeleted:
+		for name, d := range c.live {
+			if d != nil && d.channel == e.channel {
+				c.live[name] = nil
+			}
+		}
+	default:
+		if e.kind == eventstore.ScheduleDeclared {
+			delete(c.live, name)
+		}
+		for _, d := range s.definitions(e) {
+			if _, known := c.live[d.name]; !known {
+				c.live[d.name] = d
+			}
+		}
+		return false
+	}
+	return true
+}
+
+// SetSchedules replaces what the events say about the current schedules by the rows of leat.schedules, a JSON array.
+func (s *Subject) SetSchedules(rows json.RawMessage) {
+	clear(s.schedules.live)
+	for _, d := range s.definitions(&event{kind: eventstore.CatalogSnapshot, data: map[string]any{"table": "schedules", "rows": decode(rows)}}) {
+		s.schedules.live[d.name] = d
+	}
+}
+
+// Follow erases the definitions that an earlier erasure has removed from one event wherever else they are.
+func (s *Subject) Follow(before, after *wire.Event) {
+	definitions := func(e *wire.Event) []*scheduled {
+		return s.definitions(&event{kind: eventstore.Kind(e.Kind), data: decode(e.Data)})
+	}
+	left := definitions(after)
+	for _, d := range definitions(before) {
+		if !slices.ContainsFunc(left, func(l *scheduled) bool { return l.definition == d.definition }) {
+			s.schedules.erased[d.definition] = true
+		}
+	}
+}
+
+// definitions returns the definitions in an event that are not erased yet.
+func (s *Subject) definitions(e *event) (all []*scheduled) {
+	add := func(d *scheduled, name string, key, headers any, payload []byte) {
+		d.headers, _ = headers.(map[string]any)
+		if _, erased := d.headers["leat-erased"]; !erased {
+			d.definition = definition{name, text(key), canonical(payload), canonical(appendJSONB(nil, d.headers))}
+			all = append(all, d)
+		}
+	}
+	if encoded, has := at(e.data, "payload").(string); has && e.kind == eventstore.ScheduleDeclared {
+		payload, _ := base64.StdEncoding.DecodeString(encoded) // PostgreSQL has decoded it before
+		add(&scheduled{channel: e.channel, since: e.position, edits: emptied("")},
+			text(at(e.data, "schedule")), at(e.data, "routing_key"), at(e.data, "headers"), payload)
+	}
+	for i, row := range rowsOf(e, "schedules") {
+		payload, _ := hex.DecodeString(strings.TrimPrefix(text(at(row, "payload")), `\x`)) // PostgreSQL has encoded it
+		add(&scheduled{channel: s.channel(at(row, "channel_id")), since: eventstore.Position(number(at(e.data, "as_of"))), edits: emptied(`\x`, "rows", strconv.Itoa(i))},
+			text(at(row, "name")), at(row, "routing_key"), at(row, "headers"), payload)
+	}
+	path, ok := configurationOf(e)
+	path = with(path, "configuration", "schedules")
+	for _, name := range namesOf(at(e.data, path...)) {
+		spec := at(e.data, with(path, name)...)
+		payload := appendJSONB(nil, at(spec, "payload"))
+		if encoded, has := at(spec, "payloadBase64").(string); has {
+			payload, _ = base64.StdEncoding.DecodeString(encoded) // Go has encoded it
+		}
+		// The whole entry goes, or applying the configuration again would declare a schedule without a message.
+		if ok {
+			add(&scheduled{channel: text(at(spec, "channel")), since: e.position, listed: true, edits: []Edit{remove(with(path, name)...)}},
+				name, at(spec, "routingKey"), at(spec, "headers"), payload)
+		}
+	}
+	return all
+}
+
+// configurationOf returns where an event has the data of config.applied.
+func configurationOf(e *event) (path []string, ok bool) {
+	if rowsOf(e, "configuration") != nil {
+		return []string{"rows", "0", "data"}, true
+	}
+	return nil, e.kind == eventstore.ConfigApplied
+}
+
+func emptied(payload string, path ...string) []Edit {
+	return []Edit{
+		set("", with(path, "routing_key")...), set(payload, with(path, "payload")...),
+		set(wire.ContentJSON, with(path, "content_type")...), set(map[string]any{"leat-erased": true}, with(path, "headers")...),
+	}
+}
+
+// canonical spells JSON in one way, because jsonb keeps neither its white space nor its order.
+func canonical(payload []byte) string {
+	var value any
+	if json.Unmarshal(payload, &value) != nil {
+		return string(payload)
+	}
+	return string(appendJSONB(nil, value))
+}
+
+// HasSchedules reports whether a definition of a schedule belongs to the erasure.
+func (s *Subject) HasSchedules() bool {
+	s.schedules.choose(s)
+	return len(s.schedules.erased) > 0
+}
+
+func (c *schedules) choose(s *Subject) {
+	byName := map[string][]*scheduled{}
+	for _, e := range s.events {
+		for _, d := range s.definitions(e) {
+			byName[d.name] = append(byName[d.name], d)
+			headers := map[string]any{scheduleHeader: d.name}
+			maps.Copy(headers, d.headers)
+			if s.selection.selects(d.channel, d.key, headers) {
+				c.erased[d.definition] = true
+			}
+		}
+	}
+	for position, name := range c.runs {
+		if d := inForce(byName[name], position); d != nil {
+			c.erased[d.definition] = true
+		}
+	}
+}
+
+// inForce returns the definition that a schedule had at a position. The log may have lost it, and then has the
+// next one in a snapshot. Earlier releases logged the message only in configurations.
+func inForce(all []*scheduled, position eventstore.Position) (found *scheduled) {
+	if own := slices.DeleteFunc(slices.Clone(all), func(d *scheduled) bool { return d.listed || d.since > position }); len(own) > 0 {
+		all = own
+	}
+	for _, d := range all {
+		switch {
+		case found == nil,
+			d.since <= position && (found.since > position || d.since > found.since),
+			found.since > position && d.since < found.since:
+			found = d
+		}
+	}
+	return found
+}
+
+func (c *schedules) erases(d *scheduled) bool {
+	live := c.live[d.name]
+	return c.erased[d.definition] && (live == nil || live.definition != d.definition)
+}
+
+func (c *schedules) stillLive() (names []string) {
+	for name, d := range c.live {
+		if d != nil && c.erased[d.definition] {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// files returns the digests of the configuration files with an erased definition. They would confirm a guess of it.
+func (c *schedules) files(s *Subject) map[string]bool {
+	c.choose(s)
+	digests := map[string]bool{}
+	for _, e := range s.events {
+		path, ok := configurationOf(e)
+		if files := list(at(e.data, with(path, "files")...)); ok && len(files) > 0 && slices.ContainsFunc(s.definitions(e), c.erases) {
+			if digest := text(files[len(files)-1]); !isPseudonym(digest) {
+				digests[digest] = true
+			}
+		}
+	}
+	return digests
+}
+
+func (p *planner) schedule(e *event) {
+	path, configured := configurationOf(e)
+	var edits []Edit
+	for _, d := range p.definitions(e) {
+		if p.schedules.erases(d) {
+			edits = append(edits, d.edits...)
+		}
+	}
+	for i, digest := range list(at(e.data, with(path, "files")...)) {
+		if configured && p.files[text(digest)] {
+			edits = append(edits, set(p.pseudonym(text(digest)), with(path, "files", strconv.Itoa(i))...))
+		}
+	}
+	if edits != nil && p.edit(e, fieldSchedules, edits...) && configured {
+		p.renames[Rename{Table: "configuration"}] = true
+	}
+}

@@ -1,0 +1,115 @@
+package erasure
+
+import (
+	"encoding/json"
+	"math/big"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Selection selects messages by all fields that are set. Without a routing key or headers it selects none.
+type Selection struct {
+	Channels   []string // by the names that the events have for them; nil: all
+	RoutingKey *string
+	Headers    Headers
+}
+
+func (s *Selection) selects(channel, key string, headers any) bool {
+	return (s.RoutingKey != nil || s.Headers != nil) && (s.Channels == nil || slices.Contains(s.Channels, channel)) &&
+		(s.RoutingKey == nil || *s.RoutingKey == key) && s.Headers.match(headers)
+}
+
+// SelectsKey reports whether all messages of a key are selected.
+func (s *Selection) SelectsKey(k Key) bool {
+	return s.Headers == nil && k.Name != "" && s.selects(k.Channel, k.Name, nil)
+}
+
+// shortestQuote is the length from which a selected value in a text is taken for a quotation, and not for chance.
+const shortestQuote = 4
+
+// Conceal removes the selected values from the reason of an erasure, because the log keeps it.
+func (s *Selection) Conceal(reason string) string {
+	var values []string
+	if s.RoutingKey != nil {
+		values = append(values, *s.RoutingKey)
+	}
+	for _, pair := range s.Headers {
+		for _, value := range pair[0] {
+			values = append(values, text(value))
+		}
+	}
+	for _, value := range values {
+		if len(value) >= shortestQuote {
+			reason = strings.ReplaceAll(reason, value, "***")
+		}
+	}
+	return reason
+}
+
+// Headers has a pair of objects for each wanted header. The headers of a message must contain one of each pair.
+// Publishers disagree on whether an id is a number or a string, so the pair has both spellings.
+type Headers [][2]map[string]any
+
+var decimal = regexp.MustCompile(`^-?(0|[1-9]\d{0,99})(\.\d{1,100})?$`)
+
+// ParseHeaders reads a JSON object. It returns nil for anything else.
+func ParseHeaders(object json.RawMessage) (wanted Headers) {
+	members := decode(object)
+	for _, name := range namesOf(members) {
+		value := at(members, name)
+		wanted = append(wanted, [2]map[string]any{{name: value}, {name: respell(value)}})
+	}
+	return wanted
+}
+
+// respell turns numbers and booleans into strings, and such strings back.
+func respell(value any) any {
+	switch v := value.(type) {
+	case json.Number:
+		return v.String()
+	case bool:
+		return strconv.FormatBool(v)
+	case string:
+		if decimal.MatchString(v) {
+			return json.Number(v)
+		} else if v == "true" || v == "false" {
+			return v == "true"
+		}
+	}
+	return value
+}
+
+// Match reports whether a message has the wanted headers.
+func (h Headers) Match(headers json.RawMessage) bool { return h == nil || h.match(decode(headers)) }
+
+func (h Headers) match(headers any) bool {
+	return !slices.ContainsFunc(h, func(pair [2]map[string]any) bool { return !contains(headers, pair[0]) && !contains(headers, pair[1]) })
+}
+
+// contains is the operator @> of PostgreSQL: an object may have further members, an array further
+// elements, and 1.50 is 1.5.
+func contains(has, wanted any) bool {
+	switch wanted := wanted.(type) {
+	case map[string]any:
+		object, ok := has.(map[string]any)
+		for name, value := range wanted {
+			member, there := object[name]
+			ok = ok && there && contains(member, value)
+		}
+		return ok
+	case []any:
+		array, ok := has.([]any)
+		return ok && !slices.ContainsFunc(wanted, func(value any) bool {
+			return !slices.ContainsFunc(array, func(element any) bool { return contains(element, value) })
+		})
+	case json.Number:
+		number, ok := has.(json.Number)
+		m, _ := new(big.Rat).SetString(wanted.String())
+		n, _ := new(big.Rat).SetString(number.String())
+		return ok && m != nil && n != nil && m.Cmp(n) == 0
+	default:
+		return has == wanted
+	}
+}

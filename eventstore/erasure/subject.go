@@ -1,0 +1,264 @@
+package erasure
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"leat/eventstore"
+	"leat/eventstore/wire"
+)
+
+// Key is a name within a channel: a routing key, or the id of a producer.
+type Key struct {
+	Channel string `json:"channel"`
+	Name    string `json:"name"`
+}
+
+// Place is an offset of a stream.
+type Place struct {
+	Channel string `json:"channel"`
+	Offset  int64  `json:"offset"`
+}
+
+// Message is a message that is being erased, or a copy of it.
+type Message struct {
+	Place                        // the offset is -1 outside of streams
+	ID      eventstore.MessageID `json:"id"`
+	Key     string               `json:"key"`
+	Version int64                `json:"version"` // in a versioned stream; otherwise -1
+	Sealed  bool                 `json:"sealed"`  // an old seal keeps its key
+}
+
+// event is what a Subject keeps of an event that it may have to edit.
+type event struct {
+	position eventstore.Position
+	kind     eventstore.Kind
+	channel  string
+	key      string
+	data     any
+	sealed   bool
+
+	ids, origins []eventstore.MessageID
+	typed        bool // it has a content type
+	overlaid     bool // its copies have headers of their own
+}
+
+// Subject collects what belongs to the messages of an erasure. Give it the events of the messages before those that
+// refer to them; the order of the log does that. Further events do no harm, and neither does repeating one.
+type Subject struct {
+	selection Selection
+	origins   map[eventstore.MessageID]bool // true: is being erased; false: was erased before
+	messages  map[eventstore.MessageID]*Message
+	events    map[eventstore.Position]*event
+	channels  map[string]string // by id, where events name channels otherwise
+	held      map[Key]bool
+	producers map[Key]bool
+	sequences map[Key]bool // values of Stream-Seq
+	schedules schedules
+}
+
+// NewSubject returns a Subject without messages. What the selection matches outside of messages is erased as well: the
+// traces of its routing key, and former schedules.
+func NewSubject(selection Selection) *Subject {
+	return &Subject{
+		selection: selection,
+		origins:   map[eventstore.MessageID]bool{}, messages: map[eventstore.MessageID]*Message{},
+		events: map[eventstore.Position]*event{}, channels: map[string]string{},
+		held: map[Key]bool{}, producers: map[Key]bool{}, sequences: map[Key]bool{},
+		schedules: schedules{runs: map[eventstore.Position]string{}, live: map[string]*scheduled{}, erased: map[definition]bool{}},
+	}
+}
+
+// Add adds published messages, and returns those that are new.
+func (s *Subject) Add(ids ...eventstore.MessageID) (added []eventstore.MessageID) {
+	for _, id := range ids {
+		if !s.origins[id] {
+			s.origins[id], added = true, append(added, id)
+		}
+	}
+	return added
+}
+
+// ErasedBefore names published messages that an earlier erasure has removed.
+func (s *Subject) ErasedBefore(ids ...eventstore.MessageID) {
+	for _, id := range ids {
+		if _, known := s.origins[id]; !known {
+			s.origins[id] = false
+		}
+	}
+}
+
+// Has reports whether a message or a copy is being erased.
+func (s *Subject) Has(id eventstore.MessageID) bool { return s.origins[id] || s.messages[id] != nil }
+
+// Learn takes note of an event. sealed says that a seal of an earlier release keeps it from being edited.
+func (s *Subject) Learn(e *wire.Event, sealed bool) {
+	kind := eventstore.Kind(e.Kind)
+	if !s.concerns(kind, e) {
+		return
+	}
+	kept := &event{position: e.Position, kind: kind, channel: e.Channel, data: decode(e.Data), sealed: sealed}
+	if e.RoutingKey != nil {
+		kept.key = *e.RoutingKey
+	}
+	switch kind {
+	case eventstore.MessagePublished, eventstore.MessageCopied:
+		s.learnMessages(e, kept)
+	case eventstore.ChannelDeclared:
+		s.channels[text(at(kept.data, "id"))] = e.Channel
+		return
+	default:
+		for _, row := range rowsOf(kept, "channels") {
+			if id := text(at(row, "id")); s.channels[id] == "" {
+				s.channels[id] = text(at(row, "name"))
+			}
+		}
+		if s.schedules.learn(s, kept) || rowsOf(kept, "channels") != nil {
+			return
+		}
+	}
+	s.events[e.Position] = kept
+}
+
+func (s *Subject) concerns(kind eventstore.Kind, e *wire.Event) bool {
+	switch kind {
+	case eventstore.MessagePublished:
+		return s.origins[eventstore.MessageID(e.Position)]
+	case eventstore.MessageCopied:
+		return slices.ContainsFunc(e.Origins, s.Has)
+	case eventstore.MessageRetried, eventstore.MessageDiscarded, eventstore.MessageDeadLettered, eventstore.MessageLeaseExpired:
+		return slices.ContainsFunc(e.Messages, s.Has) || slices.ContainsFunc(e.Ranges, s.hasWithin)
+	case eventstore.CircuitOpened, eventstore.CircuitHalfOpened, eventstore.CircuitClosed, eventstore.StreamIndexed,
+		eventstore.PointAltered, eventstore.ProducerAdvanced, eventstore.MirrorSkipped, eventstore.LogDropped,
+		eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped,
+		eventstore.ScheduleDeclared, eventstore.ScheduleAdvanced, eventstore.ScheduleDeleted,
+		eventstore.ChannelDeclared, eventstore.ChannelDeleted, eventstore.ConfigApplied, eventstore.CatalogSnapshot:
+		return true
+	default:
+		return false
+	}
+}
+
+func (s *Subject) hasWithin(ends [2]eventstore.MessageID) bool {
+	for id := ends[0]; id <= ends[1]; id++ {
+		if s.Has(id) {
+			return true
+		}
+	}
+	return false
+}
+
+func (s *Subject) learnMessages(e *wire.Event, kept *event) {
+	kept.ids, kept.origins = slices.Clone(e.Messages), slices.Clone(e.Origins)
+	versions := at(kept.data, "keyVersions")
+	if kept.kind == eventstore.MessagePublished {
+		kept.origins, versions = kept.ids, []any{at(kept.data, "keyVersion")}
+		kept.typed = e.ContentType != "" && e.ContentType != wire.ContentJSON
+		if name := text(at(decode(e.Headers), scheduleHeader)); name != "" {
+			s.schedules.runs[e.Position] = name
+		}
+	} else {
+		kept.overlaid = len(e.Headers) > 0
+	}
+	for i, key := range KeysOf(e) {
+		if i >= len(kept.origins) || !s.origins[kept.origins[i]] {
+			continue
+		}
+		m := &Message{Place: Place{e.Channel, -1}, ID: kept.ids[i], Key: key, Version: number(at(versions, strconv.Itoa(i))), Sealed: kept.sealed}
+		if e.Offset != nil {
+			m.Offset = int64(*e.Offset) + int64(i)
+		}
+		s.messages[m.ID] = m
+	}
+}
+
+// Blame names the producer.advanced event of a request that has appended one of the messages.
+func (s *Subject) Blame(e *wire.Event) {
+	data := decode(e.Data)
+	if producer := text(at(data, "producer")); producer == "" {
+		s.sequences[Key{e.Channel, text(at(data, "seq"))}] = true
+	} else if !isPseudonym(producer) {
+		s.producers[Key{e.Channel, producer}] = true
+	}
+}
+
+// Hold keeps a routing key in circuits and in the versions of a stream, because other messages depend on them.
+func (s *Subject) Hold(k Key) { s.held[k] = true }
+
+// Holds reports whether Hold was called for a key.
+func (s *Subject) Holds(k Key) bool { return s.held[k] }
+
+// Origins returns the published messages in ascending order.
+func (s *Subject) Origins() []eventstore.MessageID {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.origins)), func(id eventstore.MessageID) bool { return !s.origins[id] })
+}
+
+// Messages returns the messages and their copies, as far as their events are known.
+func (s *Subject) Messages() []*Message {
+	all := slices.SortedFunc(maps.Values(s.messages), func(a, b *Message) int { return cmp.Compare(a.ID, b.ID) })
+	for _, e := range s.events {
+		if e.kind != eventstore.StreamIndexed {
+			continue
+		}
+		first, versions := number(at(e.data, "offset")), list(at(e.data, "keyVersions"))
+		for _, m := range all {
+			if i := m.Offset - first; m.Channel == e.channel && i >= 0 && i < int64(len(versions)) {
+				m.Version = number(versions[i])
+			}
+		}
+	}
+	return all
+}
+
+// Keys returns the routing keys of the messages.
+func (s *Subject) Keys() map[Key]bool {
+	keys := map[Key]bool{}
+	for _, m := range s.messages {
+		if m.Key != "" {
+			keys[Key{m.Channel, m.Key}] = true
+		}
+	}
+	return keys
+}
+
+// Producers returns the blamed producers. The name "" stands for the Stream-Seq of a channel.
+func (s *Subject) Producers() []Key {
+	all := slices.AppendSeq([]Key{}, maps.Keys(s.producers))
+	for k := range s.sequences {
+		all = append(all, Key{Channel: k.Channel})
+	}
+	return all
+}
+
+// Failures returns the events in which the messages have failed.
+func (s *Subject) Failures() (positions []eventstore.Position) {
+	for _, e := range s.events {
+		if e.ids == nil && strings.HasPrefix(string(e.kind), "message.") {
+			positions = append(positions, e.position)
+		}
+	}
+	return positions
+}
+
+// SealedKeys returns the routing keys that an old seal keeps in the state of a circuit or of a stream. The later events
+// of such a key must keep it as well, or they would no longer end that state.
+func (s *Subject) SealedKeys() map[Key]bool {
+	keys := map[Key]bool{}
+	for _, e := range s.events {
+		if e.sealed {
+			s.eachKey(e, func(k Key, _ ...Edit) { keys[k] = true })
+		}
+	}
+	return keys
+}
+
+// channel returns what the events call the channel with an id.
+func (s *Subject) channel(id any) string { return cmp.Or(s.channels[text(id)], text(id)) }
+
+// pseudonymPrefix begins the results of leat_core.pseudonym.
+const pseudonymPrefix = "leat-erased:"
+
+func isPseudonym(name string) bool { return strings.HasPrefix(name, pseudonymPrefix) }
