@@ -52,6 +52,9 @@ func (c *call) eraseInArchive(request api.EraseRequest, dir string, result *eras
 	if err != nil {
 		return err
 	}
+	if _, err := c.eraseAll(slices.Concat(first.Copies, second.Copies), reason); err != nil {
+		return err
+	}
 	for _, k := range slices.Concat(first.Keys, second.Keys) { // a search that begins after the log's end selects no message
 		if _, err := c.eraseInLog(api.EraseRequest{Channel: k.Channel, RoutingKey: &k.Name, From: afterAnyLog, Reason: reason}); err != nil {
 			return err

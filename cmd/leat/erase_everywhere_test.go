@@ -27,7 +27,7 @@ func plantedBroker(t *testing.T, database string) *gardener {
 	t.Helper()
 	key := filepath.Join(t.TempDir(), "signing.key")
 	offline(t, exitOK, "signing-key", "create", key)
-	g := &gardener{process: serveProcess(t, "--database-url", database, "--amqp", "127.0.0.1:0", "--signing-key", key)}
+	g := &gardener{process: serveProcess(t, "--database-url", database, "--amqp", "127.0.0.1:0", "--signing-key", key, "--seal", "0")}
 	for _, plant := range []func(){g.queues, g.streams, g.bySQL, g.byWebSocket, g.byAMQP, g.byDurableStreams, g.bySchedules, g.byRelay, g.settle} {
 		plant()
 	}

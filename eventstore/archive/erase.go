@@ -97,8 +97,9 @@ func (x *erasures) concern(f *File) bool {
 
 // Leftovers is what an erasure in an archive has learned from the events that the log has dropped.
 type Leftovers struct {
-	Sealed []string      // fields that seals of an earlier release keep in the archive
-	Keys   []erasure.Key // of versioned streams: all their messages are erased, but the log still has their versions
+	Sealed []string               // fields that seals of an earlier release keep in the archive
+	Keys   []erasure.Key          // of versioned streams: all their messages are erased, but the log still has their versions
+	Copies []eventstore.MessageID // of the erased messages: the log's statistics may have their failures
 }
 
 // Erase applies the erasures of the log to an archive, as Write does. Among the events that the log has dropped, it also

@@ -42,8 +42,14 @@ func (m *Manifest) planDropped(ctx context.Context, from Source, dir string, x *
 	x.add(plan.Edits, dropped.To)
 	left.Sealed = plan.Sealed
 	for _, m := range s.Messages() {
+		if eventstore.Position(m.ID) > dropped.To {
+			break
+		}
+		if x.messages[m.ID] == 0 {
+			left.Copies = append(left.Copies, m.ID)
+		}
 		k := erasure.Key{Channel: m.Channel, Name: m.Key}
-		if m.Version > 0 && m.Key != "" && eventstore.Position(m.ID) <= dropped.To && !s.Holds(k) && !slices.Contains(left.Keys, k) {
+		if m.Version > 0 && m.Key != "" && !s.Holds(k) && !slices.Contains(left.Keys, k) {
 			left.Keys = append(left.Keys, k)
 		}
 	}
