@@ -83,7 +83,7 @@ create function leat_core.hold_for_erasure(catalog boolean, streams integer[]) r
 language plpgsql set search_path = '' as $$
 begin
     if catalog then
-        perform leat_core.lock_topology();
+        perform pg_advisory_xact_lock(leat_core.lock_class('topology'), 1);
     end if;
     perform pg_advisory_xact_lock(leat_core.lock_class('key'), l.number)
     from (select distinct leat_core.append_lock(s, '') as number from unnest(streams) s order by 1) l;

@@ -504,11 +504,11 @@ EraseRequest = TypedDict(
         "dryRun": "NotRequired[bool]",
         # next of an interrupted request; default: the beginning of the log
         "from": "NotRequired[int]",
-        # a JSON object: only messages that have these headers with these values
+        # a JSON object: only messages that have these headers with these values; a number or a boolean also matches its string
         "headers": "NotRequired[Any]",
         # ids of messages, or of copies of them
         "messageIds": "NotRequired[list[int] | None]",
-        # why the messages are erased; the log keeps it
+        # why the messages are erased; the log keeps it, without the values that select the messages
         "reason": "NotRequired[str]",
         # only messages with this routing key
         "routingKey": "NotRequired[str]",
@@ -527,6 +527,8 @@ class Erasure(TypedDict):
     """messages before this position of the log are done"""
     purged: int
     """messages that were removed from queues, copies included"""
+    remains: NotRequired[Remains]
+    """what the erasure could not reach; absent until it has finished, and in a dry run"""
 
 
 class ErrorFrame(TypedDict):
@@ -1595,6 +1597,18 @@ RelaySpec = TypedDict(
         "topic": "NotRequired[str]",
     },
 )
+
+
+class Remains(TypedDict):
+    places: list[Remnant]
+
+
+class Remnant(TypedDict):
+    detail: str
+    """what is there, and what to do about it"""
+    kind: Literal["seal", "schedule", "declaration", "mirror", "relay", "archive", "backup"]
+    name: NotRequired[str]
+    """of the schedule, declaration, mirror or relay; of a seal: the field that it keeps"""
 
 
 class ReplayPage(TypedDict):
