@@ -77,6 +77,9 @@ returns table (version bigint, stream_offset bigint, message_id bigint, payload 
 language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_sort = off set plan_cache_mode = force_generic_plan as $$
 declare
     channel leat.channels := leat_core.versioned_stream(stream);
+    entries leat.stream_keys[];
+    low     bigint;
+    high    bigint;
 begin
     if max < 1 then
         raise exception 'max must be at least 1' using errcode = 'LE003', column = 'max';
@@ -84,20 +87,26 @@ begin
         perform leat_core.note_read(channel, 'readKey');
     end if;
     if backwards then
-        return query
-        select k.version, k.stream_offset, k.message_id, c.*
-        from leat.stream_keys k, leat_core.key_content(k.message_id, k.origin_id, k.copied) c
-        where k.channel_id = channel.id and k.routing_key = read_key.routing_key and k.version <= coalesce(from_version, 9223372036854775807)
-        order by k.version desc
-        limit max;
+        select array_agg(k.entry), min(k.origin), max(k.origin) into entries, low, high
+        from (
+            select k as entry, coalesce(k.origin_id, k.message_id) as origin from leat.stream_keys k
+            where k.channel_id = channel.id and k.routing_key = read_key.routing_key and k.version <= coalesce(from_version, 9223372036854775807)
+              and k.stream_offset is not null
+            order by k.version desc
+            limit max) k;
     else
-        return query
-        select k.version, k.stream_offset, k.message_id, c.*
-        from leat.stream_keys k, leat_core.key_content(k.message_id, k.origin_id, k.copied) c
-        where k.channel_id = channel.id and k.routing_key = read_key.routing_key and k.version >= coalesce(from_version, 1)
-        order by k.version
-        limit max;
+        select array_agg(k.entry), min(k.origin), max(k.origin) into entries, low, high
+        from (
+            select k as entry, coalesce(k.origin_id, k.message_id) as origin from leat.stream_keys k
+            where k.channel_id = channel.id and k.routing_key = read_key.routing_key and k.version >= coalesce(from_version, 1)
+              and k.stream_offset is not null
+            order by k.version
+            limit max) k;
     end if;
+    -- The snapshot of the index decides the result. A statement of its own can skip partitions before it starts.
+    return query
+    select k.version, k.stream_offset, k.message_id, c.*
+    from unnest(entries) k, leat_core.key_content(k.message_id, k.origin_id, k.copied, low, high) c;
 end
 $$;
 comment on function leat.read_key is 'Returns the messages of a key in a versioned stream from one snapshot; all of them, unless from_version or max is given.';

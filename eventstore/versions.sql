@@ -23,7 +23,8 @@ end
 $$;
 
 -- Returns the content of an indexed message; no row for a tombstone. The planner inlines this.
-create function leat_core.key_content(message_id bigint, origin_id bigint, copied bigint)
+-- A statement opens all partitions of the log, unless low and high bound the positions of its origins.
+create function leat_core.key_content(message_id bigint, origin_id bigint, copied bigint, low bigint default 0, high bigint default 9223372036854775807)
 returns table (payload bytea, content_type text, headers jsonb, at timestamptz)
 language sql stable as $$
     select o.payload, coalesce(o.content_type, 'application/json'),
@@ -31,7 +32,7 @@ language sql stable as $$
             else coalesce(o.headers, '{}') || coalesce((leat_core.event_at(copied)).headers, '{}') end,
         case when copied is null then o.at else (leat_core.event_at(copied)).at end
     from leat.events o
-    where o.position = coalesce(origin_id, message_id)
+    where o.position = coalesce(origin_id, message_id) and o.position between low and high
     limit 1
 $$;
 
