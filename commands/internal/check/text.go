@@ -72,10 +72,3 @@ func Short(d time.Duration) string {
 	}
 	return text
 }
-
-// NotNegative checks an optional bound.
-func (f *Faults) NotNegative(field string, value *int64) {
-	if value != nil && *value < 0 {
-		f.Invalid(-1, field, "must not be negative; 0 is no bound")
-	}
-}
