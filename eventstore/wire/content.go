@@ -1,8 +1,10 @@
 package wire
 
 import (
+	"bytes"
 	"encoding/json"
 	"mime"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -55,7 +57,19 @@ func IsJSON(contentType string) bool {
 // drops white space around a value, and replaces bytes that are not UTF-8.
 func embeddable(payload []byte) bool {
 	return len(payload) > 0 && !isSpace(payload[0]) && !isSpace(payload[len(payload)-1]) &&
-		Valid(payload)
+		Valid(payload) && shallow(payload)
+}
+
+// Encoders and decoders refuse more than maxDepth levels, of which the document around a payload may take some.
+const maxDepth, surroundingDepth = 10_000, 16
+
+// shallow reports whether valid JSON leaves room for the document around it.
+func shallow(payload []byte) bool {
+	const most = maxDepth - surroundingDepth
+	if len(payload) <= 2*most || bytes.Count(payload, []byte("["))+bytes.Count(payload, []byte("{")) <= most {
+		return true
+	}
+	return Valid(slices.Concat(bytes.Repeat([]byte("["), surroundingDepth), payload, bytes.Repeat([]byte("]"), surroundingDepth)))
 }
 
 func isSpace(c byte) bool { return c == ' ' || c == '\t' || c == '\r' || c == '\n' }
