@@ -76,7 +76,7 @@ func (j *job) handle(ctx context.Context, d api.Delivery) error {
 	say("begin", fields{"id": d.MessageID, "key": d.RoutingKey, "attempt": d.Attempt})
 	o := orderOf(d.Content)
 	for _, err := os.Stat(o.Until); o.Until != "" && err != nil; _, err = os.Stat(o.Until) {
-		time.Sleep(10 * time.Millisecond)
+		<-time.After(10 * time.Millisecond) // not in a select: this handler ignores the end of its context
 	}
 	if err := j.obey(ctx, d, o); err != nil {
 		return err
@@ -96,7 +96,7 @@ func (j *job) obey(ctx context.Context, d api.Delivery, o order) error {
 	case "crash":
 		os.Exit(137)
 	case "slow":
-		time.Sleep(300 * time.Millisecond)
+		<-time.After(300 * time.Millisecond)
 	case "reply":
 		return j.leat.Reply(ctx, d, api.Message{Payload: []byte("[" + string(d.Payload) + "]")})
 	case "inbox":
