@@ -68,8 +68,14 @@ class Transport:
             headers["Content-Type"] = "application/json"
         with network_errors():
             async with self._connections().request(
-                method, self._address(path, parameters), data=body, headers=headers, timeout=timeout
+                method,
+                self._address(path, parameters),
+                data=body,
+                headers=headers,
+                timeout=timeout,
+                raise_for_status=False,  # Debian 12's aiohttp would not call _check
             ) as response:
+                await _check(response)
                 return await response.read()
 
     async def _open(self, path: str, parameters: Mapping[str, Any]) -> aiohttp.ClientWebSocketResponse:
