@@ -13,9 +13,18 @@ import (
 // SealAll appends log.sealed events until there is nothing to seal. Each has a digest of the events
 // since the last seal. An event may stay without a seal until it has that age, unless there are many new
 // events. Many brokers may seal the log of one database. With a KeyFile, each seal gets a signed checkpoint.
+// With the age 0 the caller needs everything sealed, so it waits for another session that is sealing.
 func (s *Store) SealAll(ctx context.Context, age time.Duration) error {
 	for {
-		seal, err := s.Seal(ctx, age)
+		seal, busy, err := s.trySeal(ctx, age)
+		if busy && age == 0 {
+			select {
+			case <-time.After(sealRetry):
+				continue
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
 		if err == nil {
 			err = s.sign(ctx)
 		}
@@ -24,6 +33,8 @@ func (s *Store) SealAll(ctx context.Context, age time.Duration) error {
 		}
 	}
 }
+
+const sealRetry = 20 * time.Millisecond
 
 const trySealSQL = `-- eventstore.trySeal
 select pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)::text is not null
@@ -78,27 +89,32 @@ select set_config('synchronous_commit', replace(current_setting('synchronous_com
 // Otherwise, or if another session is sealing, it answers nil. A seal is durable when it is
 // committed, and so are all events that it covers.
 func (s *Store) Seal(ctx context.Context, age time.Duration) (seal *Seal, err error) {
+	seal, _, err = s.trySeal(ctx, age)
+	return seal, err
+}
+
+func (s *Store) trySeal(ctx context.Context, age time.Duration) (seal *Seal, busy bool, err error) {
+	var ours bool
 	err = s.inLog(ctx, func(tx pgx.Tx) error {
+		if err := tx.QueryRow(ctx, trySealSQL).Scan(&ours); err != nil || !ours {
+			return err
+		}
 		seal, err = sealTx(ctx, tx, age)
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("seal the log: %w", FromPg(err))
+		return nil, false, fmt.Errorf("seal the log: %w", FromPg(err))
 	}
-	return seal, nil
+	return seal, !ours, nil
 }
 
 func sealTx(ctx context.Context, tx pgx.Tx, age time.Duration) (*Seal, error) {
 	var (
-		ours     bool
 		ended    bool
 		to, high Position
 		previous *string
 		oldest   *time.Duration
 	)
-	if err := tx.QueryRow(ctx, trySealSQL).Scan(&ours); err != nil || !ours {
-		return nil, err
-	}
 	settled, err := settledPosition(ctx, tx)
 	if err != nil {
 		return nil, err

@@ -205,6 +205,26 @@ func TestTamperingIsFound(t *testing.T) {
 
 // Several brokers that seal at the same time make one chain. A seal contains no open
 // appends.
+func TestSealingNowWaitsForAnotherSealer(t *testing.T) {
+	t.Parallel()
+	c, ctx := newChain(t), t.Context()
+	c.append(3)
+	other, err := c.pool.Begin(ctx)
+	require.NoError(t, err)
+	defer func() { _ = other.Rollback(context.Background()) }()
+	_, err = other.Exec(ctx, `select pg_advisory_xact_lock(leat_core.lock_class('seal'), 1)`)
+	require.NoError(t, err)
+	require.NoError(t, c.store.SealAll(ctx, time.Nanosecond), "background work leaves it to the other")
+	short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+	defer cancel()
+	require.Error(t, c.store.SealAll(short, 0))
+	require.NoError(t, other.Rollback(ctx))
+	require.NoError(t, c.store.SealAll(ctx, 0))
+	seal, _, err := c.store.LastSeal(ctx)
+	require.NoError(t, err)
+	require.NotNil(t, seal)
+}
+
 func TestSealersTogether(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
