@@ -23,6 +23,7 @@ func TestEveryTableHasAClass(t *testing.T) {
 		  and coalesce(obj_description(c.oid, 'pg_class'), '') !~ '^(log|read model|secret|ephemeral): '`),
 		"the comment of a table begins with its class")
 	require.Equal(t, []string{
+		"channels.erased_until", // like the pseudonyms in leat.dedup that it announces, it must not be in the log
 		"channels.linked", "channels.plain", "mirrors.failed_at", "mirrors.failure", "mirrors.mirrored_at", "relays.failed_at", "relays.failure",
 		"schedules.failed_at", "schedules.failure", "tokens.last_used_at",
 	}, w.texts(`select t.name || '.' || a.attname from leat_core.catalog_tables() t
