@@ -117,7 +117,7 @@ func (r *round) on(c *player, channel int) call {
 		return call{Do: "basic.get", Queue: at.queue, With: r.acks(c, at, 1)}
 	case n < 55:
 		return r.consume(c, ch, at)
-	case n < 58 && (r.quorum || channel == transactional || r.kinds[place{at.vhost, streamQueue}] != ""):
+	case n < 58 && (r.quorum || channel == transactional || ch.unsettled() > 0 || r.kinds[place{at.vhost, streamQueue}] != ""):
 		return call{Do: "basic.qos", Count: r.IntN(3)} // RabbitMQ has no shared limit there, or miscounts it
 	case n < 58:
 		return call{Do: "basic.qos", Count: r.IntN(4), With: r.flags("global")}

@@ -124,3 +124,14 @@ func TestDeletionCancelsAConsumerWithoutRoom(t *testing.T) {
 		require.Eventually(t, func() bool { return len(cancelled) == 1 }, patience, patience/1000)
 	}
 }
+
+func TestRedeclaredExchangeIsInternalForEarlierPublishers(t *testing.T) {
+	t.Parallel()
+	b := start(t)
+	owner, publisher := b.channel(t), b.channel(t)
+	require.NoError(t, owner.ExchangeDeclare("e", "fanout", true, false, false, false, nil))
+	publish(t, publisher, "e", "", texts("a")...)
+	require.NoError(t, owner.ExchangeDelete("e", false, false))
+	require.NoError(t, owner.ExchangeDeclare("e", "fanout", true, false, true, false, nil))
+	require.False(t, must(publisher.PublishWithDeferredConfirm("e", "", false, false, texts("b")[0])).Wait())
+}

@@ -99,6 +99,11 @@ func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare,
 	if err == nil && !created { // another client was faster, perhaps with other arguments
 		return c.makeExchange(ctx, m, a)
 	}
+	if created && a.Internal { // publishers may have cached an earlier exchange with this name
+		for _, other := range c.server.list() {
+			other.forgetExchange(m.Exchange)
+		}
+	}
 	return err
 }
 
