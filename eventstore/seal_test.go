@@ -203,8 +203,6 @@ func TestTamperingIsFound(t *testing.T) {
 	require.Equal(t, []eventstore.FaultKind{eventstore.FaultSeal}, kinds)
 }
 
-// Several brokers that seal at the same time make one chain. A seal contains no open
-// appends.
 func TestSealingNowWaitsForAnotherSealer(t *testing.T) {
 	t.Parallel()
 	c, ctx := newChain(t), t.Context()
@@ -225,6 +223,8 @@ func TestSealingNowWaitsForAnotherSealer(t *testing.T) {
 	require.NotNil(t, seal)
 }
 
+// Several brokers that seal at the same time make one chain. A seal contains no open
+// appends.
 func TestSealersTogether(t *testing.T) {
 	t.Parallel()
 	c := newChain(t)
