@@ -103,7 +103,7 @@ var statuses = map[domain.Code]CodeStatus{
 	domain.ProjectionNotFound:  {http.StatusNotFound, "There is no such projection"},
 	domain.PointConflict:       {http.StatusConflict, "The replication point exists with other settings"},
 	domain.PointTaken:          {http.StatusConflict, "Another consumer reads with the replication point now"},
-	domain.PointMoved:          {http.StatusConflict, "The replication point was reset"},
+	domain.PointMoved:          {http.StatusConflict, "The replication point has moved"},
 	domain.CommitBehind:        {http.StatusConflict, "The replication point is already past this offset"},
 	domain.RelayNotFound:       {http.StatusNotFound, "There is no such relay"},
 	domain.RelayConflict:       {http.StatusConflict, "The relay exists with other settings"},
