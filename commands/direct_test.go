@@ -100,6 +100,19 @@ func TestDirectDeliveryOvertakesNothing(t *testing.T) {
 	}
 }
 
+func TestDirectDeliveryWaitsForAResumedBacklog(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	exec(t, b.pool, `update leat.channels set paused = 'maintenance'`)
+	b.publishTexts("q", "", "1")
+	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1000})
+	nothing(t, c)
+	exec(t, b.pool, `update leat.channels set paused = ''`) // the broker has not heard of it
+	b.publishTexts("q", "", "2")
+	require.Equal(t, "1", payloads(next(t, c))[0])
+}
+
 func TestG4DirectDeliveryHoldsItsKey(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -2,7 +2,7 @@
 -- ready. The events and the read models are those of a publish followed by a claim.
 
 -- Puts a parcel in flight, and returns its delivery. Returns null, and changes nothing, if a claim could deliver
--- anything else, or these messages not yet. The consumer's broker has found no ready message up to the id drained.
+-- anything else, or these messages not yet. The claims of the consumer's broker have passed the id drained.
 create function leat_core.deliver_parcel(now_ timestamptz, queue leat.channels, p leat.parcel, consumer text, until timestamptz, drained bigint)
 returns bigint
 language plpgsql as $$ -- runs under its callers' settings

@@ -284,6 +284,17 @@ func (b *bounds) array() []int64 {
 	return b[:]
 }
 
+// last returns the bound of the lowest priority that has one, or 0. Claims have passed it with all higher priorities, too. An empty
+// claim proves less, because the queue may have been paused.
+func (b *bounds) last() int64 {
+	for _, id := range slices.Backward(b[:]) {
+		if id != 0 {
+			return id
+		}
+	}
+	return 0
+}
+
 // lower moves the bounds back to a message that may be ready again. The rank of the message
 // is not known, so it moves the bounds of all ranks.
 func (b *bounds) lower(message int64) {

@@ -421,6 +421,7 @@ func (d *dispatcher) giveBack(w *waiter, receipts []eventstore.Receipt) {
 	if len(receipts) == 0 {
 		return
 	}
+	d.emptySince = time.Time{}
 	d.broker.env.Hold()
 	d.releases.Go(func() {
 		defer d.broker.env.Leave()

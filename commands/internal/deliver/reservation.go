@@ -74,7 +74,7 @@ func (d *dispatcher) endTurn() {
 func (d *dispatcher) reserve(messages int) *waiter {
 	d.broker.mu.Lock()
 	defer d.broker.mu.Unlock()
-	if d.emptySince.IsZero() || d.perSecond > 0 || len(d.waiters) == 0 {
+	if d.emptySince.IsZero() || d.perSecond > 0 || len(d.waiters) == 0 || d.from.last() == 0 {
 		return nil
 	}
 	w := d.waiters[0]
@@ -102,7 +102,7 @@ func (r *Reservation) AppendArgs(args []any) []any {
 	if req.Lease > 0 {
 		lease = stmt.Interval(req.Lease)
 	}
-	return append(args, int64(r.dispatcher.settled), consumer, lease)
+	return append(args, r.dispatcher.from.last()-1, consumer, lease)
 }
 
 // Deliver ends the reservation. Without deliveries, the consumer goes on waiting.
