@@ -138,20 +138,26 @@ func TestSubscribeSSE(t *testing.T) {
 	t.Parallel()
 	s := setupFake(t, httpapi.Config{Heartbeat: 100 * time.Millisecond})
 	s.stream.Publish(`1`, `2`, `3`)
+	event := func(next func() string) (block string) { // a heartbeat may come at any time
+		for block = next(); block == ": heartbeat\n"; {
+			block = next()
+		}
+		return block
+	}
 	l := s.open("/v1/streams/s/subscribe?from=1", "text/event-stream")
 	require.Equal(t, "text/event-stream", l.response.Header.Get("Content-Type"))
 	require.Equal(t, "no-store", l.response.Header.Get("Cache-Control"))
 	require.Regexp(t, `^retry: 2000\nevent: subscribed\ndata: \{"type":"subscribed","stream":"s","epoch":7,"next":1,.*\}\n$`, l.block())
-	require.Regexp(t, `^id: 7:1\nevent: message\ndata: \{"offset":1,.*\}\n$`, l.block())
-	require.Regexp(t, `^id: 7:2\n`, l.block())
+	require.Regexp(t, `^id: 7:1\nevent: message\ndata: \{"offset":1,.*\}\n$`, event(l.block))
+	require.Regexp(t, `^id: 7:2\n`, event(l.block))
 	require.Equal(t, ": heartbeat\n", l.block())
 
 	// A browser resumes after its last event.
 	l = s.open("/v1/streams/s/subscribe?from=earliest", "text/event-stream", header{"Last-Event-ID": "7:1"})
 	l.block()
-	require.Regexp(t, `^id: 7:2\n`, l.block())
+	require.Regexp(t, `^id: 7:2\n`, event(l.block))
 	s.stream.Assign(eventstore.Lease{Partition: 1, Generation: 17})
-	require.Equal(t, "event: assigned\ndata: {\"type\":\"assigned\",\"leases\":[\"1:17\"],\"partitions\":[1]}\n", l.block())
+	require.Equal(t, "event: assigned\ndata: {\"type\":\"assigned\",\"leases\":[\"1:17\"],\"partitions\":[1]}\n", event(l.block))
 
 	// With a filter, heartbeats contain the position.
 	filtered := s.open("/v1/streams/s/subscribe?key=a.%23", "text/event-stream")
@@ -160,10 +166,7 @@ func TestSubscribeSSE(t *testing.T) {
 
 	// A browser always connects again, and the server can only choose the time.
 	s.stream.End(eventstore.NewError(eventstore.PointTaken, "Another one reads."))
-	last := l.block()
-	for last == ": heartbeat\n" {
-		last = l.block()
-	}
+	last := event(l.block)
 	require.Regexp(t, `^retry: 86400000\nevent: error\ndata: \{.*"code":"point_taken".*\}\n$`, last)
 	l.ended()
 }
