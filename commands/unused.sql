@@ -144,6 +144,11 @@ begin
         return false;
     elsif idle and span is null then
         return true;
+    elsif channel.kind = 'queue' and not exists (select from leat.views_alive) then -- leases are unknown until the rebuild ends
+        if not idle then
+            perform leat_core.need_views();
+        end if;
+        return true;
     elsif exists (select from leat.queue_uses u where u.channel_id = channel.id and u.consumers > 0)
         or exists (select from leat.mirrors m where m.channel_id = channel.id)
         or exists (select from leat.queue_runs r where r.state = 2 and r.channel_id = channel.id and (idle or (r.owner = actor) is not true))

@@ -49,6 +49,7 @@ func TestDeletionNeedsProof(t *testing.T) {
 		"another broker gone":   {join + `('b', false, now() - interval '2 h', now() - interval '2 min', now() - interval '3 min')`, "q s"},
 		"subscribed":            {`select leat_core.report_service('b', '{s}', false)`, "q"},
 		"leased":                {`select leat.poll('q')` + forget, "s"},
+		"leases being rebuilt":  {`select leat_core.lose_views()`, "s"},
 		"just acked":            {`select leat.ack('q', array[p.receipt]) from leat.poll('q') p` + forget, "s"},
 		"mirrored":              {mirror, "q"},
 		"mirror just deleted":   {mirror + `; select leat_core.report_service('b', '{}', false); delete from leat.mirrors`, "q"},
