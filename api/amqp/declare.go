@@ -39,7 +39,7 @@ func (c *connection) allowDeclaration(ctx context.Context, d declaration) error 
 // policies meanwhile, created is false, and the caller starts over.
 func (c *connection) create(ctx context.Context, actor string, d declaration) (made commands.Declared, created bool, err error) {
 	t, a := d.vhost.Translate(d.Declaration), d.attributes
-	a.PolicyArguments, a.Keyed = t.PolicyArguments, d.exchangeType == commands.Headers
+	a.PolicyArguments, a.Keyed = append([]byte(nil), t.PolicyArguments...), d.exchangeType == commands.Headers
 	if a.VHost = c.vhost; t.Fallback.Name != "" {
 		fallback, err := c.server.Commands.Resolve(ctx, t.Fallback)
 		if err != nil && !isCode(err, eventstore.ChannelNotFound) {

@@ -2,7 +2,6 @@ package rabbitmq
 
 import (
 	"cmp"
-	"encoding/json"
 	"reflect"
 	"strings"
 	"time"
@@ -87,13 +86,18 @@ type Declaration struct {
 
 // Translation is the result of a Declaration.
 type Translation struct {
-	Kind       string           // of the channel; "" is a queue
-	Settings   spec.PolicyPatch // without DeadLetterTo
-	Fallback   Address          // dead-letter or alternate exchange, or dead-letter queue; zero for none
-	Policy     string           // name of the policy that applies
-	Definition map[string]any   // of that policy; read-only
-	// PolicyArguments has the policy's values that Settings cannot express, or is nil. leat_core.amqp_argument reads them.
-	PolicyArguments json.RawMessage
+	Kind     string           // of the channel; "" is a queue
+	Settings spec.PolicyPatch // without DeadLetterTo
+	Fallback Address          // dead-letter or alternate exchange, or dead-letter queue; zero for none
+	Policy   string           // name of the policy that applies
+	// PolicyArguments has the policy's values that Settings cannot express, as a JSON object, or is empty.
+	// leat_core.amqp_argument reads them.
+	PolicyArguments string
+}
+
+// Definition returns that of the policy that applies to a declaration. It is read-only.
+func (v VHost) Definition(d Declaration) map[string]any {
+	return v.policyOf(d.Address, QueueType(d.Arguments)).definition
 }
 
 // Translate combines a declaration with the policy that applies to it. Invalid arguments count as absent.
@@ -101,7 +105,7 @@ func (v VHost) Translate(d Declaration) Translation {
 	kind := QueueType(d.Arguments)
 	p := v.policyOf(d.Address, kind)
 	if d.Exchange {
-		t := Translation{Kind: catalog.Exchange, Policy: p.name, Definition: p.definition}
+		t := Translation{Kind: catalog.Exchange, Policy: p.name}
 		to, own := d.Arguments[alternateKey].(string)
 		if !own {
 			to, _ = p.definition[alternateKey].(string)
@@ -113,8 +117,8 @@ func (v VHost) Translate(d Declaration) Translation {
 	}
 	arguments := p.merge(d.Arguments, kind)
 	channel, fallback, _ := Queue(d.VHost, arguments)
-	t := Translation{Kind: channel.Kind, Settings: channel.Policy, Policy: p.name, Definition: p.definition}
-	t.PolicyArguments = policyArguments(d.Arguments, arguments)
+	t := Translation{Kind: channel.Kind, Settings: channel.Policy, Policy: p.name}
+	t.PolicyArguments = string(policyArguments(d.Arguments, arguments))
 	if to, _ := arguments["x-dead-letter-exchange"].(string); fallback != "" && to != "" {
 		t.Fallback = Address{d.VHost, to, true}
 	} else if fallback != "" {

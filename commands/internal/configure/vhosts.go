@@ -1,7 +1,6 @@
 package configure
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -97,9 +96,9 @@ func (g governor) move(name string, s spec.ChannelSpec, from, to rabbitmq.VHost)
 	}
 	defaults := g.complete(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}).Policy
 	s.Policy = is.Settings.Or(defaults).Without(was.Settings.Or(defaults)).Or(s.Policy)
-	if !bytes.Equal(was.PolicyArguments, is.PolicyArguments) {
+	if was.PolicyArguments != is.PolicyArguments {
 		s.AMQP = new(*s.AMQP)
-		s.AMQP.PolicyArguments = is.PolicyArguments
+		s.AMQP.PolicyArguments = append([]byte(nil), is.PolicyArguments...)
 	}
 	if was.Fallback == is.Fallback {
 		return s

@@ -78,9 +78,10 @@ func (c *call) readQueues(name string) (list []queue, err error) {
 		}
 		s := spec.ChannelSpec{Kind: ch.Kind, AMQP: &a.AMQPSpec}
 		q := queue{Resource: rabbitmq.ResourceOf(cmp.Or(c.vhost, vhost), ch.Name, s), counts: rates[ch.Name], Exclusive: a.Exclusive}
-		governed := c.Access.VHost(a.VHost).Translate(rabbitmq.DeclarationOf(vhost, ch.Name, s))
+		rules, declared := c.Access.VHost(a.VHost), rabbitmq.DeclarationOf(vhost, ch.Name, s)
+		governed := rules.Translate(declared)
 		q.channel, q.Policy, q.Definition = ch.Name, governed.Policy, map[string]any{}
-		maps.Copy(q.Definition, governed.Definition)
+		maps.Copy(q.Definition, rules.Definition(declared))
 		q.counts.add(counts{ready: ch.Ready + int64(ch.Stream.End-ch.Stream.First), unacked: ch.InFlight, consumers: *cmp.Or(ch.Consumers, new(int64))})
 		list = append(list, q)
 	}
