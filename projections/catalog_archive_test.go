@@ -2,6 +2,7 @@ package projections_test
 
 import (
 	"context"
+	"encoding/json"
 	"io"
 	"iter"
 	"slices"
@@ -52,6 +53,10 @@ func (s logSource) Seal(ctx context.Context) (eventstore.Position, error) {
 
 func (s logSource) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
 	return s.VerifyChain(ctx, after, nil)
+}
+
+func (s logSource) Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error) {
+	return s.ExportSegments(ctx, after, to)
 }
 
 func (s logSource) Note(ctx context.Context, r eventstore.ArchivedRange) error {

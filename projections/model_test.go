@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"leat/eventstore"
 	"leat/migrations/dbtest"
 	"leat/projections"
 )
@@ -498,7 +499,14 @@ func (m *model) erase(t *rapid.T) {
 	}
 	slices.Sort(origins)
 	origin := rapid.SampledFrom(slices.Compact(origins)).Draw(t, "origin")
-	m.exec(t, `select leat_core.purge_erased(array[$1::bigint], 'test'), leat_core.erase_contents(array[$1::bigint], 'test', 'asked')`, origin)
+	ctx := context.Background()
+	require.NoError(t, pgx.BeginFunc(ctx, m.pool, func(tx pgx.Tx) error {
+		redaction, err := eventstore.BeginRedaction(ctx, tx, []eventstore.Position{eventstore.Position(origin)})
+		require.NoError(t, err)
+		_, err = tx.Exec(ctx, `select leat_core.purge_erased(array[$1::bigint], 'test'), leat_core.erase_contents(array[$1::bigint], 'test', 'asked')`, origin)
+		require.NoError(t, err)
+		return redaction.Finish(ctx, "test")
+	}))
 	for id, message := range m.messages {
 		if message.origin == origin {
 			delete(m.messages, id)
