@@ -208,7 +208,7 @@ func TestG2ArchiveKilled(t *testing.T) {
 			require.Regexp(t, `^events-\S+\.tmp manifest\.json$`, files) // from one run only
 		}
 		files := a.kill("/v1/log/archived", -1, 0)
-		require.Len(t, files, 2, "a file, and a manifest that has it")
+		require.Len(t, files, 3, "a file, its tree, and a manifest that has them")
 		require.NotContains(t, broker.leat("log", "--kind", "log.archived"), files[0])
 		for range 3 {
 			a.kill("/v1/log/seal", -1, rand.N(100*time.Millisecond))
@@ -218,7 +218,7 @@ func TestG2ArchiveKilled(t *testing.T) {
 		notes := broker.leat("log", "--kind", "log.archived")
 		known := []string{"manifest.json"}
 		for _, f := range m.Files {
-			known = append(known, f.Name)
+			known = append(known, f.Name, f.Name+".tree")
 			require.Equal(t, 1, strings.Count(notes, f.SHA256.String()), "each file is noted once")
 		}
 		entries, err := os.ReadDir(a.dir)

@@ -17,7 +17,10 @@ func TestClientIsLight(t *testing.T) {
 	require.NoError(t, err)
 	modules := strings.Fields(string(out))
 	require.Contains(t, modules, "leat")
-	require.Subset(t, []string{"leat", "github.com/coder/websocket", "github.com/go-json-experiment/json", "golang.org/x/sync", "golang.org/x/text"}, modules)
+	require.Subset(t, []string{
+		"leat", "github.com/coder/websocket", "github.com/go-json-experiment/json", "golang.org/x/sync", "golang.org/x/text",
+		"golang.org/x/mod", // verifies proofs
+	}, modules)
 }
 
 var (
