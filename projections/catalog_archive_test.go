@@ -63,8 +63,23 @@ func (s logSource) Note(ctx context.Context, r eventstore.ArchivedRange) error {
 	return failure(s.NoteArchive(ctx, "", r))
 }
 
-func (logSource) Events(context.Context, eventstore.Kind, eventstore.Position) iter.Seq2[wire.Event, error] {
-	return func(func(wire.Event, error) bool) {} // nothing is erased, and no seal lags
+func (s logSource) Events(ctx context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[wire.Event, error] {
+	return func(yield func(wire.Event, error) bool) {
+		for filter := (queries.EventsFilter{From: from, Kinds: []eventstore.Kind{kind}}); ; {
+			page, next, err := s.queries.Events(ctx, filter)
+			if err != nil {
+				yield(wire.Event{}, err)
+			}
+			for i := range page {
+				if !yield(httpapi.EventOf(&page[i]), nil) {
+					return
+				}
+			}
+			if filter.Cursor = next; err != nil || next == "" {
+				return
+			}
+		}
+	}
 }
 
 func (s logSource) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
