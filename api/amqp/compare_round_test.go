@@ -170,8 +170,11 @@ var (
 	headerValues = []any{
 		nil, true, "", "a\x00b", "(latin1)caf", "(long)40000", "(bytes)", "(bytes)ab", "(int8)-128", "(uint8)255", "(int16)-32768", "(uint16)65535",
 		"(int32)-2147483648", "(uint32)4294967295", 1, "(int64)-9223372036854775808", "(int64)9007199254740993", "(float32)1.5", "(float64)1",
-		"(float64)-0", "(float64)0.1", "(float64)1e308", "(time)1700000000", []any{}, []any{1, "a", nil, []any{"(int8)1"}},
-		rabbit.Table{}, rabbit.Table{"": rabbit.Table{"b": "(int32)1", "a": []any{true}}},
+		"(float64)-0", "(float64)0.1", "(float64)1e308", "(time)1700000000",
+		[]any{},
+		[]any{1, "a", nil, []any{"(int8)1"}},
+		rabbit.Table{},
+		rabbit.Table{"": rabbit.Table{"b": "(int32)1", "a": []any{true}}},
 	}
 )
 

@@ -40,11 +40,29 @@ var harmless = map[string][]any{
 
 // invalid has arguments and policy keys that no queue accepts.
 var invalid = []rabbit.Table{
-	{"message-ttl": "soon"}, {"message-ttl": "1000"}, {"message-ttl": -1}, {"message-ttl": "(float64)1.5"}, {"message-ttl": true},
-	{"expires": 0}, {"expires": "(int8)-1"}, {"max-length": -1}, {"max-length": "3"}, {"max-length-bytes": -1}, {"max-length": []any{}},
-	{"overflow": "burst"}, {"overflow": ""}, {"overflow": 1}, {"dead-letter-exchange": 1},
-	{"dead-letter-exchange": "fanout", "dead-letter-routing-key": 1}, {"max-priority": 256}, {"max-priority": -1}, {"max-priority": "high"},
-	{"queue-type": "heap"}, {"queue-type": 1}, {"single-active-consumer": "yes"}, {"single-active-consumer": 1},
+	{"message-ttl": "soon"},
+	{"message-ttl": "1000"},
+	{"message-ttl": -1},
+	{"message-ttl": "(float64)1.5"},
+	{"message-ttl": true},
+	{"expires": 0},
+	{"expires": "(int8)-1"},
+	{"max-length": -1},
+	{"max-length": "3"},
+	{"max-length-bytes": -1},
+	{"max-length": []any{}},
+	{"overflow": "burst"},
+	{"overflow": ""},
+	{"overflow": 1},
+	{"dead-letter-exchange": 1},
+	{"dead-letter-exchange": "fanout", "dead-letter-routing-key": 1},
+	{"max-priority": 256},
+	{"max-priority": -1},
+	{"max-priority": "high"},
+	{"queue-type": "heap"},
+	{"queue-type": 1},
+	{"single-active-consumer": "yes"},
+	{"single-active-consumer": 1},
 }
 
 // some draws up to two entries of a definition.
@@ -59,8 +77,24 @@ func (r *round) some(from map[string][]any) rabbit.Table {
 
 func (r *round) deadLetters(queue string) rabbit.Table {
 	route := of(r, [][]string{
-		{}, {}, {"fanout"}, {"fanout"}, {"direct", "a"}, {"direct"}, {"topic", ""}, {"topic", "a.b"}, {"amq.topic"}, {"headers"}, {"missing"},
-		{"", "plain"}, {"", "x.plain"}, {"", "dead"}, {"", "tail"}, {"", streamQueue}, {"", ""}, {""},
+		{},
+		{},
+		{"fanout"},
+		{"fanout"},
+		{"direct", "a"},
+		{"direct"},
+		{"topic", ""},
+		{"topic", "a.b"},
+		{"amq.topic"},
+		{"headers"},
+		{"missing"},
+		{"", "plain"},
+		{"", "x.plain"},
+		{"", "dead"},
+		{"", "tail"},
+		{"", streamQueue},
+		{"", ""},
+		{""},
 	}...)
 	if len(route) == 0 || r.copies && slices.Equal(route, []string{""}) || queue == "full" && len(route) == 1 || queue == "tail" && (len(route) == 1 || route[0] != "" || route[1] == "tail") {
 		return rabbit.Table{}
@@ -219,8 +253,15 @@ func (r *round) bind(at place) call {
 	if made.Source == "headers" || made.Source == "" && made.Exchange == "headers" { // Differs: arguments without effect do not tell bindings apart.
 		made.Key = of(r, "", "a")
 		made.Arguments = of(r, []rabbit.Table{
-			{"x-match": "all", "a": 1, "b": "x"}, {"x-match": "any", "a": 1, "b": "x"}, {"a": 2}, {"b": nil}, {"b": true}, {},
-			{"x-match": "any-with-x", "x-own": 1}, {"x-match": "some"}, {"x-match": 1},
+			{"x-match": "all", "a": 1, "b": "x"},
+			{"x-match": "any", "a": 1, "b": "x"},
+			{"a": 2},
+			{"b": nil},
+			{"b": true},
+			{},
+			{"x-match": "any-with-x", "x-own": 1},
+			{"x-match": "some"},
+			{"x-match": 1},
 		}...)
 	}
 	return made

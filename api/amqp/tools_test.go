@@ -40,8 +40,6 @@ func (u tenant) changed(response *http.Response, err error) {
 }
 
 // shop returns an administrator and a member of the virtual host shop, whose queue orders has two ready messages and an unacked one.
-//
-//nolint:bodyclose // changed does
 func shop(t *testing.T) (admin, clerk tenant) {
 	t.Helper()
 	admin = administer(t, start(t))
@@ -103,7 +101,6 @@ func TestRabbitHoleReads(t *testing.T) {
 	require.ErrorContains(t, err, "403")
 }
 
-//nolint:bodyclose // changed does
 func TestRabbitHoleMovesDefinitions(t *testing.T) {
 	t.Parallel()
 	admin, _ := shop(t)

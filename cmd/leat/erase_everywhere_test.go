@@ -55,15 +55,15 @@ func TestEraseEverywhere(t *testing.T) {
 	g.leat("archive", "--to", dir)
 	before, checkpoint := g.sql(lastPositionSQL), fileWith(t, g.leat("log", "checkpoint"))
 	use.run("pg_dump", "--no-owner", "--file", backup, database)
-	cached, _ := g.raw("GET /ds/draft", "")
+	_, cached := g.raw("GET /ds/draft", "")
 	g.publish("jobs", wholeMessage) // not sealed yet
 	require.Contains(t, g.responses(), marker)
 
 	require.Contains(t, g.erase(), "The log has an archive")
 	requireClean(t, "the database", use.dump(database))
 	requireClean(t, "the responses", g.responses())
-	fresh, _ := g.raw("GET /ds/draft", "", "If-None-Match", cached.Header.Get("ETag"))
-	require.Equal(t, 200, fresh.StatusCode)
+	fresh, _ := g.raw("GET /ds/draft", "", "If-None-Match", cached.Get("ETag"))
+	require.Equal(t, 200, fresh)
 	require.Equal(t, "3 other", g.sql(`select count(*) || ' ' || (select string_agg(name, ',') from leat.schedules) from leat.events where payload like '%innocent%'`))
 	g.leat("verify")
 	g.leat("rebuild")
@@ -84,7 +84,7 @@ func TestEraseEverywhere(t *testing.T) {
 	// Retries are still recognized, and do not bring the data back.
 	require.Contains(t, string(g.send("POST /v1/channels/all/messages", `{"messages":[`+wholeMessage+`]}`)), `"duplicate":true`)
 	retried, _ := g.raw("POST /ds/chat", "@chat", "Content-Type", "text/plain", "Producer-Id", "@producer", "Producer-Epoch", "0", "Producer-Seq", "0")
-	require.Equal(t, 204, retried.StatusCode)
+	require.Equal(t, 204, retried)
 	requireClean(t, "the database after retries", use.dump(database))
 
 	// The backup has the data, until the archive's erasures are repeated.

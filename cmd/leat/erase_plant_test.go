@@ -68,8 +68,8 @@ func (g *gardener) nack(queue, action string) {
 		`{"receipts":["`+g.leaseOne(queue).Receipt+`"],"action":"`+action+`","reason":"@reason","errorClass":"@class"}`)
 }
 
-// raw sends a request with headers, which are pairs of a name and a value.
-func (g *gardener) raw(route, body string, headers ...string) (*http.Response, string) {
+// raw sends a request with headers, which are pairs of a name and a value. It returns the status and headers of the response.
+func (g *gardener) raw(route, body string, headers ...string) (int, http.Header) {
 	g.t.Helper()
 	method, path, _ := strings.Cut(marked(route), " ")
 	request, err := http.NewRequestWithContext(g.t.Context(), method, g.url+path, strings.NewReader(marked(body)))
@@ -83,7 +83,7 @@ func (g *gardener) raw(route, body string, headers ...string) (*http.Response, s
 	answer, err := io.ReadAll(response.Body)
 	require.NoError(g.t, err)
 	require.Less(g.t, response.StatusCode, 400, "%s: %s", route, answer)
-	return response, string(answer)
+	return response.StatusCode, response.Header
 }
 
 const wholeMessage = `{"payload":"@payload","routingKey":"@key","headers":{"who":"@header"},"dedupId":"@dedup","contentType":"application/json; n=@type"}`
@@ -181,12 +181,12 @@ func (g *gardener) byAMQP() {
 // byDurableStreams plants a producer, a Stream-Seq, and forks that begin within the message.
 func (g *gardener) byDurableStreams() {
 	const contentType, text = "Content-Type", "text/plain"
-	created, _ := g.raw("PUT /ds/chat", "", contentType, text)
+	_, created := g.raw("PUT /ds/chat", "", contentType, text)
 	g.raw("POST /ds/chat", "@chat and more", contentType, text, "Producer-Id", "@producer", "Producer-Epoch", "0", "Producer-Seq", "0", "Stream-Seq", "@seq")
 	g.raw("POST /ds/chat", "innocent", contentType, text)
 	for i, names := range [][2]string{{"draft", "chat"}, {"scrap", "draft"}} {
 		g.raw("PUT /ds/"+names[0], "", contentType, text, "Stream-Forked-From", "/ds/"+names[1],
-			"Stream-Fork-Offset", created.Header.Get("Stream-Next-Offset"), "Stream-Fork-Sub-Offset", fmt.Sprint(len(marker)+5-i))
+			"Stream-Fork-Offset", created.Get("Stream-Next-Offset"), "Stream-Fork-Sub-Offset", fmt.Sprint(len(marker)+5-i))
 	}
 	g.raw("PUT /ds/whole", "", contentType, text, "Stream-Forked-From", "/ds/chat")
 	g.byID = append(g.byID, g.sql(`select min(e.position) from leat.events e join leat.channels c on c.id = e.channel_id
@@ -240,9 +240,10 @@ func (g *gardener) responses() string {
 	all.WriteString(g.leat("log") + g.leat("config", "export"))
 	paths := []string{"/v1/failures", "/v1/schedules", "/v1/streams/history/points", "/v1/streams/ledger/keys", "/ds/chat", "/ds/draft", "/ds/scrap", "/ds/whole"}
 	for _, c := range jsonAs[api.ChannelList](g.t, g.get("/v1/channels")).Channels {
-		if c.Kind == "stream" {
+		switch c.Kind {
+		case "stream":
 			paths = append(paths, "/v1/streams/"+c.Name+"/messages?from=earliest")
-		} else if c.Kind == "queue" {
+		case "queue":
 			paths = append(paths, "/v1/queues/"+c.Name+"/messages", "/v1/queues/"+c.Name+"/dead-letters")
 		}
 	}

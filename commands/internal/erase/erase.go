@@ -171,7 +171,7 @@ func (j *job) step(ctx context.Context, after eventstore.Position) (searched eve
 	if j.selection.Headers != nil {
 		headers = pgtype.Text{String: jsonOf(j.selection.Headers), Valid: true}
 	}
-	room := pgtype.Int4{Int32: int32(erasePage - len(j.origins)), Valid: !j.DryRun} //nolint:gosec // at most erasePage
+	room := pgtype.Int4{Int32: int32(erasePage - len(j.origins)), Valid: !j.DryRun}
 	args := []any{j.IDs, pgtype.Text{String: j.Channel, Valid: j.Channel != ""}, j.RoutingKey, headers, after, j.done.End, room}
 	if err := stmt.QueryRow(ctx, j.env.Pool, findSQL, args, &searched, &origins, &fresh, &dropped); err != nil {
 		return after, err

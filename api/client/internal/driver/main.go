@@ -129,7 +129,7 @@ func (j *job) ledger(ctx context.Context) error {
 	}
 	calls.Wait()
 	history, err := j.leat.Load(ctx, j.Channel, "ann")
-	if err := errors.Join(append(failures, err)...); err != nil {
+	if err := errors.Join(errors.Join(failures...), err); err != nil {
 		return err
 	}
 	_, behind := j.leat.WaitForPoint(ctx, j.Channel, j.Point, 0, 10*time.Millisecond)
