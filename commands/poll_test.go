@@ -84,7 +84,7 @@ func TestPollWaitsAndIsWoken(t *testing.T) {
 func (b broker) quickest(publish func()) time.Duration {
 	b.t.Helper()
 	quickest := patience
-	for range 5 {
+	for range 10 { // a broker hears of a newer one within five seconds
 		got := make(chan time.Time)
 		go func() {
 			b.receive("q", 1)
