@@ -54,7 +54,7 @@ test('the messages of a queue, in pages, by state and key', async ({ page, broke
   )
   await page.goto('/channels/look.mails')
   await page.getByRole('navigation', { name: 'Views of look.mails' }).getByRole('link', { name: 'Messages' }).click()
-  const rows = page.getByRole('table', { name: 'Source look.mails' }).getByRole('row')
+  const rows = page.getByRole('table', { name: 'Messages of look.mails' }).getByRole('row')
   await expect(rows).toHaveCount(51)
   await expect(rows.nth(1)).toContainText('<script>alert(1)</script>')
   await expect(rows.nth(2)).toContainText('900 kB')
@@ -95,7 +95,7 @@ test('a queue as it was, event by event, at a time, and without commands', async
   await expectAccessible(page)
 
   await page.getByRole('navigation', { name: 'Views of past.jobs' }).getByRole('link', { name: 'Messages' }).click()
-  const rows = page.getByRole('table', { name: 'Source past.jobs' }).getByRole('row')
+  const rows = page.getByRole('table', { name: 'Messages of past.jobs' }).getByRole('row')
   await expect(rows.nth(2)).toContainText(/ready.*purged/)
   await page.reload() // the address has the time
   await expect(rows).toHaveCount(3)
