@@ -72,7 +72,7 @@ def test_connections_are_cut_at_every_moment(
 ) -> None:
     for module in _publisher, _reader:
         pauses = module.pauses
-        monkeypatch.setattr(module, "pauses", lambda pauses=pauses: pauses(first=0.001, longest=0.01))
+        monkeypatch.setattr(module, "pauses", lambda pauses=pauses, **_: pauses(first=0.001, longest=0.01))
 
     # An ack that the broker has confirmed must hold.
     acked: set[str] = set()
@@ -101,7 +101,10 @@ def test_connections_are_cut_at_every_moment(
 
     async def main() -> None:
         async with AsyncClient(broker.url) as direct:
-            await direct.declare(queue, mode=mode)
+            # A cut connection counts an attempt for the messages in handlers.
+            await direct.declare(
+                queue, mode=mode, policy={"maxDeliveries": 0, "retry": {"baseDelay": "1ms", "maxDelay": "1ms"}}
+            )
             await direct.declare(stream, kind="stream")
             proxies = [Proxy(broker.port, every_moment(step)) for step in (17, 37, 41)]
             async with proxies[0] as one, proxies[1] as two, proxies[2] as three:
