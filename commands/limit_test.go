@@ -79,23 +79,21 @@ func TestLimitHoldsExactly(t *testing.T) {
 		require.Equal(t, fmt.Sprintf("ready:%d", most), b.states(queue))
 		b.verify()
 
-		acked := make(chan int)
-		go func() {
-			n := 0
-			for n < most {
-				n += b.ack(queue, b.receive(queue, 1+rand.IntN(20))...).Settled
+		var consumer sync.WaitGroup
+		consumer.Go(func() {
+			for left := most; left > 0; {
+				left -= b.ack(queue, b.receive(queue, min(1+rand.IntN(20), left))...).Settled
 				var waiting int
 				err := b.pool.QueryRow(ctx, `select count(*) from leat.queue_messages where channel = $1 and state = 'ready'`, queue).Scan(&waiting)
 				if err != nil || waiting > most {
 					t.Errorf("%d messages wait: %v", waiting, err)
 				}
 			}
-			acked <- n
-		}()
+		})
 		fill()
-		consumed := <-acked
+		consumer.Wait()
 		fill()
-		require.EqualValues(t, most+consumed, stored.Load())
+		require.EqualValues(t, 2*most, stored.Load())
 		require.Equal(t, fmt.Sprintf("ready:%d", most), b.states(queue))
 		b.verify()
 	}
