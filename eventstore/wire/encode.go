@@ -10,7 +10,7 @@ import (
 	jsonv1 "github.com/go-json-experiment/json/v1"
 )
 
-// Append appends the JSON of v to b. Raw values keep their bytes.
+// Append appends the JSON of v to b. Raw values keep their bytes, and maps are sorted by key.
 func Append(b []byte, v any) ([]byte, error) {
 	e := encoders.Get().(*encoder) // the pool has only encoders
 	defer func() {
@@ -69,6 +69,7 @@ var encoders = sync.Pool{New: func() any {
 	e.options = json.JoinOptions(
 		jsontext.AllowInvalidUTF8(true), // the library writes a replacement character
 		jsonv1.OmitEmptyWithLegacySemantics(true),
+		json.Deterministic(true),
 		json.WithMarshalers(json.MarshalToFunc(raw)),
 	)
 	return e
