@@ -83,18 +83,18 @@ func (a applied) next(c spec.Configuration, file string, changes []spec.Change) 
 func (d declared) plan(before applied, c spec.Configuration, prune bool) (changes []spec.Change, governed spec.Configuration) {
 	changes, governed = []spec.Change{}, d.governed(before, c, prune)
 	live, wanted := d.items(d.Configuration), d.items(governed)
+	blanks := map[spec.ChannelSpec]spec.Settings{}
 	for it, to := range wanted {
 		change := spec.Change{Action: spec.ActionChange, Kind: it.Kind, Name: it.Name}
 		from, exists := live[it]
 		if !exists {
 			change.Action, from = spec.ActionCreate, spec.Settings{}
 			if it.Kind == aChannel {
-				s := c.Channels[it.Name]
-				from = spec.SettingsOf(d.complete(spec.ChannelSpec{Kind: s.Kind, Mode: s.Mode}))
-				from["kind"] = `"queue"`
-				if to["mode"] != "" {
-					from["mode"] = `"standard"`
+				s := spec.ChannelSpec{Kind: c.Channels[it.Name].Kind, Mode: c.Channels[it.Name].Mode}
+				if blanks[s] == nil {
+					blanks[s] = d.blank(s)
 				}
+				from = blanks[s]
 			}
 		}
 		change.Settings = slices.DeleteFunc(from.Until(to), func(s spec.SettingChange) bool {
@@ -125,6 +125,16 @@ func (d declared) plan(before applied, c spec.Configuration, prune bool) (change
 		return cmp.Or(cmp.Compare(kindIndex(a.Kind), kindIndex(b.Kind)), cmp.Compare(a.Name, b.Name))
 	})
 	return changes, governed
+}
+
+// blank returns the settings with which a new channel is compared, so that its plan lists only what is not the default.
+func (d declared) blank(s spec.ChannelSpec) spec.Settings {
+	settings := spec.SettingsOf(d.complete(s))
+	settings["kind"] = `"queue"`
+	if settings["mode"] != "" {
+		settings["mode"] = `"standard"`
+	}
+	return settings
 }
 
 // owned returns what configurations have declared so far.
