@@ -41,7 +41,7 @@ type UserList struct {
 // TokenSpec describes a new token.
 type TokenSpec struct {
 	Label string   `json:"label,omitempty" maxLength:"255" doc:"description of the token's purpose"`
-	TTL   Duration `json:"ttl,omitempty" doc:"how long the token is valid; default: for ever"`
+	TTL   Duration `json:"ttl,omitempty" doc:"how long the token is valid; default: no expiry"`
 }
 
 // Token is a token of a user, without its secret.

@@ -11,12 +11,12 @@ import (
 type KeyCircuit struct {
 	Channel    string             `json:"channel"`
 	RoutingKey string             `json:"routingKey"`
-	State      string             `json:"state" enum:"open,halfOpen,closing" doc:"halfOpen: the broker tries one message; closing: the circuit closes in a moment, and the dead letters of the key are recovered"`
-	MessageID  domain.MessageID   `json:"messageId,omitempty" doc:"open: the message whose death opened the circuit; halfOpen and closing: the message that was tried"`
-	Reason     string             `json:"reason" doc:"why the message died, or \"by hand\""`
+	State      string             `json:"state" enum:"open,halfOpen,closing" doc:"halfOpen: the broker delivers one message as a probe; closing: the circuit closes in a moment, and the dead letters of the key are recovered"`
+	MessageID  domain.MessageID   `json:"messageId,omitempty" doc:"open: the dead letter that opened the circuit; halfOpen and closing: the probe message"`
+	Reason     string             `json:"reason" doc:"why the message was dead-lettered, or \"by hand\""`
 	OpenedAt   time.Time          `json:"openedAt"`
 	ChangedAt  time.Time          `json:"changedAt"`
-	ProbeAt    *time.Time         `json:"probeAt,omitempty" doc:"open: when the broker tries the first dead letter; absent if it never does"`
+	ProbeAt    *time.Time         `json:"probeAt,omitempty" doc:"open: when the broker delivers the first dead letter as a probe; absent if it never does"`
 	Admitted   []domain.MessageID `json:"admitted" nullable:"false" doc:"messages that may pass while the circuit is not closed"`
 	// DeadLetters is nil for the past, and while the views are rebuilt.
 	DeadLetters *int64 `json:"deadLetters,omitempty" doc:"dead letters of the routing key now; absent with asOf, and while the queue views are rebuilt"`
@@ -36,6 +36,6 @@ type CloseCircuitRequest struct {
 // CircuitResult is the answer to a request to open or close a circuit.
 type CircuitResult struct {
 	Changed   bool  `json:"changed" doc:"false: the circuit was in this state before"`
-	Messages  int64 `json:"messages" doc:"open: messages that went to the dead letters; close: messages that were recovered"`
+	Messages  int64 `json:"messages" doc:"open: messages that were dead-lettered; close: messages that were recovered"`
 	Remaining int64 `json:"remaining,omitempty" doc:"close: dead letters that the key still has; newer messages overtake them until they are recovered"`
 }

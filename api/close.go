@@ -55,9 +55,9 @@ type CloseMeaning struct {
 var closeMeanings = []CloseMeaning{
 	{CloseGoingAway, "the broker stops"},
 	{CloseNotReady, "the broker or its database cannot serve now"},
-	{CloseNoPong, "the client did not answer a ping in time"},
+	{CloseNoPong, "the client did not respond to a ping in time"},
 	{CloseTooSlow, "the client did not take a frame in time"},
-	{ClosePointMoved, "the replication point was reset: connect again to read from its new place"},
+	{ClosePointMoved, "the replication point was reset: connect again to read from its new offset"},
 	{CloseTooMany, "there were too many wrong passwords for the user, or from the address of the client"},
 	{CloseTokenExpired, "the token or session has expired: connect again with a new one"},
 	{CloseInUse, "the queue has another consumer, and one of the two is exclusive"},

@@ -12,8 +12,8 @@ type DeadLettersFilter struct {
 	Reason     *string          `json:"reason,omitempty" enum:"rejected,non_retryable,retries_exhausted,expired,circuit_open,queue_full"`
 	Detail     *string          `json:"detail,omitempty" maxLength:"1024" doc:"reason that the last consumer gave, or the detail of a group; \"\": it gave none"`
 	ErrorClass *string          `json:"errorClass,omitempty" maxLength:"1024" doc:"error class that the last consumer gave; \"\": it gave none"`
-	DiedAfter  *time.Time       `json:"diedAfter,omitempty" doc:"dead letters that died at this time or later"`
-	DiedBefore *time.Time       `json:"diedBefore,omitempty" doc:"dead letters that died before this time; messages that die while the request runs are never included"`
+	DiedAfter  *time.Time       `json:"diedAfter,omitempty" doc:"messages dead-lettered at this time or later"`
+	DiedBefore *time.Time       `json:"diedBefore,omitempty" doc:"messages dead-lettered before this time; those dead-lettered while the request runs are never included"`
 	FromID     domain.MessageID `json:"fromId,omitempty" doc:"dead letters with this message id or a greater one"`
 	ToID       domain.MessageID `json:"toId,omitempty" doc:"dead letters with this message id or a smaller one"`
 }
@@ -33,8 +33,8 @@ type DeadLetterGroup struct {
 	Detail        string           `json:"detail,omitempty" doc:"reason that the last consumer gave; if the reasons differ in their ids, each id is a *"`
 	RoutingKey    *string          `json:"routingKey,omitempty" doc:"only with by=routingKey"`
 	Messages      int64            `json:"messages"`
-	FirstAt       time.Time        `json:"firstAt" doc:"when the first of them died"`
-	LastAt        time.Time        `json:"lastAt" doc:"when the last of them died"`
+	FirstAt       time.Time        `json:"firstAt" doc:"when the first of them was dead-lettered"`
+	LastAt        time.Time        `json:"lastAt" doc:"when the last of them was dead-lettered"`
 	LastMessageID domain.MessageID `json:"lastMessageId" doc:"the newest of the messages"`
 }
 

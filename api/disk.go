@@ -10,7 +10,7 @@ import (
 type Disk struct {
 	LogBytes       int64      `json:"logBytes" doc:"size of the log with its indexes"`
 	LogBytesPerDay int64      `json:"logBytesPerDay" doc:"how much the log grows in a day, measured over its last day or longer; 0 if that is not known yet"`
-	TotalBytes     int64      `json:"totalBytes" doc:"size of the disk of a private PostgreSQL, or --disk-budget; 0 if the broker does not know it"`
+	TotalBytes     int64      `json:"totalBytes" doc:"size of the disk of an embedded PostgreSQL, or --disk-budget; 0 if the broker does not know it"`
 	FreeBytes      int64      `json:"freeBytes" doc:"free part of totalBytes"`
 	ReserveBytes   int64      `json:"reserveBytes" doc:"publishes are refused while less than this is free; 0 if the broker does not know the disk"`
 	FullAt         *time.Time `json:"fullAt,omitempty" doc:"when the disk is full if the log goes on growing like this"`

@@ -108,7 +108,7 @@ type DeliveriesFrame struct {
 // SettledFrame is the answer to an ack, nack, extend or release.
 type SettledFrame struct {
 	Type           string          `json:"type" enum:"settled"`
-	ID             int64           `json:"id" doc:"id of the frame that this frame answers"`
+	ID             int64           `json:"id" doc:"id of the frame that this frame responds to"`
 	Settled        int             `json:"settled" doc:"receipts that this request has settled or extended"`
 	AlreadySettled int             `json:"alreadySettled" doc:"receipts that were settled in the same way before"`
 	Failed         []FailedReceipt `json:"failed" nullable:"false"`
@@ -171,7 +171,7 @@ type NackFrame struct {
 	ID         int64     `json:"id,omitempty" doc:"any number; the response repeats it"`
 	Receipts   []string  `json:"receipts" nullable:"false" minItems:"1"`
 	Action     string    `json:"action,omitempty" enum:"retry,deadLetter,discard" doc:"default retry"`
-	Delay      *Duration `json:"delay,omitempty" doc:"retry: delay, instead of the delay of the queue's retry policy"`
+	Delay      *Duration `json:"delay,omitempty" doc:"retry: delay, instead of the queue's backoff"`
 	Reason     string    `json:"reason,omitempty" doc:"human-readable reason; the log keeps 1,024 bytes of it, and says if it was cut"`
 	ErrorClass string    `json:"errorClass,omitempty" doc:"machine-readable reason; a class in the queue's nonRetryable list dead-letters the messages at once"`
 }

@@ -11,7 +11,7 @@ type Mirror struct {
 	Next       int64      `json:"next" doc:"everything before this offset, or position of the log, is at the target"`
 	Lag        int64      `json:"lag" doc:"number of messages, or positions of the log, that wait"`
 	MirroredAt *time.Time `json:"mirroredAt,omitempty" doc:"when next last moved"`
-	Failure    string     `json:"failure,omitempty" doc:"why the mirror has stopped; it tries again by itself"`
+	Failure    string     `json:"failure,omitempty" doc:"why the mirror has stopped; it retries automatically"`
 	FailedAt   *time.Time `json:"failedAt,omitempty"`
 	DeclaredAt time.Time  `json:"declaredAt"`
 	Lost       int64      `json:"lost,omitempty" doc:"number of messages, or positions of the log, that retention removed before the target had them"`

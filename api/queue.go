@@ -47,7 +47,7 @@ type SettleRequest struct {
 type NackRequest struct {
 	Receipts   []string  `json:"receipts" nullable:"false" minItems:"1" maxItems:"10000"`
 	Action     string    `json:"action,omitempty" enum:"retry,deadLetter,discard" doc:"default retry"`
-	Delay      *Duration `json:"delay,omitempty" doc:"retry: delay, instead of the delay of the queue's retry policy"`
+	Delay      *Duration `json:"delay,omitempty" doc:"retry: delay, instead of the queue's backoff"`
 	Reason     string    `json:"reason,omitempty" doc:"human-readable reason; the log keeps 1,024 bytes of it, and says if it was cut"`
 	ErrorClass string    `json:"errorClass,omitempty" doc:"machine-readable reason; a class in the queue's nonRetryable list dead-letters the messages at once"`
 }

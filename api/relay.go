@@ -14,7 +14,7 @@ type Relay struct {
 	MovedAt    *time.Time `json:"movedAt,omitempty" doc:"when the relay last moved a row"`
 	Lag        int64      `json:"lag" doc:"number of rows that wait; 10000 also stands for all higher numbers"`
 	RestoredAt *time.Time `json:"restoredAt,omitempty" doc:"when the relay found its table restored into another cluster, or created again, and had to recover its offset in the table"`
-	Failure    string     `json:"failure,omitempty" doc:"why the relay has stopped; it tries again by itself"`
+	Failure    string     `json:"failure,omitempty" doc:"why the relay has stopped; it retries automatically"`
 	FailedAt   *time.Time `json:"failedAt,omitempty"`
 	DeclaredAt time.Time  `json:"declaredAt"`
 }

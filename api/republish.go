@@ -31,7 +31,7 @@ type Republish struct {
 	From       domain.Position `json:"from" doc:"first position of the log in the range"`
 	To         domain.Position `json:"to" doc:"last position of the log in the range"`
 	Rate       int             `json:"rate" doc:"messages per second; 0: no limit"`
-	Messages   int64           `json:"messages" doc:"messages that were published again; for a dry run, messages that would be"`
+	Messages   int64           `json:"messages" doc:"messages that were republished; for a dry run, messages that would be"`
 	Bytes      int64           `json:"bytes" doc:"bytes of their payloads"`
 	Copies     int64           `json:"copies" doc:"new messages in all channels; links may lead to several channels"`
 	Dead       int64           `json:"dead" doc:"copies that became dead letters, because the circuit of their routing key is not closed"`

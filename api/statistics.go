@@ -24,7 +24,7 @@ type Statistics struct {
 	Copied        int64     `json:"copied" doc:"copies that links, redrives and dead letters brought to the channel"`
 	Delivered     int64     `json:"delivered" doc:"deliveries of messages; a message counts each time that it is delivered"`
 	Acked         int64     `json:"acked"`
-	Retried       int64     `json:"retried" doc:"messages that a consumer gave back for a retry"`
+	Retried       int64     `json:"retried" doc:"messages that a consumer nacked for a retry"`
 	LeaseExpired  int64     `json:"leaseExpired"`
 	Released      int64     `json:"released"`
 	DeadLettered  int64     `json:"deadLettered"`
@@ -67,7 +67,7 @@ type ConsumerActivity struct {
 	LastSeen  time.Time  `json:"lastSeen"`
 	Delivered int64      `json:"delivered" doc:"messages that the consumer got"`
 	Acked     int64      `json:"acked"`
-	Failed    int64      `json:"failed" doc:"messages that the consumer gave back for a retry, or as dead letters"`
+	Failed    int64      `json:"failed" doc:"messages that the consumer nacked, for a retry or as dead letters"`
 	Released  int64      `json:"released"`
 	InFlight  *int64     `json:"inFlight,omitempty" doc:"messages that the consumer has now; absent while the queue views are rebuilt"`
 	HeldSince *time.Time `json:"heldSince,omitempty" doc:"when the consumer got the oldest of these messages"`

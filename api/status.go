@@ -17,7 +17,7 @@ type Status struct {
 	DatabaseURL     string          `json:"databaseUrl,omitempty" doc:"URL of the database for psql, without the password"`
 	Database        Database        `json:"database"`
 	LastPosition    domain.Position `json:"lastPosition" doc:"last position that the log's sequence has given out"`
-	SettledPosition domain.Position `json:"settledPosition" doc:"up to this position, every event is committed or rolled back for good; readers of the log stop here"`
+	SettledPosition domain.Position `json:"settledPosition" doc:"up to this position, every event is committed or rolled back; readers of the log stop here"`
 	SettledHolder   *Holder         `json:"settledHolder,omitempty" doc:"oldest open transaction that has appended events; the settled position waits for its end"`
 	PartitionedTo   domain.Position `json:"partitionedTo" doc:"the log has partitions for all positions below this one; the broker keeps it ahead of lastPosition"`
 	Checkpoint      domain.Position `json:"checkpoint" doc:"position from which a rebuild would start; 0 if there is no checkpoint"`

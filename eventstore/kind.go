@@ -8,7 +8,7 @@ import (
 
 // The kinds of events. docs/reference/events.md has their comments.
 const (
-	ChannelDeclared     Kind = "channel.declared"      // a channel was made
+	ChannelDeclared     Kind = "channel.declared"      // a channel was created
 	ChannelAltered      Kind = "channel.altered"       // its policy was changed
 	ChannelDeleted      Kind = "channel.deleted"       // it was deleted, with its messages and links
 	MessagePublished    Kind = "message.published"     // a message was published; the event holds its payload
@@ -28,16 +28,16 @@ const (
 	MessageRecovered    Kind = "message.recovered"     // dead letters came back to their queue
 	MessageRedriven     Kind = "message.redriven"      // dead letters left for another channel, as new messages
 	MessageErased       Kind = "message.erased"        // messages were erased; the event lists the edits of other events
-	CircuitOpened       Kind = "circuit.opened"        // the messages of a FIFO key go to the dead letters
-	CircuitHalfOpened   Kind = "circuit.half_opened"   // the broker tries one message of the key
+	CircuitOpened       Kind = "circuit.opened"        // the messages of a FIFO key go to the dead-letter queue
+	CircuitHalfOpened   Kind = "circuit.half_opened"   // the broker delivers one message of the key as a probe
 	CircuitClosed       Kind = "circuit.closed"        // the key is delivered again
-	LinkDeclared        Kind = "link.declared"         // a link was made
+	LinkDeclared        Kind = "link.declared"         // a link was created
 	LinkAltered         Kind = "link.altered"          // a link was enabled, disabled, or got another routing key
 	LinkDeleted         Kind = "link.deleted"          // a link was deleted
 	StreamTrimmed       Kind = "stream.trimmed"        // a stream's retention removed its oldest messages
 	StreamClosed        Kind = "stream.closed"         // a client of Durable Streams has closed a stream: it takes no more messages
 	StreamIndexed       Kind = "stream.indexed"        // a stream became versioned; the event has the versions of a page of its earlier messages
-	PointCreated        Kind = "point.created"         // a replication point was made
+	PointCreated        Kind = "point.created"         // a replication point was created
 	PointCommitted      Kind = "point.committed"       // a consumer has processed all messages up to an offset
 	PointReset          Kind = "point.reset"           // an operator moved a replication point
 	PointAltered        Kind = "point.altered"         // a replication point was paused, or resumed
@@ -47,26 +47,26 @@ const (
 	LogArchived         Kind = "log.archived"          // a range of the log was written to an archive
 	LogDropped          Kind = "log.dropped"           // the retention of the log dropped its beginning
 	LogRestored         Kind = "log.restored"          // the database was restored, copied or set back
-	RepublishStarted    Kind = "republish.started"     // a range of the past is being published again
-	RepublishResumed    Kind = "republish.resumed"     // a republish continues after a break
+	RepublishStarted    Kind = "republish.started"     // a range of past messages is being republished
+	RepublishResumed    Kind = "republish.resumed"     // a republish continues after an interruption
 	RepublishAdvanced   Kind = "republish.advanced"    // a republish has published another page
 	RepublishFinished   Kind = "republish.finished"    // a republish has published its last page
-	RelayDeclared       Kind = "relay.declared"        // a relay was made
+	RelayDeclared       Kind = "relay.declared"        // a relay was created
 	RelaySkipped        Kind = "relay.skipped"         // an operator made a relay leave out a row
 	RelayDeleted        Kind = "relay.deleted"         // a relay was deleted
-	MirrorDeclared      Kind = "mirror.declared"       // a mirror was made, or got another source or target
+	MirrorDeclared      Kind = "mirror.declared"       // a mirror was created, or got another source or target
 	MirrorSkipped       Kind = "mirror.skipped"        // an operator made a mirror leave out a message
 	MirrorDeleted       Kind = "mirror.deleted"        // a mirror was stopped for good
-	ScheduleDeclared    Kind = "schedule.declared"     // a schedule was made, or got other settings
+	ScheduleDeclared    Kind = "schedule.declared"     // a schedule was created, or got other settings
 	ScheduleSkipped     Kind = "schedule.skipped"      // a schedule was due several times before a broker could publish, and has published one message
 	ScheduleDeleted     Kind = "schedule.deleted"      // a schedule was deleted
 
-	UserCreated   Kind = "user.created"    // a user was made
+	UserCreated   Kind = "user.created"    // a user was created
 	UserAltered   Kind = "user.altered"    // the role, the permissions or the password of a user were changed
 	UserDeleted   Kind = "user.deleted"    // a user was deleted, with its tokens
 	UserLoggedIn  Kind = "user.logged_in"  // a person began a session
 	UserLoggedOut Kind = "user.logged_out" // a person ended a session
-	TokenCreated  Kind = "token.created"   // a token was made for a user
+	TokenCreated  Kind = "token.created"   // a token was created for a user
 	TokenRevoked  Kind = "token.revoked"   // a token was revoked
 	AccessDenied  Kind = "access.denied"   // a request was refused for lack of credentials or rights
 	AccessRead    Kind = "access.read"     // a client read messages of an audited channel without taking them, and perhaps again in the next 10 minutes

@@ -20,13 +20,13 @@ type Channel struct {
 
 	Lease               time.Duration // lease of a delivery, unless the poll names another one
 	MaxDeliveries       int           // number of failed attempts after which a message becomes a dead letter; 0: never
-	RetryStrategy       string        // exponential doubles the delay after each attempt, fixed keeps it
-	BaseDelay           time.Duration // delay before the first retry
-	MaxDelay            time.Duration // longest delay before a retry
-	Jitter              float64       // share of the delay that is random, from 0 to 1
+	RetryStrategy       string        // retry backoff: exponential doubles the delay after each attempt, fixed keeps it
+	BaseDelay           time.Duration // backoff before the first retry
+	MaxDelay            time.Duration // maximum backoff before a retry
+	Jitter              float64       // fraction of the backoff that is random, from 0 to 1
 	NonRetryable        []string      // error classes that make a message a dead letter at once
 	DeadLetterExpired   bool          // whether expired messages become dead letters
-	DedupWindow         time.Duration // how long the channel remembers a dedupId
+	DedupWindow         time.Duration // deduplication window: how long the channel remembers a dedupId
 	PriorityAgeing      time.Duration // a message gains one level of priority each time that it has waited so long; 0s: never
 	MaxPriority         int           // highest priority in a standard queue: a message with a higher one counts as one with this
 	MessageTTL          time.Duration // messages expire so long after they came to the queue, unless they expire earlier; 0s: never
@@ -34,22 +34,22 @@ type Channel struct {
 	DeadLetterTo        string        // channel that gets copies of new dead letters; "": no channel
 	DeadLetterKey       string        // routing key of the copies in deadLetterTo; "": they keep theirs
 	DeadLetterKeep      bool          // whether a dead letter stays in the queue when deadLetterTo has a copy of it
-	DeadLetterRetention time.Duration // how long the queue keeps dead letters; 0s: for ever
-	Circuit             bool          // whether dead letters open the circuit of their routing key, which sends all other messages of the key to the dead letters
-	CircuitCoolDown     time.Duration // time after which an open circuit tries one message; 0s: never. A new value holds for circuits that open later
+	DeadLetterRetention time.Duration // how long the queue keeps dead letters; 0s: forever
+	Circuit             bool          // whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key
+	CircuitCoolDown     time.Duration // time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later
 	CircuitThreshold    int           // number of dead letters in a row that open the circuit of a routing key
 	Audited             bool          // whether the log has events of requests that read messages without taking them; only operators may change this
 	Paused              string        // why the queue delivers no messages now, such as the bank is down; "": it delivers them
-	RetentionAge        time.Duration // how long a stream keeps messages; 0s: for ever
-	RetentionBytes      int64         // how many bytes of payloads a stream keeps; 0: no bound
-	RetentionMessages   int64         // how many messages a stream keeps; 0: no bound
+	RetentionAge        time.Duration // how long a stream keeps messages; 0s: forever
+	RetentionBytes      int64         // how many bytes of payloads a stream keeps; 0: no limit
+	RetentionMessages   int64         // how many messages a stream keeps; 0: no limit
 	Versioned           bool          // whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off
 	LimitMessages       int64         // how many messages may wait in a queue; 0: no limit
 	LimitBytes          int64         // how many bytes of payloads may wait in a queue; 0: no limit
 	Overflow            string        // what a full queue does: reject refuses publishes; deadLetterOldest makes dead letters of its oldest messages; dropOldest removes them, or sends them to deadLetterTo
 	Producers           []string      // names that may publish to the channel: users, or else names that clients give themselves; none: everybody
-	PublishRate         float64       // messages per second that each producer may publish to the channel; 0: no limit
-	DeliveryRate        float64       // messages per second that a queue delivers; 0: no limit
+	PublishRate         float64       // rate limit: messages per second that each producer may publish to the channel; 0: no limit
+	DeliveryRate        float64       // rate limit: messages per second that a queue delivers; 0: no limit
 	KeyConcurrency      int           // messages of one routing key that a standard queue has in flight at once; 0: no limit
 
 	DeclaredAt time.Time

@@ -287,7 +287,7 @@ func (c *commit) refusal(v verdict) error {
 
 func pointMoved(point string) error {
 	return eventstore.NewError(eventstore.PointMoved,
-		"Point %s was reset: connect again to read from its new place.", point)
+		"Point %s was reset: connect again to read from its new offset.", point)
 }
 
 func pointTaken(point string) error {

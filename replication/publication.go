@@ -66,7 +66,7 @@ func (s *session) publish(ctx context.Context) (version string, err error) {
 		return "", err
 	}
 	if was.version != "" {
-		s.tail.cfg.Logger.Warn("the publication was altered, and is made again", "publication", Publication, "fault", was.fault)
+		s.tail.cfg.Logger.Warn("the publication was altered, and is recreated", "publication", Publication, "fault", was.fault)
 	}
 	now, err := s.publication(ctx)
 	if err == nil && now.fault != "" {
@@ -82,7 +82,7 @@ func (s *session) publication(ctx context.Context) (state publicationState, err 
 		return state, err
 	}
 	if len(results) != 1 || len(results[0].Rows) != 1 {
-		return state, errors.New("no answer about the publication")
+		return state, errors.New("no response about the publication")
 	}
 	row := results[0].Rows[0]
 	return publicationState{string(row[0]), string(row[1])}, nil
@@ -93,7 +93,7 @@ func (p publicationState) altered() error {
 	case p.version == "":
 		return fmt.Errorf("the publication %s is gone", Publication)
 	case p.fault == "":
-		return fmt.Errorf("the publication %s was altered, or made again", Publication)
+		return fmt.Errorf("the publication %s was altered or recreated", Publication)
 	default:
 		return fmt.Errorf("the publication %s was altered: %s", Publication, p.fault)
 	}

@@ -83,7 +83,7 @@ func TestF32PublicationAltered(t *testing.T) {
 				create publication leat_streams for table
 				leat.events (position, at, stream_offset, channel_id, routing_key, content_type, headers, message_ids, origin_ids, data, payload)
 				where (stream_offset is not null) with (publish = 'insert', publish_via_partition_root = true)`,
-			"was altered, or made again",
+			"was altered or recreated",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {

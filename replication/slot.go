@@ -41,7 +41,7 @@ func (s *session) createSlot(ctx context.Context) error {
 	return err
 }
 
-var errSlotStuck = errors.New("the server does not answer, although the slot waits for no transaction")
+var errSlotStuck = errors.New("the server does not respond, although the slot waits for no transaction")
 
 // watchSlot reports which transaction the slot waits for. If the slot waits for no
 // transaction, the connection is dead, and watchSlot gives it up.

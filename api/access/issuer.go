@@ -127,7 +127,7 @@ func (g *Guard) greetIssuer(ctx context.Context) {
 		g.config.Logger.WarnContext(ctx, "the connection to the issuer has no TLS: an attacker who can change its traffic can log in as any person", "issuer", g.issuer.URL)
 	}
 	if _, err := g.client(""); err != nil {
-		g.config.Logger.WarnContext(ctx, "log-ins with the issuer fail until this is fixed", "issuer", g.issuer.URL, "error", errors.Unwrap(err))
+		g.config.Logger.WarnContext(ctx, "logins with the issuer fail until this is fixed", "issuer", g.issuer.URL, "error", errors.Unwrap(err))
 	}
 }
 

@@ -56,7 +56,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 	ctx = oidc.ClientContext(ctx, &http.Client{Timeout: issuerWithin, Transport: transport})
 	answer, err := client.Exchange(ctx, code, oauth2.VerifierOption(l.Verifier))
 	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok && refusal.Response.StatusCode < http.StatusInternalServerError {
-		e := eventstore.NewError(api.Unauthenticated, "The issuer refused the log-in: %.300q.", refusal.ErrorCode)
+		e := eventstore.NewError(api.Unauthenticated, "The issuer refused the login: %.300q.", refusal.ErrorCode)
 		e.Cause = err
 		return Identity{}, e
 	}
@@ -69,7 +69,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 		return Identity{}, err
 	}
 	if subtle.ConstantTimeCompare([]byte(token.Nonce), []byte(l.Nonce)) != 1 {
-		return Identity{}, unauthenticated("The token belongs to another log-in.")
+		return Identity{}, unauthenticated("The token belongs to another login.")
 	}
 	who, err := g.issuer.personOf(token)
 	if err != nil {

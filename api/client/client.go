@@ -271,7 +271,7 @@ func problem(response *http.Response) error {
 	return &api.Problem{
 		Title:      http.StatusText(response.StatusCode),
 		Status:     response.StatusCode,
-		Detail:     fmt.Sprintf("the server answered %s", response.Status),
+		Detail:     fmt.Sprintf("the server responded with %s", response.Status),
 		RetryAfter: retryAfter(response.Header),
 	}
 }

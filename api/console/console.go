@@ -45,7 +45,7 @@ func Handler() http.Handler {
 		if strings.HasPrefix(r.URL.Path, "/assets/") {
 			name := "dist" + r.URL.Path
 			if _, err := fs.Stat(dist, name); err != nil {
-				http.Error(w, "The broker has other pages now. Load the page again.", http.StatusNotFound)
+				http.Error(w, "The console was updated. Reload the page.", http.StatusNotFound)
 				return
 			}
 			header.Set("Cache-Control", "public, max-age=31536000, immutable") // a new file gets a new name

@@ -12,8 +12,8 @@ import (
 
 var listChannelsDoc = operation{
 	id: "listChannels", shared: true, summary: "List channels by name, with counts",
-	about: asOfAbout + " Such an answer has no streams, because a stream keeps its own past." +
-		" Any of the other parameters makes the answer a page. A page takes no asOf, and its order may change before the next page.",
+	about: asOfAbout + " Such a response has no streams, because a stream keeps its own history." +
+		" Any of the other parameters paginates the response. A page takes no asOf, and its order may change before the next page.",
 	query: paging(
 		asOfParameter(),
 		query[string]("search", "only channels with this text in their name, in any case"),
@@ -64,7 +64,7 @@ func (s *server) listChannels(c *call) error {
 }
 
 var declareChannelDoc = operation{
-	id: "declareChannel", summary: "Declare a channel; repeating this changes nothing",
+	id: "declareChannel", summary: "Declare a channel (idempotent)",
 	bodies: mayTake[api.ChannelSpec](),
 	answers: []answer{
 		gives[api.Channel](http.StatusCreated, "The channel did not exist before."),

@@ -34,10 +34,10 @@ var consumeDoc = operation{
 // consumeAbout describes what the parameters and schemas do not say.
 var consumeAbout = "Every frame is a JSON object in a text message. The broker first sends a ConsumingFrame. After it come " +
 	"DeliveriesFrames with messages, as many as prefetch allows, and a HeartbeatFrame after 15 s without messages. " +
-	"A SettledFrame answers each settlement, and has its id. An ErrorFrame with an id says that the settlement with this id was refused, " +
+	"The response to each settlement is a SettledFrame with its id. An ErrorFrame with an id says that the settlement with this id was refused, " +
 	"or has to be repeated. An ErrorFrame without an id and without close says that the broker cannot deliver at the moment; " +
-	"it continues by itself. The client sends SettleFrame (ack, release), NackFrame and ExtendFrame, and may send WorkingFrame and HeartbeatFrame. " +
-	"Its frames have at most 1 MiB. The broker answers settlements of one type in order.\n\n" +
+	"it resumes automatically. The client sends SettleFrame (ack, release), NackFrame and ExtendFrame, and may send WorkingFrame and HeartbeatFrame. " +
+	"Its frames have at most 1 MiB. The broker responds to settlements of one type in order.\n\n" +
 	"A delivery is outstanding until it is settled or its lease ends. When the connection ends, the broker releases all outstanding " +
 	"deliveries at once: other consumers get the messages, and the attempt does not count. Those that a WorkingFrame has started " +
 	"are the exception: they fail with the error class ConsumerLost, or keep their leases if the broker has ended the connection. Consumers of a queue at one broker get " +

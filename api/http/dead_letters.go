@@ -21,8 +21,8 @@ func selecting(more ...parameter) []parameter {
 		query[string]("reason", "only dead letters with this reason: "+strings.Join(eventstore.DeathReasons(), ", ")),
 		query[string]("detail", "only dead letters whose last consumer gave this reason; empty: it gave none"),
 		query[string]("errorClass", "only dead letters whose last consumer gave this error class; empty: it gave none"),
-		query[string]("diedAfter", "only dead letters that died at this time or later (RFC 3339)"),
-		query[string]("diedBefore", "only dead letters that died before this time (RFC 3339)"),
+		query[string]("diedAfter", "only messages dead-lettered at this time or later (RFC 3339)"),
+		query[string]("diedBefore", "only messages dead-lettered before this time (RFC 3339)"),
 	}, more...)
 }
 

@@ -115,7 +115,7 @@ var databaseGauges = []gauge[database]{
 	{"log_settled_held_seconds", "How long an open transaction has held back the settled position.", func(d *database) float64 { return heldSeconds(d, d.SettledHolder) }},
 	{"log_bytes", "Size of the log on the disk, with its indexes.", func(d *database) float64 { return float64(d.disk.LogBytes) }},
 	{"log_growth_bytes_per_second", "Log growth rate, measured over its last day or longer.", func(d *database) float64 { return float64(d.disk.LogBytesPerDay) / 86400 }},
-	{"disk_bytes", "Size of the disk of a private PostgreSQL, or --disk-budget.", func(d *database) float64 { return ofDisk(d, float64(d.disk.TotalBytes)) }},
+	{"disk_bytes", "Size of the disk of an embedded PostgreSQL, or --disk-budget.", func(d *database) float64 { return ofDisk(d, float64(d.disk.TotalBytes)) }},
 	{"disk_free_bytes", "Free bytes of leat_disk_bytes.", func(d *database) float64 { return ofDisk(d, float64(d.disk.FreeBytes)) }},
 	{"disk_full_timestamp_seconds", "Forecast of when the disk fills at the log's current growth rate. +Inf: not within ten years, or not known yet.", diskFull},
 	{"disk_low", "1: the broker refuses publishes, because the disk is almost full.", func(d *database) float64 { return flag(d.disk.Low) }},

@@ -132,7 +132,7 @@ func (s *server) logTransactions(c *call) error {
 
 var noteArchiveDoc = operation{
 	id: "noteArchive", summary: "Record that an archive has a range of the log; leat archive does this",
-	about:   "This appends a log.archived event. Repeating it appends nothing.",
+	about:   "This appends a log.archived event, and is idempotent.",
 	bodies:  takes[api.ArchivedRange](),
 	answers: ok[api.ArchiveResult]("The log has the event."),
 }

@@ -30,7 +30,7 @@ var declareMirrorDoc = operation{
 	bodies: takes[api.MirrorSpec](),
 	answers: []answer{
 		gives[api.Mirror](http.StatusCreated, "The mirror did not exist before."),
-		gives[api.Mirror](http.StatusOK, "The mirror has these settings now, and continues at its place."),
+		gives[api.Mirror](http.StatusOK, "The mirror has these settings now, and keeps its offset."),
 	},
 }
 

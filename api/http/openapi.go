@@ -123,7 +123,7 @@ func (r route) parameters(registry huma.Registry) (list []*huma.Param) {
 		list = append(list, p.document(registry, "query"))
 	}
 	if r.op.shared {
-		list = append(list, parameter{"Cache-Control", reflect.TypeFor[string](), "max-age=5 accepts a response that the broker gave to others in the last 5 seconds; max-stale=60 accepts a costly one that is up to a minute older; the header Age tells its age"}.
+		list = append(list, parameter{"Cache-Control", reflect.TypeFor[string](), "max-age=5 accepts a response that the broker cached in the last 5 seconds; max-stale=60 accepts a costly one that is up to a minute older; the header Age tells its age"}.
 			document(registry, "header"))
 	}
 	for _, p := range r.op.headers {

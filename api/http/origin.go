@@ -51,7 +51,7 @@ func (s *server) checkHost(r *http.Request) error {
 		return nil
 	}
 	return eventstore.NewError(api.HostNotAllowed,
-		"The broker does not answer to the host name %q. To allow it, start the broker with --allow-host %s (LEAT_ALLOW_HOST).", name, name)
+		"The broker does not accept the host name %q. To allow it, start the broker with --allow-host %s (LEAT_ALLOW_HOST).", name, name)
 }
 
 // hostName returns the name in a Host header, without the port and in lower case.

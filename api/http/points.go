@@ -29,7 +29,7 @@ var declarePointDoc = operation{
 	bodies: mayTake[api.PointSpec](),
 	answers: []answer{
 		gives[api.Point](http.StatusCreated, "The point did not exist before."),
-		gives[api.Point](http.StatusOK, "The point exists already. It may be at another place."),
+		gives[api.Point](http.StatusOK, "The point exists already. It may be at another offset."),
 	},
 }
 

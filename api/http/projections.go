@@ -49,8 +49,8 @@ func turnDoc(id, summary string) operation {
 var (
 	stopProjectionDoc  = turnDoc("stopProjection", "Stop a projection, at all brokers, until it is started again")
 	startProjectionDoc = turnDoc("startProjection", "Start a projection that was stopped")
-	retryProjectionDoc = turnDoc("retryProjection", "Let a failed projection try its event again")
-	skipProjectionDoc  = turnDoc("skipProjection", "Let a failed projection skip its event")
+	retryProjectionDoc = turnDoc("retryProjection", "Retry the event at which a projection failed")
+	skipProjectionDoc  = turnDoc("skipProjection", "Skip the event at which a projection failed")
 )
 
 var rebuildProjectionDoc = operation{

@@ -19,7 +19,7 @@ var singleSignOnDoc = operation{
 	about: "Without state, the response leads to the issuer. The issuer sends the browser back here, and the response has the cookie of " +
 		"a session. The session ends after an hour, so that the issuer decides again.",
 	query: []parameter{
-		query[string]("next", "path of the page that the browser opens after the log-in; default /"),
+		query[string]("next", "path of the page that the browser opens after the login; default /"),
 		query[string]("state", "from the issuer"), query[string]("code", "from the issuer"), query[string]("error", "from the issuer"),
 	},
 	anyQuery: true,
@@ -42,7 +42,7 @@ func (s *server) singleSignOn(c *call) error {
 	case c.query.text("error") == "invalid_scope":
 		return s.retryLogIn(c, back)
 	case c.query.has("error"):
-		return eventstore.NewError(api.Unauthenticated, "The issuer refused the log-in: %.300q.", c.query.text("error"))
+		return eventstore.NewError(api.Unauthenticated, "The issuer refused the login: %.300q.", c.query.text("error"))
 	case c.query.has("state"):
 		return s.endLogIn(c, back)
 	default:
@@ -90,12 +90,12 @@ func pendingLogIn(c *call) (url.Values, error) {
 	cookie, err := c.r.Cookie("leat_login_" + state)
 	if err != nil {
 		return nil, eventstore.NewError(eventstore.InvalidRequest,
-			"This browser has not begun the log-in, or too long ago. Begin again at %s.", singleSignOnPath)
+			"This browser has not begun the login, or too long ago. Begin again at %s.", singleSignOnPath)
 	}
 	http.SetCookie(c.w, logInCookie(c.r, state, "", -1))
 	kept, err := url.ParseQuery(cookie.Value)
 	if err != nil || !isPath(kept.Get("next")) {
-		return nil, eventstore.NewError(eventstore.InvalidRequest, "The cookie of the log-in is damaged. Begin again at %s.", singleSignOnPath)
+		return nil, eventstore.NewError(eventstore.InvalidRequest, "The cookie of the login is damaged. Begin again at %s.", singleSignOnPath)
 	}
 	return kept, nil
 }
@@ -106,7 +106,7 @@ func (s *server) retryLogIn(c *call, back string) error {
 	if kept, err := pendingLogIn(c); err == nil && kept.Get("without") == "" {
 		return s.beginLogIn(c, back, kept.Get("next"), "groups")
 	}
-	return eventstore.NewError(api.Unauthenticated, `The issuer refused the log-in: "invalid_scope". Choose other scopes with leat serve --oidc-scopes.`)
+	return eventstore.NewError(api.Unauthenticated, `The issuer refused the login: "invalid_scope". Choose other scopes with leat serve --oidc-scopes.`)
 }
 
 // endLogIn begins the session of a person when the issuer has sent the browser back.

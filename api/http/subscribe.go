@@ -45,7 +45,7 @@ var subscribeDoc = operation{
 // subscribeAbout describes what the parameters and schemas do not say.
 var subscribeAbout = "With Upgrade: websocket, the response is a WebSocket. Every frame is a JSON object in a text message. " +
 	"The broker first sends a SubscribedFrame, and then MessagesFrames. It sends a HeartbeatFrame after 15 s without messages, and 1 s after " +
-	"messages that do not match key. A CommittedFrame answers commits, an AssignedFrame tells a member of a group its new partitions, and an " +
+	"messages that do not match key. A CommittedFrame confirms commits, an AssignedFrame tells a member of a group its new partitions, and an " +
 	"ErrorFrame reports a problem. The client sends AckFrame and CommitFrame, and may send HeartbeatFrame. " +
 	"Its frames have at most 1 MiB. If the broker refuses the request, it sends an ErrorFrame and closes the connection. " +
 	"Only a page of a forbidden origin gets the status 403 instead.\n\n" + closeCodes() + "\n\n" +

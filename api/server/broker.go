@@ -275,7 +275,7 @@ func (b *broker) prepare(ctx context.Context, config Config) error {
 		return err
 	}
 	if settled == 0 && config.Retention == 0 { // the log is still empty
-		b.logger.Info("the log keeps every message for ever; --log-retention 2160h drops what is older than 90 days and no longer needed")
+		b.logger.Info("the log keeps every message forever; --log-retention 2160h drops what is older than 90 days and no longer needed")
 	}
 	err = b.store.NoticeRestore(ctx, true)
 	if errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {

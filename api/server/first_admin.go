@@ -32,7 +32,7 @@ func (b *broker) prepareAccess(ctx context.Context, config Config) error {
 		return fmt.Errorf("make the first administrator: %w", err)
 	}
 	if made {
-		b.logger.Warn("there were no users: the user admin was made, and its token was written to a file", "file", config.TokenFile)
+		b.logger.Warn("there were no users: the user admin was created, and its token was written to a file", "file", config.TokenFile)
 	}
 	return b.access.Refresh(ctx)
 }

@@ -88,7 +88,7 @@ func viewsReady(ctx context.Context, v *projections.Views) []api.Check {
 	switch {
 	case err != nil:
 		database.Detail = err.Error()
-		views.Detail = "unknown while the database is away"
+		views.Detail = "unknown while the database is unavailable"
 	case !alive:
 		views.Detail = "being rebuilt from the log"
 	}

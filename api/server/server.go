@@ -162,7 +162,7 @@ func withDatabase(ctx context.Context, config Config, run func(context.Context, 
 			config.Logger.Error("stop PostgreSQL", "error", err)
 		}
 	}()
-	config.Logger.Info("private PostgreSQL started", "version", database.Version(), "data", data)
+	config.Logger.Info("embedded PostgreSQL started", "version", database.Version(), "data", data)
 	if err := config.useKeyOf(data, fresh); err != nil {
 		return err
 	}

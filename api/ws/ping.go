@@ -21,7 +21,7 @@ type pinger struct {
 	stopped bool
 }
 
-var errNoPong = eventstore.NewError(api.NoPong, "The client did not answer a ping in time.")
+var errNoPong = eventstore.NewError(api.NoPong, "The client did not respond to a ping in time.")
 
 func (p *pinger) start(s *session) {
 	p.mu.Lock()

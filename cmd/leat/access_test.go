@@ -28,7 +28,7 @@ func TestFirstAdministrator(t *testing.T) {
 	info, err := os.Stat(file)
 	require.NoError(t, err)
 	require.Equal(t, os.FileMode(0o600), info.Mode())
-	told := broker.line("there were no users: the user admin was made, and its token was written to a file")
+	told := broker.line("there were no users: the user admin was created, and its token was written to a file")
 	require.Equal(t, file, told["file"])
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)

@@ -51,8 +51,8 @@ func benchCommand(c *cli) *cobra.Command {
 		Short: "Benchmark a broker's throughput and latency",
 		Long: "Put load on a broker with the Go client, by HTTP and WebSockets, and measure throughput and latency.\n" +
 			"Each message has one of 10,000 routing keys, two headers and a dedup id.\n\n" +
-			"It uses the broker at --url. If none is named and none answers, it starts one in this process, with\n" +
-			"a private PostgreSQL in a temporary folder (TMPDIR), and removes both at the end. Choose a folder on a\n" +
+			"It uses the broker at --url. If none is given and none is running, it starts one in this process, with\n" +
+			"an embedded PostgreSQL in a temporary folder (TMPDIR), and removes both at the end. Choose a folder on a\n" +
 			"real disk: in memory, syncing costs nothing.\n\n" +
 			"Each run declares a channel leat-bench-… and deletes it at the end, also after Ctrl-C. The log keeps\n" +
 			"the events of these messages, as it keeps all others.",

@@ -21,7 +21,7 @@ func (c *cli) brokerToBench(cmd *cobra.Command) (started bool, stop func() error
 	if named := cmd.Flags().Changed("url") || os.Getenv("LEAT_URL") != ""; !absent || named {
 		return false, func() error { return nil }, err
 	}
-	fmt.Fprintf(cmd.ErrOrStderr(), "leat: no broker answers at %s; starting one for this measurement\n", c.url)
+	fmt.Fprintf(cmd.ErrOrStderr(), "leat: no broker responds at %s; starting one for this measurement\n", c.url)
 	defer spin("start")()
 	stop, err = c.startBroker(cmd.Context(), "")
 	return true, stop, err

@@ -42,7 +42,7 @@ type load struct {
 func newLoad(config benchConfig, broker *client.Client) *load {
 	l := &load{
 		benchConfig: config, broker: broker, channel: benchPrefix + strings.ToLower(rand.Text()),
-		publish: newSide("publish", "publish to answer"), consume: newSide("consume", "publish to delivery"),
+		publish: newSide("publish", "publish to response"), consume: newSide("consume", "publish to delivery"),
 	}
 	switch {
 	case config.work == benchConsume && config.push:

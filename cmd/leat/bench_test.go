@@ -46,7 +46,7 @@ func TestBench(t *testing.T) {
 		require.Equal(t, c.published, got["publish"], c.args)
 		require.Equal(t, c.consume, got["consume"], c.args)
 	}
-	require.Contains(t, broker.leat("bench", "publish", "--duration", "10ms"), "publish to answer")
+	require.Contains(t, broker.leat("bench", "publish", "--duration", "10ms"), "publish to response")
 	require.Empty(t, value[api.ChannelList](broker, "channel", "list").Channels)
 }
 
@@ -75,7 +75,7 @@ func TestBenchEndsEarly(t *testing.T) {
 	l, _ := begin("publish", "--duration", "1h", "--rate", "100")
 	l.cancel()
 	require.Equal(t, exitInterrupted, <-l.done)
-	require.Contains(t, l.text(), "publish to answer")
+	require.Contains(t, l.text(), "publish to response")
 	require.Empty(t, channels())
 
 	l, channel := begin("publish", "--duration", "1h", "--rate", "100")

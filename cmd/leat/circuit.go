@@ -14,8 +14,8 @@ func circuitCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "circuit",
 		Short: "List, open and close the circuit breakers of FIFO queues",
-		Long: "List, open and close the circuit breakers of FIFO queues. When a message dies, the circuit of its routing key\n" +
-			"opens. Then all other messages of the key go to the dead letters, in order, until the circuit closes.",
+		Long: "List, open and close the circuit breakers of FIFO queues. A dead letter opens the circuit of its routing\n" +
+			"key. Then all other messages of the key go to the dead-letter queue, in order, until the circuit closes.",
 	}
 	cmd.AddCommand(circuitListCommand(c), circuitOpenCommand(c), circuitCloseCommand(c))
 	return cmd
@@ -74,7 +74,7 @@ func circuitOpenCommand(c *cli) *cobra.Command {
 			if !result.Changed {
 				return c.say(result, "it was open before")
 			}
-			return c.say(result, "open; %d messages went to the dead letters", result.Messages)
+			return c.say(result, "open; %d messages were dead-lettered", result.Messages)
 		}),
 	}
 }

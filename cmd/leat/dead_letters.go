@@ -30,8 +30,8 @@ func (f *deadFlags) add(cmd *cobra.Command) {
 	flags.StringVar(&f.reason, "reason", "", "only dead letters with this reason: "+strings.Join(eventstore.DeathReasons(), ", "))
 	flags.StringVar(&f.detail, "detail", "", "only dead letters whose last consumer gave this reason, or one of the group that count shows so; empty: it gave none")
 	flags.StringVar(&f.class, "error-class", "", "only dead letters whose last consumer gave this error class; empty: it gave none")
-	flags.Var(&f.after, "after", "only dead letters that died at this time or later, or at most this long ago")
-	flags.Var(&f.before, "before", "only dead letters that died before this time, or longer ago")
+	flags.Var(&f.after, "after", "only messages dead-lettered at this time or later, or at most this long ago")
+	flags.Var(&f.before, "before", "only messages dead-lettered before this time, or longer ago")
 }
 
 // read adds the flags to a filter that has the key and the page.

@@ -100,7 +100,7 @@ func TestDiskLow(t *testing.T) {
 	migrated := command(t.Context(), "", "migrate", "--database-url", database)
 	require.Equal(t, exitOK, migrated.code, migrated.errs)
 	broker := serveProcess(t, "--database-url", database, "--disk-budget", "50MB", "--disk-reserve", "10")
-	require.Contains(t, broker.text(), "the log keeps every message for ever")
+	require.Contains(t, broker.text(), "the log keeps every message forever")
 	broker.leat("channel", "declare", "q")
 	broker.leat("channel", "declare", "f", "--mode", "fifo")
 	broker.leat("channel", "declare", "s", "--kind", "stream")
@@ -158,7 +158,7 @@ func TestDiskLow(t *testing.T) {
 
 	broker.stop(syscall.SIGTERM)
 	broker = serveProcess(t, "--database-url", database, "--disk-budget", "1TB")
-	require.NotContains(t, broker.text(), "for ever", "it tells this at the first start only")
+	require.NotContains(t, broker.text(), "forever", "it tells this at the first start only")
 	require.Eventually(t, func() bool {
 		status, _ := publish("q")
 		return status == http.StatusCreated

@@ -73,7 +73,7 @@ func (c *call) confirmErase(request api.EraseRequest) error {
 	if err != nil {
 		return err
 	}
-	return c.confirm(fmt.Sprintf("Erase %d messages for good?", n.Messages))
+	return c.confirm(fmt.Sprintf("Permanently erase %d messages?", n.Messages))
 }
 
 func (c *call) erase(request api.EraseRequest, dir string) error {

@@ -85,7 +85,7 @@ func (c *cli) complain(w io.Writer, err error) {
 		}
 	}
 	if dial, ok := unanswered(err); ok {
-		fmt.Fprintf(w, "leat: no broker answers at %s (%v)\n", withoutPassword(c.url), dial.Err)
+		fmt.Fprintf(w, "leat: no broker responds at %s (%v)\n", withoutPassword(c.url), dial.Err)
 		fmt.Fprintln(w, "  start one with: leat serve; or name another with --url or LEAT_URL")
 		return
 	}

@@ -99,7 +99,7 @@ func linkShowCommand(c *cli) *cobra.Command {
 func linkSwitchCommand(c *cli, on bool) *cobra.Command {
 	cmd := &cobra.Command{Use: "enable <link>", Short: "Enable a disabled link"}
 	if !on {
-		cmd.Use, cmd.Short = "disable <link>", "Let a link copy no more messages"
+		cmd.Use, cmd.Short = "disable <link>", "Disable a link"
 	}
 	cmd.RunE = c.remote(func(c *call) error {
 		id, err := c.linkID()

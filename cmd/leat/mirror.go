@@ -22,7 +22,7 @@ func mirrorDeclareCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "declare <mirror>",
 		Short: "Create or update a mirror",
-		Long: "Create or update a mirror. An existing mirror continues at its place. A new one continues\n" +
+		Long: "Create or update a mirror. An existing mirror keeps its offset. A new one continues\n" +
 			"after the last message that its target has.",
 	}
 	flags := cmd.Flags()

@@ -13,8 +13,8 @@ func pointCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "point",
 		Short: "List, create, move and delete the replication points of streams",
-		Long: "List, create, move and delete the replication points of streams. A point is the durable place of a\n" +
-			"consumer, or of a group of consumers, in a stream. A consumer that subscribes with it continues there.",
+		Long: "List, create, move and delete the replication points of streams. A point is the durable offset of a\n" +
+			"consumer, or of a consumer group, in a stream. A consumer that subscribes with it continues there.",
 	}
 	cmd.AddCommand(
 		pointListCommand(c), pointShowCommand(c), pointCreateCommand(c), pointCommitCommand(c), pointResetCommand(c),
@@ -91,13 +91,13 @@ func pointResetCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reset <stream> <point>",
 		Short: "Reset a replication point to any offset",
-		Long: "Reset a replication point to any offset, back or ahead. Its readers are disconnected, and begin at the new place when\n" +
+		Long: "Reset a replication point to any offset, earlier or later. Its readers are disconnected, and resume there when\n" +
 			"they connect again.",
 	}
 	start := startFlags(cmd, "")
 	cmd.RunE = c.remote(func(c *call) error {
 		if start.From == "" {
-			return wrongUsage(cmd, "name the new place: --from earliest, latest, an offset, or a time")
+			return wrongUsage(cmd, "name the new offset: --from earliest, latest, an offset, or a time")
 		}
 		point, err := c.broker.ResetPoint(c.ctx(), c.args[0], c.args[1], *start)
 		return c.point(&point, err)

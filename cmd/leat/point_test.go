@@ -26,7 +26,7 @@ func (p *process) point(t *testing.T) {
 	require.Contains(t, p.exits(exitUsage, "", "point", "commit", "flow", "billing", "last").errs, `"last" is not an offset`)
 	require.EqualValues(t, 1, value[api.Point](p, "point", "reset", "flow", "billing", "--from", "1").Next)
 	require.EqualValues(t, 0, value[api.Point](p, "point", "reset", "flow", "billing", "--from", "2020-01-01T00:00:00Z").Next)
-	require.Contains(t, p.exits(exitUsage, "", "point", "reset", "flow", "billing").errs, "name the new place")
+	require.Contains(t, p.exits(exitUsage, "", "point", "reset", "flow", "billing").errs, "name the new offset")
 	require.Contains(t, p.exits(exitFailed, "", "point", "reset", "flow", "billing", "--from", "somewhere").errs, "from is neither earliest, latest nor an offset")
 	require.Regexp(t, `partition +3 +3`, p.leat("point", "show", "flow", "group"))
 

@@ -67,7 +67,7 @@ const noLimit = "no limit"
 var policyWording = map[string]struct{ label, zero string }{
 	"producers":             {"", "everybody"},
 	"publish-rate":          {"", noLimit},
-	"delete-after":          {"deleted after", "never by itself"},
+	"delete-after":          {"deleted after", "never"},
 	"max-deliveries":        {"", noLimit},
 	"non-retryable":         {"non-retryable", none},
 	"dead-letter-expired":   {"dead-letter expired", ""},
@@ -76,7 +76,7 @@ var policyWording = map[string]struct{ label, zero string }{
 	"dead-letter-key":       {"dead-letter key", "that of the message"},
 	"dead-letter-keep":      {"dead letters stay", ""},
 	"dead-letter-retention": {"dead letters kept", "for ever"},
-	"circuit-cool-down":     {"circuit cool-down", "never by itself"},
+	"circuit-cool-down":     {"circuit cool-down", "never"},
 	"limit-messages":        {"limit of messages", noLimit},
 	"limit-bytes":           {"limit of bytes", noLimit},
 	"limit-overflow":        {"overflow", ""},

@@ -15,7 +15,7 @@ func projectionCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "projection",
 		Short: "List, stop, start and rebuild projections",
-		Long: "List, stop, start and rebuild projections. A projection is a view that follows the log after its commits:\n" +
+		Long: "List, stop, start and rebuild projections. A projection is a read model that follows the log asynchronously:\n" +
 			"statistics, consumers and failures. If a projection cannot apply an event, it waits there until you run\n" +
 			"retry or skip. The other projections continue.",
 	}
@@ -47,8 +47,8 @@ func projectionCommand(c *cli) *cobra.Command {
 			}
 			return c.RebuildProjection(ctx, name)
 		}).Flags().BoolVar(&force, "force", false, "rebuild even if the log has lost its beginning, and lose what the old projection has of these events")
-	turn("retry", "Let a failed projection try its event again", "the projection tries its event again", "it has not failed", (*client.Client).RetryProjection)
-	turn("skip", "Let a failed projection skip its event", "the projection continues after the event", "it has not failed", (*client.Client).SkipProjection)
+	turn("retry", "Retry the event at which a projection failed", "the projection retries its event", "it has not failed", (*client.Client).RetryProjection)
+	turn("skip", "Skip the event at which a projection failed", "the projection continues after the event", "it has not failed", (*client.Client).SkipProjection)
 	return cmd
 }
 

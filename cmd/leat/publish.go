@@ -161,7 +161,7 @@ func publishedRows(t *table, result api.PublishResult) {
 		case m.Duplicate:
 			t.row(fmt.Sprintf("message %d was published before, with the same dedup id and content", m.MessageID))
 		case m.DeadLettered:
-			t.row(fmt.Sprintf("published message %d into the dead letters: the circuit of its routing key is not closed", m.MessageID))
+			t.row(fmt.Sprintf("published message %d into the dead-letter queue: the circuit of its routing key is not closed", m.MessageID))
 		case m.Version > 0:
 			t.row(fmt.Sprintf("published message %d at offset %d, version %d", m.MessageID, *m.Offset, m.Version))
 		case m.Offset != nil:
@@ -173,7 +173,7 @@ func publishedRows(t *table, result api.PublishResult) {
 			t.row("copied to " + strings.Join(m.RoutedTo, ", "))
 		}
 		if len(m.DeadLetteredIn) > 0 {
-			t.row("into the dead letters of " + strings.Join(m.DeadLetteredIn, ", "))
+			t.row("into the dead-letter queue of " + strings.Join(m.DeadLetteredIn, ", "))
 		}
 	}
 }

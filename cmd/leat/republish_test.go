@@ -35,7 +35,7 @@ func TestRepublishByHand(t *testing.T) {
 
 	dry := value[api.Republish](broker, "republish", "start", "orders", "check", "--key", "k.1", "--dry-run")
 	require.EqualValues(t, 30, dry.Messages)
-	require.Contains(t, broker.leat("republish", "start", "orders", "check", "--since", "1h", "--dry-run"), "60 messages, 110 bytes, would be published")
+	require.Contains(t, broker.leat("republish", "start", "orders", "check", "--since", "1h", "--dry-run"), "60 messages, 110 bytes, would be republished")
 	require.Contains(t, broker.exits(exitNothing, "", "republish", "start", "orders", "none").errs, "channel_not_found")
 	require.Contains(t, broker.exits(exitUsage, "", "republish", "start", "orders", "check", "--rate", "0").errs, "--rate must be at least 1")
 	require.Contains(t, broker.exits(exitNothing, "", "republish", "resume", "4711").errs, "republish_not_found")
@@ -61,7 +61,7 @@ func TestRepublishByHand(t *testing.T) {
 	left := value[api.RepublishPage](broker, "republish", "list").Republishes[0]
 	require.False(t, left.Finished)
 	require.Less(t, left.Messages, int64(60))
-	require.Contains(t, broker.leat("republish", "resume", left.ID.String()), "60 messages of orders published again into check")
+	require.Contains(t, broker.leat("republish", "resume", left.ID.String()), "60 messages of orders republished into check")
 	require.Regexp(t, `orders +check .* 60 +100 %`, broker.leat("republish", "list"))
 	var page api.StreamPage
 	require.NoError(t, json.Unmarshal([]byte(broker.leat("peek", "check", "--from", "earliest", "-o", "json", "-n", "100")), &page))

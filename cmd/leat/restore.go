@@ -32,7 +32,7 @@ func restoreCommand(c *cli) *cobra.Command {
 	flags := cmd.Flags()
 	flags.StringVar(&from.Dir, "archive", "", "archive directory")
 	flags.StringVar(&config.DatabaseURL, "database-url", "", "URL of an empty database, as its owner")
-	flags.StringVar(&config.Data, "data", "", "data directory of a private PostgreSQL, instead of --database-url")
+	flags.StringVar(&config.Data, "data", "", "data directory of an embedded PostgreSQL, instead of --database-url")
 	flags.Var(&until, "until", "restore the commands that were complete at this position, at this time, or this long ago (default: all)")
 	flags.BoolVar(&from.Reseal, "reseal", false, "accept events that do not match their seals, and drop the seals from there on")
 	flags.StringVar(&config.TokenFile, "new-token-file", "", "file for a new token of an administrator, if there are users (default: admin.token in --data, or in the current folder)")

@@ -29,7 +29,7 @@ func TestHelpHasNoSecrets(t *testing.T) {
 		require.NotContains(t, help.out+help.errs, secret, path)
 	})
 	unanswered := command(t.Context(), "", "status")
-	require.Contains(t, unanswered.errs, "no broker answers at http://leat:xxxxx@127.0.0.1:1")
+	require.Contains(t, unanswered.errs, "no broker responds at http://leat:xxxxx@127.0.0.1:1")
 }
 
 func TestMisplacedURLsKeepTheirPassword(t *testing.T) {

@@ -23,7 +23,7 @@ func serveCommand() *cobra.Command {
 	var config server.Config
 	cmd := &cobra.Command{
 		Use:   "serve",
-		Short: "Run a broker; without --database-url, it starts a private PostgreSQL",
+		Short: "Run a broker; without --database-url, it starts an embedded PostgreSQL",
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&config.Listen, "listen", "127.0.0.1:8080", "address of the HTTP API, or unix: and the path of a socket; if other machines can reach it, requests need credentials")
@@ -41,8 +41,8 @@ func serveCommand() *cobra.Command {
 	flags.StringVar(&config.Issuer.TokenFile, "oidc-token-file", "", "file with a bearer token for fetching the issuer's keys, as the API server of Kubernetes requires")
 	flags.StringVar(&config.Configuration, "config", "", "file that declares channels and more, as for leat config; the first broker that starts with a new file applies it, once")
 	flags.StringVar(&config.TokenFile, "token-file", "", "file for the token of the first administrator; the broker makes this user if other machines can reach it and there are no users (default: admin.token in --data)")
-	flags.StringVar(&config.Data, "data", "data", "data directory of the private PostgreSQL")
-	flags.StringVar(&config.DatabaseURL, "database-url", "", "URL of an existing PostgreSQL, version 15 or newer, instead of a private one")
+	flags.StringVar(&config.Data, "data", "data", "data directory of the embedded PostgreSQL")
+	flags.StringVar(&config.DatabaseURL, "database-url", "", "URL of an existing PostgreSQL, version 15 or newer, instead of an embedded one")
 	flags.StringVar(&config.DirectURL, "direct-url", "", "URL of the same database without a transaction pooler, for migrations, replication and LISTEN (default: --database-url)")
 	flags.StringVar(&config.ReplicaURL, "replica-url", "", "URL of a read replica for audits and other log-only queries; they fall back to the primary while it is unavailable or lagging")
 	flags.Var(parsed(&config.Tail, server.TailAuto, oneOf(server.TailAuto, server.TailWAL, server.TailNotify)), "tail",
@@ -60,13 +60,13 @@ func serveCommand() *cobra.Command {
 	flags.StringVar(&config.SigningKey, "signing-key", "", "file with the keys that sign checkpoints, from leat signing-key create "+
 		"(default: signing.key in --data, which a new installation gets)")
 	flags.Var(parsed(&config.Retention, "0", parseAge), "log-retention", "minimum retention of log events, such as 2160h; the broker drops older partitions "+
-		"when nothing needs them any more (see leat log partitions); 0: for ever")
+		"when nothing needs them any more (see leat log partitions); 0: forever")
 	flags.Var(parsed(&config.Partition, "0", parseAge), "log-partition-age", "how long new events go to the same partition of the log; "+
 		"0: a quarter of --log-retention, from an hour to a week; retention drops whole partitions, and a partition also ends when it is full")
 	flags.Var(parsed(&config.InputBudget, "96MiB", parseInputBudget), "input-budget", "limit on in-flight input across all connections; "+
 		"one AMQP connection may use half of it")
 	flags.Var(parsed(&config.DiskBudget, "0", parseBytes), "disk-budget", "maximum database size, such as 200GB; "+
-		"0: as large as the disk of the private PostgreSQL, or without a bound on another server")
+		"0: as large as the disk of the embedded PostgreSQL, or unlimited on another server")
 	flags.Var(parsed(&config.DiskReserve, "5", parsePercent), "disk-reserve", "percent of the disk, but 1 to 4 GiB, or of the budget, that must stay free; "+
 		"the broker refuses publishes while less is free")
 	flags.BoolVar(&config.Archived, "log-retention-archived", false, "with --log-retention: keep events that leat archive has not archived yet")

@@ -37,7 +37,7 @@ func nackCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "nack <queue> <receipt>...",
 		Short: "Negatively acknowledge messages: retry, dead-letter or discard them",
-		Long:  "Say that messages were not processed." + receiptsHelp,
+		Long:  "Negatively acknowledge messages that were not processed." + receiptsHelp,
 	}
 	flags := cmd.Flags()
 	action := flags.String("action", "retry", "retry, deadLetter or discard")

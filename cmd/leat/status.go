@@ -16,8 +16,8 @@ func statusCommand(c *cli) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
 		Short: "Show the state of the broker and its database",
-		Long: "Show the state of the broker and its database. psql can connect with the database URL. The URL of a\n" +
-			"private PostgreSQL names a socket, which needs no password for the user that runs leat serve.",
+		Long: "Show the state of the broker and its database. psql can connect with the database URL. The URL of an\n" +
+			"embedded PostgreSQL names a socket, which needs no password for the user that runs leat serve.",
 		RunE: c.remote(func(c *call) error {
 			status, err := c.broker.Status(c.ctx())
 			if err != nil {

@@ -133,7 +133,7 @@ func happened(m api.LineageMessage, e api.Event) string {
 	case eventstore.CircuitOpened:
 		return "opened the circuit of its key"
 	case eventstore.CircuitHalfOpened:
-		return "tries the circuit of its key"
+		return "probes the circuit of its key"
 	case eventstore.CircuitClosed:
 		return "closed the circuit of its key"
 	default:
@@ -156,7 +156,7 @@ func times(e api.Event) (text string) {
 func copied(cause string) string {
 	switch cause {
 	case "deadLetter":
-		return "copied after the death of"
+		return "copied from dead letter"
 	case "redrive":
 		return "redriven from"
 	case "republish":

@@ -87,7 +87,7 @@ func (p *process) trace(t *testing.T) {
 		require.Equal(t, published.MessageID, m.OriginMessageID)
 	}
 	require.Contains(t, tree, "rejected: torn")
-	require.Regexp(t, `\n    \d+ .* copied after the death of \d+ +graves, key k`, tree)
+	require.Regexp(t, `\n    \d+ .* copied from dead letter \d+ +graves, key k`, tree)
 	require.Contains(t, p.leat("trace", receipt, "-n", "1"), "leat trace")
 }
 

@@ -8,7 +8,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The broker {{ $labels.instance }} does not answer.
+          summary: The broker {{ $labels.instance }} does not respond.
 
       - alert: LeatDatabaseUnavailable
         expr: leat_database_up == 0
@@ -24,7 +24,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The broker {{ $labels.instance }} fails to answer {{ $value | humanizePercentage }} of its requests.
+          summary: The broker {{ $labels.instance }} fails {{ $value | humanizePercentage }} of its requests.
 
       - alert: LeatNoConsumers
         expr: max by (queue) (leat_queue_unattended_seconds) > 60

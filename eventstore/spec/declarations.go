@@ -55,7 +55,7 @@ type RelaySpec struct {
 	Channel string   `json:"channel" doc:"channel that gets the rows as messages; it must exist"`
 	Key     string   `json:"key,omitempty" maxLength:"255" doc:"name of the metadata whose value becomes the routing key; default: none"`
 	Delete  bool     `json:"delete,omitempty" doc:"whether to delete the rows that were moved; then no long transaction holds the relay back"`
-	Every   Duration `json:"every,omitempty" doc:"time between two reads of the table; default 1s"`
+	Every   Duration `json:"every,omitempty" doc:"polling interval of the table; default 1s"`
 	From    string   `json:"from,omitempty" enum:"earliest,latest" doc:"latest skips the rows that are in the table already; default earliest"`
 }
 
@@ -64,7 +64,7 @@ type MirrorSpec struct {
 	Stream string `json:"stream,omitempty" doc:"stream whose messages are copied"`
 	Log    bool   `json:"log,omitempty" doc:"whether all events of the log are copied, instead of a stream"`
 	Target string `json:"target" maxLength:"2000" doc:"where the copies go, such as nats://host:4222/STREAM or kafka://host:9092/topic; instead of a password, it has the name of a variable in the environment of the broker: nats+tls://user:LEAT_MIRROR_PASSWORD@host:4222/STREAM"`
-	From   string `json:"from,omitempty" enum:"earliest,latest" doc:"latest leaves out what exists already; default earliest. An existing mirror continues at its place"`
+	From   string `json:"from,omitempty" enum:"earliest,latest" doc:"latest leaves out what exists already; default earliest. An existing mirror keeps its offset"`
 }
 
 // ScheduleSpec declares a schedule. Missing fields have their defaults.

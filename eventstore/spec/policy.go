@@ -11,7 +11,7 @@ type PolicyPatch struct {
 	Retry             RetryPatch `json:"retry,omitzero" topic:"Failures"`
 	NonRetryable      *[]string  `json:"nonRetryable,omitempty" topic:"Failures" rule:"classes" nullable:"false" doc:"error classes that make a message a dead letter at once"`
 	DeadLetterExpired *bool      `json:"deadLetterExpired,omitempty" topic:"Dead letters" doc:"whether expired messages become dead letters; default false"`
-	DedupWindow       *Duration  `json:"dedupWindow,omitempty" topic:"Publishing" for:"queue,stream,exchange" doc:"how long the channel remembers a dedupId; default 10m"`
+	DedupWindow       *Duration  `json:"dedupWindow,omitempty" topic:"Publishing" for:"queue,stream,exchange" doc:"deduplication window: how long the channel remembers a dedupId; default 10m"`
 	PriorityAgeing    *Duration  `json:"priorityAgeing,omitempty" topic:"Delivery" doc:"a message gains one level of priority each time that it has waited so long; default 0s: never"`
 	MaxPriority       *int       `json:"maxPriority,omitempty" topic:"Delivery" minimum:"0" maximum:"255" doc:"highest priority in a standard queue: a message with a higher one counts as one with this; default 9"`
 	MessageTTL        *Duration  `json:"messageTtl,omitempty" topic:"Delivery" doc:"messages expire so long after they came to the queue, unless they expire earlier; default 0s: never"`
@@ -20,19 +20,19 @@ type PolicyPatch struct {
 	DeadLetterTo        *string      `json:"deadLetterTo,omitempty" topic:"Dead letters" rule:"channel" doc:"channel that gets copies of new dead letters; default \"\": no channel"`
 	DeadLetterKey       *string      `json:"deadLetterKey,omitempty" topic:"Dead letters" rule:"key" maxLength:"255" doc:"routing key of the copies in deadLetterTo; default \"\": they keep theirs"`
 	DeadLetterKeep      *bool        `json:"deadLetterKeep,omitempty" topic:"Dead letters" doc:"whether a dead letter stays in the queue when deadLetterTo has a copy of it; default true"`
-	DeadLetterRetention *Duration    `json:"deadLetterRetention,omitempty" topic:"Dead letters" doc:"how long the queue keeps dead letters; default 0s: for ever"`
-	Circuit             CircuitPatch `json:"circuit,omitzero" topic:"Circuits" for:"fifo" doc:"circuits of a FIFO queue"`
+	DeadLetterRetention *Duration    `json:"deadLetterRetention,omitempty" topic:"Dead letters" doc:"how long the queue keeps dead letters; default 0s: forever"`
+	Circuit             CircuitPatch `json:"circuit,omitzero" topic:"Circuits" for:"fifo" doc:"circuit breakers of a FIFO queue"`
 
 	Audited *bool   `json:"audited,omitempty" topic:"Publishing" for:"queue,stream,exchange" doc:"whether the log has events of requests that read messages without taking them; only operators may change this; default false"`
 	Paused  *string `json:"paused,omitempty" maxLength:"255" doc:"why the queue delivers no messages now, such as the bank is down; default \"\": it delivers them"`
 
-	Retention RetentionPatch `json:"retention,omitzero" topic:"Retention" for:"stream" doc:"bounds of a stream; the oldest messages that exceed a bound are removed"`
+	Retention RetentionPatch `json:"retention,omitzero" topic:"Retention" for:"stream" doc:"limits of a stream; the oldest messages that exceed a limit are removed"`
 	Versioned *bool          `json:"versioned,omitempty" topic:"Publishing" for:"stream" doc:"whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off; default false"`
 
-	Limit          LimitPatch `json:"limit,omitzero" topic:"Limits" doc:"bounds of the messages that wait in a queue"`
+	Limit          LimitPatch `json:"limit,omitzero" topic:"Limits" doc:"limits on the messages that wait in a queue"`
 	Producers      *[]string  `json:"producers,omitempty" topic:"Publishing" for:"queue,stream,exchange" rule:"producers" nullable:"false" doc:"names that may publish to the channel: users, or else names that clients give themselves; default none: everybody"`
-	PublishRate    *float64   `json:"publishRate,omitempty" topic:"Publishing" for:"queue,stream,exchange" minimum:"0" maximum:"1000000" doc:"messages per second that each producer may publish to the channel; default 0: no limit"`
-	DeliveryRate   *float64   `json:"deliveryRate,omitempty" topic:"Delivery" minimum:"0" maximum:"1000000" doc:"messages per second that a queue delivers; default 0: no limit"`
+	PublishRate    *float64   `json:"publishRate,omitempty" topic:"Publishing" for:"queue,stream,exchange" minimum:"0" maximum:"1000000" doc:"rate limit: messages per second that each producer may publish to the channel; default 0: no limit"`
+	DeliveryRate   *float64   `json:"deliveryRate,omitempty" topic:"Delivery" minimum:"0" maximum:"1000000" doc:"rate limit: messages per second that a queue delivers; default 0: no limit"`
 	KeyConcurrency *int       `json:"keyConcurrency,omitempty" topic:"Delivery" for:"standard" minimum:"0" maximum:"10000" doc:"messages of one routing key that a standard queue has in flight at once; default 0: no limit"`
 }
 
@@ -45,22 +45,22 @@ type LimitPatch struct {
 
 // RetentionPatch sets some bounds of a stream.
 type RetentionPatch struct {
-	Age      *Duration `json:"age,omitempty" doc:"how long a stream keeps messages; default 0s: for ever"`
-	Bytes    *int64    `json:"bytes,omitempty" minimum:"0" doc:"how many bytes of payloads a stream keeps; default 0: no bound"`
-	Messages *int64    `json:"messages,omitempty" minimum:"0" doc:"how many messages a stream keeps; default 0: no bound"`
+	Age      *Duration `json:"age,omitempty" doc:"how long a stream keeps messages; default 0s: forever"`
+	Bytes    *int64    `json:"bytes,omitempty" minimum:"0" doc:"how many bytes of payloads a stream keeps; default 0: no limit"`
+	Messages *int64    `json:"messages,omitempty" minimum:"0" doc:"how many messages a stream keeps; default 0: no limit"`
 }
 
 // CircuitPatch sets some settings of circuits.
 type CircuitPatch struct {
-	Enabled   *bool     `json:"enabled,omitempty" column:"circuit" doc:"whether dead letters open the circuit of their routing key, which sends all other messages of the key to the dead letters; default true"`
-	CoolDown  *Duration `json:"coolDown,omitempty" doc:"time after which an open circuit tries one message; default 5m; 0s: never. A new value holds for circuits that open later"`
+	Enabled   *bool     `json:"enabled,omitempty" column:"circuit" doc:"whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key; default true"`
+	CoolDown  *Duration `json:"coolDown,omitempty" doc:"time after which an open circuit is half-open, and delivers one message as a probe; default 5m; 0s: never. A new value holds for circuits that open later"`
 	Threshold *int      `json:"threshold,omitempty" minimum:"1" maximum:"1000" doc:"number of dead letters in a row that open the circuit of a routing key; default 1"`
 }
 
 // RetryPatch sets some settings of retries.
 type RetryPatch struct {
-	Strategy  *string   `json:"strategy,omitempty" enum:"exponential,fixed" doc:"exponential doubles the delay after each attempt, fixed keeps it; default exponential"`
-	BaseDelay *Duration `json:"baseDelay,omitempty" column:"base_delay" doc:"delay before the first retry; default 1s"`
-	MaxDelay  *Duration `json:"maxDelay,omitempty" column:"max_delay" doc:"longest delay before a retry; default 30s"`
-	Jitter    *float64  `json:"jitter,omitempty" column:"jitter" minimum:"0" maximum:"1" doc:"share of the delay that is random, from 0 to 1; default 0.2"`
+	Strategy  *string   `json:"strategy,omitempty" enum:"exponential,fixed" doc:"retry backoff: exponential doubles the delay after each attempt, fixed keeps it; default exponential"`
+	BaseDelay *Duration `json:"baseDelay,omitempty" column:"base_delay" doc:"backoff before the first retry; default 1s"`
+	MaxDelay  *Duration `json:"maxDelay,omitempty" column:"max_delay" doc:"maximum backoff before a retry; default 30s"`
+	Jitter    *float64  `json:"jitter,omitempty" column:"jitter" minimum:"0" maximum:"1" doc:"fraction of the backoff that is random, from 0 to 1; default 0.2"`
 }

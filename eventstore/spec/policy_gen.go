@@ -5,13 +5,13 @@ package spec
 // Policy says how a channel treats its messages.
 type Policy struct {
 	*QueuePolicy
-	DedupWindow Duration   `json:"dedupWindow" doc:"how long the channel remembers a dedupId"`
+	DedupWindow Duration   `json:"dedupWindow" doc:"deduplication window: how long the channel remembers a dedupId"`
 	DeleteAfter *Duration  `json:"deleteAfter,omitempty" doc:"the queue or stream is deleted after this time without use; 0s: never"`
 	Audited     bool       `json:"audited" doc:"whether the log has events of requests that read messages without taking them; only operators may change this"`
-	Retention   *Retention `json:"retention,omitempty" doc:"bounds of a stream; the oldest messages that exceed a bound are removed"`
+	Retention   *Retention `json:"retention,omitempty" doc:"limits of a stream; the oldest messages that exceed a limit are removed"`
 	Versioned   *bool      `json:"versioned,omitempty" doc:"whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off"`
 	Producers   []string   `json:"producers" nullable:"false" doc:"names that may publish to the channel: users, or else names that clients give themselves; none: everybody"`
-	PublishRate float64    `json:"publishRate" doc:"messages per second that each producer may publish to the channel; 0: no limit"`
+	PublishRate float64    `json:"publishRate" doc:"rate limit: messages per second that each producer may publish to the channel; 0: no limit"`
 }
 
 // QueuePolicy has the fields that only queues have.
@@ -27,34 +27,34 @@ type QueuePolicy struct {
 	DeadLetterTo        string   `json:"deadLetterTo" required:"false" doc:"channel that gets copies of new dead letters; \"\": no channel"`
 	DeadLetterKey       string   `json:"deadLetterKey" required:"false" doc:"routing key of the copies in deadLetterTo; \"\": they keep theirs"`
 	DeadLetterKeep      bool     `json:"deadLetterKeep" required:"false" doc:"whether a dead letter stays in the queue when deadLetterTo has a copy of it"`
-	DeadLetterRetention Duration `json:"deadLetterRetention" required:"false" doc:"how long the queue keeps dead letters; 0s: for ever"`
-	Circuit             *Circuit `json:"circuit,omitempty" doc:"circuits of a FIFO queue"`
+	DeadLetterRetention Duration `json:"deadLetterRetention" required:"false" doc:"how long the queue keeps dead letters; 0s: forever"`
+	Circuit             *Circuit `json:"circuit,omitempty" doc:"circuit breakers of a FIFO queue"`
 	Paused              string   `json:"paused" required:"false" doc:"why the queue delivers no messages now, such as the bank is down; \"\": it delivers them"`
-	Limit               Limit    `json:"limit" required:"false" doc:"bounds of the messages that wait in a queue"`
-	DeliveryRate        float64  `json:"deliveryRate" required:"false" doc:"messages per second that a queue delivers; 0: no limit"`
+	Limit               Limit    `json:"limit" required:"false" doc:"limits on the messages that wait in a queue"`
+	DeliveryRate        float64  `json:"deliveryRate" required:"false" doc:"rate limit: messages per second that a queue delivers; 0: no limit"`
 	KeyConcurrency      *int     `json:"keyConcurrency,omitempty" doc:"messages of one routing key that a standard queue has in flight at once; 0: no limit"`
 }
 
 // Retry is the group retry of a Policy.
 type Retry struct {
-	Strategy  string   `json:"strategy" enum:"exponential,fixed" doc:"exponential doubles the delay after each attempt, fixed keeps it"`
-	BaseDelay Duration `json:"baseDelay" doc:"delay before the first retry"`
-	MaxDelay  Duration `json:"maxDelay" doc:"longest delay before a retry"`
-	Jitter    float64  `json:"jitter" doc:"share of the delay that is random, from 0 to 1"`
+	Strategy  string   `json:"strategy" enum:"exponential,fixed" doc:"retry backoff: exponential doubles the delay after each attempt, fixed keeps it"`
+	BaseDelay Duration `json:"baseDelay" doc:"backoff before the first retry"`
+	MaxDelay  Duration `json:"maxDelay" doc:"maximum backoff before a retry"`
+	Jitter    float64  `json:"jitter" doc:"fraction of the backoff that is random, from 0 to 1"`
 }
 
 // Circuit is the group circuit of a Policy.
 type Circuit struct {
-	Enabled   bool     `json:"enabled" doc:"whether dead letters open the circuit of their routing key, which sends all other messages of the key to the dead letters"`
-	CoolDown  Duration `json:"coolDown" doc:"time after which an open circuit tries one message; 0s: never. A new value holds for circuits that open later"`
+	Enabled   bool     `json:"enabled" doc:"whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key"`
+	CoolDown  Duration `json:"coolDown" doc:"time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later"`
 	Threshold int      `json:"threshold" doc:"number of dead letters in a row that open the circuit of a routing key"`
 }
 
 // Retention is the group retention of a Policy.
 type Retention struct {
-	Age      Duration `json:"age" doc:"how long a stream keeps messages; 0s: for ever"`
-	Bytes    int64    `json:"bytes" doc:"how many bytes of payloads a stream keeps; 0: no bound"`
-	Messages int64    `json:"messages" doc:"how many messages a stream keeps; 0: no bound"`
+	Age      Duration `json:"age" doc:"how long a stream keeps messages; 0s: forever"`
+	Bytes    int64    `json:"bytes" doc:"how many bytes of payloads a stream keeps; 0: no limit"`
+	Messages int64    `json:"messages" doc:"how many messages a stream keeps; 0: no limit"`
 }
 
 // Limit is the group limit of a Policy.

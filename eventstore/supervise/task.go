@@ -41,7 +41,7 @@ func (t *Task) Report(err error) {
 	quiet := time.Since(t.loggedAt)
 	if t.failed == 1 || quiet >= remindAfter || quiet >= changedAfter && err.Error() != t.logged {
 		t.logged, t.loggedAt = err.Error(), time.Now()
-		logger.Warn("a maintenance task fails, and is tried again", "task", t.Name, "error", err, "failed", t.failed)
+		logger.Warn("a maintenance task fails, and is retried", "task", t.Name, "error", err, "failed", t.failed)
 	}
 }
 

@@ -16,7 +16,7 @@ const sigStop = syscall.SIGKILL
 type account struct{ name string }
 
 func serverAccount(string) (account, error) {
-	return account{}, errors.New("a private PostgreSQL server is not supported on Windows: use --database-url")
+	return account{}, errors.New("an embedded PostgreSQL server is not supported on Windows: use --database-url")
 }
 
 func (account) own(string) error { return nil }

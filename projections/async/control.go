@@ -116,8 +116,8 @@ func (s *Service) Rebuild(ctx context.Context, name, actor string, force bool) (
 		return false, fmt.Errorf("rebuild projection %s: %w", name, eventstore.FromPg(err))
 	}
 	if begins != nil && !force {
-		e := eventstore.NewError(eventstore.EventsGone, "The log is whole from position %d on only: "+
-			"what %s has of before would be gone when it is rebuilt. Force it to let that go.", *begins, name)
+		e := eventstore.NewError(eventstore.EventsGone, "The log is complete only from position %d on: "+
+			"a rebuild of %s would lose its earlier data. Force the rebuild to accept this.", *begins, name)
 		e.First = *begins
 		return false, e
 	}

@@ -43,7 +43,7 @@ var Rules = []Rule{
 	{
 		Name: "LeatDown", Critical: true, For: time.Minute,
 		Expr:    `up{job="leat"} == 0`,
-		Summary: "The broker {{ $labels.instance }} does not answer.",
+		Summary: "The broker {{ $labels.instance }} does not respond.",
 	},
 	{
 		Name: "LeatDatabaseUnavailable", Critical: true, For: time.Minute,
@@ -54,7 +54,7 @@ var Rules = []Rule{
 		Name: "LeatRequestsFail", Critical: true, For: 5 * time.Minute,
 		Expr: `sum by (instance) (rate(leat_http_request_duration_seconds_count{status=~"5.."}[5m]))` +
 			"\n/ sum by (instance) (rate(leat_http_request_duration_seconds_count[5m])) > 0.01",
-		Summary: "The broker {{ $labels.instance }} fails to answer {{ $value | humanizePercentage }} of its requests.",
+		Summary: "The broker {{ $labels.instance }} fails {{ $value | humanizePercentage }} of its requests.",
 	},
 	{
 		Name: "LeatNoConsumers", For: 5 * time.Minute,

@@ -29,7 +29,7 @@ tests:
         alertname: LeatDown
         exp_alerts:
           - exp_labels: {severity: critical, job: leat, instance: a}
-            exp_annotations: {summary: The broker a does not answer.}
+            exp_annotations: {summary: The broker a does not respond.}
       - eval_time: 12m
         alertname: LeatDatabaseUnavailable
         exp_alerts:
@@ -40,7 +40,7 @@ tests:
         alertname: LeatRequestsFail
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: The broker a fails to answer 10% of its requests.}
+            exp_annotations: {summary: The broker a fails 10% of its requests.}
       - {eval_time: 10m, alertname: LeatMessagesWait}
       - eval_time: 11m
         alertname: LeatMessagesWait

@@ -24,7 +24,7 @@ var failures = map[string]FailedReceipt{
 	outcomeInFlight:     {Code: eventstore.LeaseLost, Message: "The lease ended while the message was being settled."},
 	outcomeLeaseExpired: {Code: eventstore.LeaseLost, Message: "The lease has ended. The queue's retry policy decides when the message is delivered again."},
 	outcomeAcked:        {Code: eventstore.AlreadySettled, Message: "The message was already acknowledged."},
-	outcomeRetried:      {Code: eventstore.AlreadySettled, Message: "The message was already given back for a retry."},
+	outcomeRetried:      {Code: eventstore.AlreadySettled, Message: "The message was already nacked for a retry."},
 	outcomeDeadLettered: {Code: eventstore.AlreadySettled, Message: "The message was already dead-lettered."},
 	outcomeDiscarded:    {Code: eventstore.AlreadySettled, Message: "The message was already discarded."},
 	outcomeReleased:     {Code: eventstore.AlreadySettled, Message: "The message was already released."},

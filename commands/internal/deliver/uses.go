@@ -103,9 +103,9 @@ func (u *uses) leads(c *Consumer) bool {
 
 func queueInUse(c *Consumer) *eventstore.Error {
 	if c.request.Exclusive {
-		return eventstore.NewError(eventstore.QueueInUse, "The queue %s has a consumer already, so no other one can have it alone.", c.channel.Name)
+		return eventstore.NewError(eventstore.QueueInUse, "The queue %s has a consumer already, so it cannot have an exclusive one.", c.channel.Name)
 	}
-	return eventstore.NewError(eventstore.QueueInUse, "An exclusive consumer has the queue %s alone.", c.channel.Name)
+	return eventstore.NewError(eventstore.QueueInUse, "The queue %s has an exclusive consumer.", c.channel.Name)
 }
 
 // Consumers of a queue begin one after another, and not while the queue is being deleted. They commit durably:

@@ -15,7 +15,7 @@ type Policy struct {
 	Retry               Retry
 	NonRetryable        []string      // error classes that make a message a dead letter at once
 	DeadLetterExpired   bool          // whether expired messages become dead letters
-	DedupWindow         time.Duration // how long the channel remembers a dedupId
+	DedupWindow         time.Duration // deduplication window: how long the channel remembers a dedupId
 	PriorityAgeing      time.Duration // a message gains one level of priority each time that it has waited so long; 0s: never
 	MaxPriority         int           // highest priority in a standard queue: a message with a higher one counts as one with this
 	MessageTTL          time.Duration // messages expire so long after they came to the queue, unless they expire earlier; 0s: never
@@ -23,16 +23,16 @@ type Policy struct {
 	DeadLetterTo        string        // channel that gets copies of new dead letters; "": no channel
 	DeadLetterKey       string        // routing key of the copies in deadLetterTo; "": they keep theirs
 	DeadLetterKeep      bool          // whether a dead letter stays in the queue when deadLetterTo has a copy of it
-	DeadLetterRetention time.Duration // how long the queue keeps dead letters; 0s: for ever
-	Circuit             Circuit       // circuits of a FIFO queue
+	DeadLetterRetention time.Duration // how long the queue keeps dead letters; 0s: forever
+	Circuit             Circuit       // circuit breakers of a FIFO queue
 	Audited             bool          // whether the log has events of requests that read messages without taking them; only operators may change this
 	Paused              string        // why the queue delivers no messages now, such as the bank is down; "": it delivers them
-	Retention           Retention     // bounds of a stream; the oldest messages that exceed a bound are removed
+	Retention           Retention     // limits of a stream; the oldest messages that exceed a limit are removed
 	Versioned           bool          // whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off
-	Limit               Limit         // bounds of the messages that wait in a queue
+	Limit               Limit         // limits on the messages that wait in a queue
 	Producers           []string      // names that may publish to the channel: users, or else names that clients give themselves; none: everybody
-	PublishRate         float64       // messages per second that each producer may publish to the channel; 0: no limit
-	DeliveryRate        float64       // messages per second that a queue delivers; 0: no limit
+	PublishRate         float64       // rate limit: messages per second that each producer may publish to the channel; 0: no limit
+	DeliveryRate        float64       // rate limit: messages per second that a queue delivers; 0: no limit
 	KeyConcurrency      int           // messages of one routing key that a standard queue has in flight at once; 0: no limit
 }
 
@@ -66,10 +66,10 @@ type Patch struct {
 
 // Retry is a group of fields in a Policy.
 type Retry struct {
-	Strategy  string        // exponential doubles the delay after each attempt, fixed keeps it
-	BaseDelay time.Duration // delay before the first retry
-	MaxDelay  time.Duration // longest delay before a retry
-	Jitter    float64       // share of the delay that is random, from 0 to 1
+	Strategy  string        // retry backoff: exponential doubles the delay after each attempt, fixed keeps it
+	BaseDelay time.Duration // backoff before the first retry
+	MaxDelay  time.Duration // maximum backoff before a retry
+	Jitter    float64       // fraction of the backoff that is random, from 0 to 1
 }
 
 // RetryPatch is a group of fields in a Patch.
@@ -82,8 +82,8 @@ type RetryPatch struct {
 
 // Circuit is a group of fields in a Policy.
 type Circuit struct {
-	Enabled   bool          // whether dead letters open the circuit of their routing key, which sends all other messages of the key to the dead letters
-	CoolDown  time.Duration // time after which an open circuit tries one message; 0s: never. A new value holds for circuits that open later
+	Enabled   bool          // whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key
+	CoolDown  time.Duration // time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later
 	Threshold int           // number of dead letters in a row that open the circuit of a routing key
 }
 
@@ -96,9 +96,9 @@ type CircuitPatch struct {
 
 // Retention is a group of fields in a Policy.
 type Retention struct {
-	Age      time.Duration // how long a stream keeps messages; 0s: for ever
-	Bytes    int64         // how many bytes of payloads a stream keeps; 0: no bound
-	Messages int64         // how many messages a stream keeps; 0: no bound
+	Age      time.Duration // how long a stream keeps messages; 0s: forever
+	Bytes    int64         // how many bytes of payloads a stream keeps; 0: no limit
+	Messages int64         // how many messages a stream keeps; 0: no limit
 }
 
 // RetentionPatch is a group of fields in a Patch.

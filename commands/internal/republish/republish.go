@@ -183,7 +183,7 @@ func (req *RepublishRequest) check() error {
 		f.Invalid(-1, "wait", "must be from 0s to %s", maxSettleWait)
 	}
 	if req.Rate > check.MaxRate {
-		f.Invalid(-1, "rate", "must be at most %d messages per second; 0 is no bound", check.MaxRate)
+		f.Invalid(-1, "rate", "must be at most %d messages per second; 0 is no limit", check.MaxRate)
 	}
 	return f.Err()
 }

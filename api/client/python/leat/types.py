@@ -227,9 +227,9 @@ class Check(TypedDict):
 
 class Circuit(TypedDict):
     coolDown: str
-    """time after which an open circuit tries one message; 0s: never. A new value holds for circuits that open later"""
+    """time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later"""
     enabled: bool
-    """whether dead letters open the circuit of their routing key, which sends all other messages of the key to the dead letters"""
+    """whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key"""
     threshold: int
     """number of dead letters in a row that open the circuit of a routing key"""
 
@@ -242,9 +242,9 @@ class CircuitPage(TypedDict):
 
 class CircuitPatch(TypedDict):
     coolDown: NotRequired[str]
-    """time after which an open circuit tries one message; default 5m; 0s: never. A new value holds for circuits that open later"""
+    """time after which an open circuit is half-open, and delivers one message as a probe; default 5m; 0s: never. A new value holds for circuits that open later"""
     enabled: NotRequired[bool]
-    """whether dead letters open the circuit of their routing key, which sends all other messages of the key to the dead letters; default true"""
+    """whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key; default true"""
     threshold: NotRequired[int]
     """number of dead letters in a row that open the circuit of a routing key; default 1"""
 
@@ -253,7 +253,7 @@ class CircuitResult(TypedDict):
     changed: bool
     """false: the circuit was in this state before"""
     messages: int
-    """open: messages that went to the dead letters; close: messages that were recovered"""
+    """open: messages that were dead-lettered; close: messages that were recovered"""
     remaining: NotRequired[int]
     """close: dead letters that the key still has; newer messages overtake them until they are recovered"""
 
@@ -316,7 +316,7 @@ class ConsumerActivity(TypedDict):
     delivered: int
     """messages that the consumer got"""
     failed: int
-    """messages that the consumer gave back for a retry, or as dead letters"""
+    """messages that the consumer nacked, for a retry or as dead letters"""
     firstSeen: str
     heldSince: NotRequired[str]
     """when the consumer got the oldest of these messages"""
@@ -379,9 +379,9 @@ class DeadLetterGroup(TypedDict):
     errorClass: NotRequired[str]
     """error class that the last consumer gave"""
     firstAt: str
-    """when the first of them died"""
+    """when the first of them was dead-lettered"""
     lastAt: str
-    """when the last of them died"""
+    """when the last of them was dead-lettered"""
     lastMessageId: int
     """the newest of the messages"""
     messages: int
@@ -409,9 +409,9 @@ class DeadLettersFilter(TypedDict):
     detail: NotRequired[str]
     """reason that the last consumer gave, or the detail of a group; \"\": it gave none"""
     diedAfter: NotRequired[str]
-    """dead letters that died at this time or later"""
+    """messages dead-lettered at this time or later"""
     diedBefore: NotRequired[str]
-    """dead letters that died before this time; messages that die while the request runs are never included"""
+    """messages dead-lettered before this time; those dead-lettered while the request runs are never included"""
     errorClass: NotRequired[str]
     """error class that the last consumer gave; \"\": it gave none"""
     fromId: NotRequired[int]
@@ -476,7 +476,7 @@ class Disk(TypedDict):
     reserveBytes: int
     """publishes are refused while less than this is free; 0 if the broker does not know the disk"""
     totalBytes: int
-    """size of the disk of a private PostgreSQL, or --disk-budget; 0 if the broker does not know it"""
+    """size of the disk of an embedded PostgreSQL, or --disk-budget; 0 if the broker does not know it"""
 
 
 class Edge(TypedDict):
@@ -735,15 +735,15 @@ class KeyCircuit(TypedDict):
     deadLetters: NotRequired[int]
     """dead letters of the routing key now; absent with asOf, and while the queue views are rebuilt"""
     messageId: NotRequired[int]
-    """open: the message whose death opened the circuit; halfOpen and closing: the message that was tried"""
+    """open: the dead letter that opened the circuit; halfOpen and closing: the probe message"""
     openedAt: str
     probeAt: NotRequired[str]
-    """open: when the broker tries the first dead letter; absent if it never does"""
+    """open: when the broker delivers the first dead letter as a probe; absent if it never does"""
     reason: str
-    """why the message died, or \"by hand\""""
+    """why the message was dead-lettered, or \"by hand\""""
     routingKey: str
     state: Literal["open", "halfOpen", "closing"]
-    """halfOpen: the broker tries one message; closing: the circuit closes in a moment, and the dead letters of the key are recovered"""
+    """halfOpen: the broker delivers one message as a probe; closing: the circuit closes in a moment, and the dead letters of the key are recovered"""
 
 
 class KeyHead(TypedDict):
@@ -1006,7 +1006,7 @@ class Mirror(TypedDict):
     declaredAt: str
     failedAt: NotRequired[str]
     failure: NotRequired[str]
-    """why the mirror has stopped; it tries again by itself"""
+    """why the mirror has stopped; it retries automatically"""
     lag: int
     """number of messages, or positions of the log, that wait"""
     log: NotRequired[bool]
@@ -1033,7 +1033,7 @@ class MirrorSkip(TypedDict):
 MirrorSpec = TypedDict(
     "MirrorSpec",
     {
-        # latest leaves out what exists already; default earliest. An existing mirror continues at its place
+        # latest leaves out what exists already; default earliest. An existing mirror keeps its offset
         "from": "NotRequired[Literal[\"earliest\", \"latest\"]]",
         # whether all events of the log are copied, instead of a stream
         "log": "NotRequired[bool]",
@@ -1049,7 +1049,7 @@ class NackFrame(TypedDict):
     action: NotRequired[Literal["retry", "deadLetter", "discard"]]
     """default retry"""
     delay: NotRequired[str]
-    """retry: delay, instead of the delay of the queue's retry policy"""
+    """retry: delay, instead of the queue's backoff"""
     errorClass: NotRequired[str]
     """machine-readable reason; a class in the queue's nonRetryable list dead-letters the messages at once"""
     id: NotRequired[int]
@@ -1064,7 +1064,7 @@ class NackRequest(TypedDict):
     action: NotRequired[Literal["retry", "deadLetter", "discard"]]
     """default retry"""
     delay: NotRequired[str]
-    """retry: delay, instead of the delay of the queue's retry policy"""
+    """retry: delay, instead of the queue's backoff"""
     errorClass: NotRequired[str]
     """machine-readable reason; a class in the queue's nonRetryable list dead-letters the messages at once"""
     reason: NotRequired[str]
@@ -1206,7 +1206,7 @@ class Policy(TypedDict):
     audited: bool
     """whether the log has events of requests that read messages without taking them; only operators may change this"""
     circuit: NotRequired[Circuit]
-    """circuits of a FIFO queue"""
+    """circuit breakers of a FIFO queue"""
     deadLetterExpired: NotRequired[bool]
     """whether expired messages become dead letters"""
     deadLetterKeep: NotRequired[bool]
@@ -1214,21 +1214,21 @@ class Policy(TypedDict):
     deadLetterKey: NotRequired[str]
     """routing key of the copies in deadLetterTo; \"\": they keep theirs"""
     deadLetterRetention: NotRequired[str]
-    """how long the queue keeps dead letters; 0s: for ever"""
+    """how long the queue keeps dead letters; 0s: forever"""
     deadLetterTo: NotRequired[str]
     """channel that gets copies of new dead letters; \"\": no channel"""
     dedupWindow: str
-    """how long the channel remembers a dedupId"""
+    """deduplication window: how long the channel remembers a dedupId"""
     deleteAfter: NotRequired[str]
     """the queue or stream is deleted after this time without use; 0s: never"""
     deliveryRate: NotRequired[float]
-    """messages per second that a queue delivers; 0: no limit"""
+    """rate limit: messages per second that a queue delivers; 0: no limit"""
     keyConcurrency: NotRequired[int]
     """messages of one routing key that a standard queue has in flight at once; 0: no limit"""
     lease: NotRequired[str]
     """lease of a delivery, unless the poll names another one"""
     limit: NotRequired[Limit]
-    """bounds of the messages that wait in a queue"""
+    """limits on the messages that wait in a queue"""
     maxDeliveries: NotRequired[int]
     """number of failed attempts after which a message becomes a dead letter; 0: never"""
     maxPriority: NotRequired[int]
@@ -1244,9 +1244,9 @@ class Policy(TypedDict):
     producers: list[str]
     """names that may publish to the channel: users, or else names that clients give themselves; none: everybody"""
     publishRate: float
-    """messages per second that each producer may publish to the channel; 0: no limit"""
+    """rate limit: messages per second that each producer may publish to the channel; 0: no limit"""
     retention: NotRequired[Retention]
-    """bounds of a stream; the oldest messages that exceed a bound are removed"""
+    """limits of a stream; the oldest messages that exceed a limit are removed"""
     retry: NotRequired[Retry]
     versioned: NotRequired[bool]
     """whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off"""
@@ -1256,7 +1256,7 @@ class PolicyPatch(TypedDict):
     audited: NotRequired[bool]
     """whether the log has events of requests that read messages without taking them; only operators may change this; default false"""
     circuit: NotRequired[CircuitPatch]
-    """circuits of a FIFO queue"""
+    """circuit breakers of a FIFO queue"""
     deadLetterExpired: NotRequired[bool]
     """whether expired messages become dead letters; default false"""
     deadLetterKeep: NotRequired[bool]
@@ -1264,21 +1264,21 @@ class PolicyPatch(TypedDict):
     deadLetterKey: NotRequired[str]
     """routing key of the copies in deadLetterTo; default \"\": they keep theirs"""
     deadLetterRetention: NotRequired[str]
-    """how long the queue keeps dead letters; default 0s: for ever"""
+    """how long the queue keeps dead letters; default 0s: forever"""
     deadLetterTo: NotRequired[str]
     """channel that gets copies of new dead letters; default \"\": no channel"""
     dedupWindow: NotRequired[str]
-    """how long the channel remembers a dedupId; default 10m"""
+    """deduplication window: how long the channel remembers a dedupId; default 10m"""
     deleteAfter: NotRequired[str]
     """the queue or stream is deleted after this time without use; default 0s: never"""
     deliveryRate: NotRequired[float]
-    """messages per second that a queue delivers; default 0: no limit"""
+    """rate limit: messages per second that a queue delivers; default 0: no limit"""
     keyConcurrency: NotRequired[int]
     """messages of one routing key that a standard queue has in flight at once; default 0: no limit"""
     lease: NotRequired[str]
     """lease of a delivery, unless the poll names another one; default 30s"""
     limit: NotRequired[LimitPatch]
-    """bounds of the messages that wait in a queue"""
+    """limits on the messages that wait in a queue"""
     maxDeliveries: NotRequired[int]
     """number of failed attempts after which a message becomes a dead letter; default 5; 0: never"""
     maxPriority: NotRequired[int]
@@ -1294,9 +1294,9 @@ class PolicyPatch(TypedDict):
     producers: NotRequired[list[str]]
     """names that may publish to the channel: users, or else names that clients give themselves; default none: everybody"""
     publishRate: NotRequired[float]
-    """messages per second that each producer may publish to the channel; default 0: no limit"""
+    """rate limit: messages per second that each producer may publish to the channel; default 0: no limit"""
     retention: NotRequired[RetentionPatch]
-    """bounds of a stream; the oldest messages that exceed a bound are removed"""
+    """limits of a stream; the oldest messages that exceed a limit are removed"""
     retry: NotRequired[RetryPatch]
     versioned: NotRequired[bool]
     """whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off; default false"""
@@ -1553,7 +1553,7 @@ class Relay(TypedDict):
     every: str
     failedAt: NotRequired[str]
     failure: NotRequired[str]
-    """why the relay has stopped; it tries again by itself"""
+    """why the relay has stopped; it retries automatically"""
     key: NotRequired[str]
     lag: int
     """number of rows that wait; 10000 also stands for all higher numbers"""
@@ -1583,7 +1583,7 @@ RelaySpec = TypedDict(
         "channel": "str",
         # whether to delete the rows that were moved; then no long transaction holds the relay back
         "delete": "NotRequired[bool]",
-        # time between two reads of the table; default 1s
+        # polling interval of the table; default 1s
         "every": "NotRequired[str]",
         # latest skips the rows that are in the table already; default earliest
         "from": "NotRequired[Literal[\"earliest\", \"latest\"]]",
@@ -1637,7 +1637,7 @@ Republish = TypedDict(
         "gone": "int",
         # id of the republish; absent for a dry run
         "id": "NotRequired[int]",
-        # messages that were published again; for a dry run, messages that would be
+        # messages that were republished; for a dry run, messages that would be
         "messages": "int",
         # messages per second; 0: no limit
         "rate": "int",
@@ -1696,42 +1696,42 @@ class Restored(TypedDict):
 
 class Retention(TypedDict):
     age: str
-    """how long a stream keeps messages; 0s: for ever"""
+    """how long a stream keeps messages; 0s: forever"""
     bytes: int
-    """how many bytes of payloads a stream keeps; 0: no bound"""
+    """how many bytes of payloads a stream keeps; 0: no limit"""
     messages: int
-    """how many messages a stream keeps; 0: no bound"""
+    """how many messages a stream keeps; 0: no limit"""
 
 
 class RetentionPatch(TypedDict):
     age: NotRequired[str]
-    """how long a stream keeps messages; default 0s: for ever"""
+    """how long a stream keeps messages; default 0s: forever"""
     bytes: NotRequired[int]
-    """how many bytes of payloads a stream keeps; default 0: no bound"""
+    """how many bytes of payloads a stream keeps; default 0: no limit"""
     messages: NotRequired[int]
-    """how many messages a stream keeps; default 0: no bound"""
+    """how many messages a stream keeps; default 0: no limit"""
 
 
 class Retry(TypedDict):
     baseDelay: str
-    """delay before the first retry"""
+    """backoff before the first retry"""
     jitter: float
-    """share of the delay that is random, from 0 to 1"""
+    """fraction of the backoff that is random, from 0 to 1"""
     maxDelay: str
-    """longest delay before a retry"""
+    """maximum backoff before a retry"""
     strategy: Literal["exponential", "fixed"]
-    """exponential doubles the delay after each attempt, fixed keeps it"""
+    """retry backoff: exponential doubles the delay after each attempt, fixed keeps it"""
 
 
 class RetryPatch(TypedDict):
     baseDelay: NotRequired[str]
-    """delay before the first retry; default 1s"""
+    """backoff before the first retry; default 1s"""
     jitter: NotRequired[float]
-    """share of the delay that is random, from 0 to 1; default 0.2"""
+    """fraction of the backoff that is random, from 0 to 1; default 0.2"""
     maxDelay: NotRequired[str]
-    """longest delay before a retry; default 30s"""
+    """maximum backoff before a retry; default 30s"""
     strategy: NotRequired[Literal["exponential", "fixed"]]
-    """exponential doubles the delay after each attempt, fixed keeps it; default exponential"""
+    """retry backoff: exponential doubles the delay after each attempt, fixed keeps it; default exponential"""
 
 
 class Revision(TypedDict):
@@ -1878,7 +1878,7 @@ class SettledFrame(TypedDict):
     """receipts that were settled in the same way before"""
     failed: list[FailedReceipt]
     id: int
-    """id of the frame that this frame answers"""
+    """id of the frame that this frame responds to"""
     leaseUntil: NotRequired[str]
     """extend: the new end of the leases"""
     position: int
@@ -1912,7 +1912,7 @@ Statistics = TypedDict(
         "purged": "int",
         "recovered": "int",
         "released": "int",
-        # messages that a consumer gave back for a retry
+        # messages that a consumer nacked for a retry
         "retried": "int",
         "to": "str",
         # messages that were in the queue at the end of the interval: ready, delayed or in flight
@@ -1974,7 +1974,7 @@ class Status(TypedDict):
     settledHolder: NotRequired[Holder]
     """oldest open transaction that has appended events; the settled position waits for its end"""
     settledPosition: int
-    """up to this position, every event is committed or rolled back for good; readers of the log stop here"""
+    """up to this position, every event is committed or rolled back; readers of the log stop here"""
     startedAt: str
     """when the broker started"""
     tail: Tail
@@ -2164,7 +2164,7 @@ class TokenSpec(TypedDict):
     label: NotRequired[str]
     """description of the token's purpose"""
     ttl: NotRequired[str]
-    """how long the token is valid; default: for ever"""
+    """how long the token is valid; default: no expiry"""
 
 
 class Topology(TypedDict):
