@@ -28,8 +28,9 @@ endif
 TIME ?= 10m
 SEED ?= 0
 
-# How many random calls make amqp compares.
-CALLS ?= 3000
+# How many random calls make amqp compares, and the rounds of the seed that it replays instead, as in ROUNDS=10,19.
+CALLS  ?= 3000
+ROUNDS ?=
 
 # Everything is built with the same flags, so that it is compiled once. nomsgpack leaves out
 # a large package that gin would bring. The owner of a clone is often another user, to which
@@ -105,7 +106,7 @@ release: ## build the archives and client packages in bin/release; CLIENTS=no om
 .PHONY: amqp
 amqp: postgres ## make random calls to a RabbitMQ and to Leat, and compare the answers: make amqp CALLS=5000 SEED=7
 	.ci/rabbitmq sh -c 'go test -vet=off -count=1 -timeout=0 -parallel=6 -v -run "^TestRandomCallsLikeRabbitMQ$$" ./api/amqp \
-		-rabbitmq="$$AMQP_URL" -rabbitmq.http="$$RABBITMQ_HTTP" -rabbitmq.calls=$(CALLS) -rabbitmq.seed=$(SEED)'
+		-rabbitmq="$$AMQP_URL" -rabbitmq.http="$$RABBITMQ_HTTP" -rabbitmq.calls=$(CALLS) -rabbitmq.seed=$(SEED) -rabbitmq.rounds=$(ROUNDS)'
 
 .PHONY: shovel
 shovel: build postgres ## move a queue from a RabbitMQ to Leat with the commands of the manual; needs pika

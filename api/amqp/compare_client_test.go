@@ -167,9 +167,11 @@ func (c *player) openChannel(i int) {
 	ch.mu.Unlock()
 	ch.turnTo("")
 	returned, cancelled := opened.NotifyReturn(make(chan rabbit.Return)), opened.NotifyCancel(make(chan string))
+	recorded := opened.NotifyReturn(make(chan rabbit.Return)) // holds back the next frame, which another goroutine would record
 	go func() {
 		for r := range returned {
 			ch.see("returned %d %s to %q with %q", r.ReplyCode, values(string(r.Body)), r.Exchange, r.RoutingKey)
+			<-recorded
 		}
 	}()
 	go func() {

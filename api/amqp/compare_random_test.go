@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -21,6 +22,7 @@ var (
 	update       = flag.Bool("update", false, "write the answers of the RabbitMQ to testdata/rabbitmq")
 	randomCalls  = flag.Int("rabbitmq.calls", 3000, "how many random calls")
 	rabbitmqHTTP = flag.String("rabbitmq.http", "http://127.0.0.1:15672", "URL of its management API")
+	onlyRounds   = flag.String("rabbitmq.rounds", "", "replay only these rounds of the seed, as in 10,19")
 	shrinkFor    = flag.Duration("rabbitmq.shrink", 30*time.Second, "how long to shorten the calls that lead to a difference")
 )
 
@@ -44,7 +46,10 @@ func TestRandomCallsLikeRabbitMQ(t *testing.T) {
 		t.Run(vhost, func(t *testing.T) {
 			t.Parallel()
 			for differences.Load() < mostDifferences && calls.Load() < int64(*randomCalls) {
-				number := rounds.Add(1)
+				number, ok := roundNumber(t, rounds.Add(1))
+				if !ok {
+					return
+				}
 				known, other := both.compare(t, newRound(rand.New(rand.NewPCG(seed, uint64(number)))).next)
 				t.Logf("round %d ends at %d calls", number, calls.Add(int64(len(known))))
 				if other == nil && *update && number == 1 {
@@ -63,6 +68,21 @@ func TestRandomCallsLikeRabbitMQ(t *testing.T) {
 			}
 		})
 	}
+}
+
+// roundNumber returns the number of the nth round to play, and whether there is one.
+func roundNumber(t *testing.T, n int64) (int64, bool) {
+	t.Helper()
+	if *onlyRounds == "" {
+		return n, true
+	}
+	list := strings.Split(*onlyRounds, ",")
+	if n > int64(len(list)) {
+		return 0, false
+	}
+	number, err := strconv.ParseInt(list[n-1], 10, 64)
+	require.NoError(t, err)
+	return number, true
 }
 
 func difference(known []answered, other answer) string {
