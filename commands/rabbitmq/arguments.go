@@ -161,7 +161,7 @@ func (s *settings) policy(p *spec.PolicyPatch, kind string) {
 		p.MaxPriority = new(highPriority)
 	}
 	if most := s.number("x-max-priority", 0, check.AMQPPriority); most != nil {
-		p.MaxPriority = new(int(*most))
+		p.MaxPriority = new(max(int(*most), 1)) // in RabbitMQ, 0 also has two levels
 	}
 	p.MessageTTL = s.milliseconds("x-message-ttl", 0)
 	p.DeleteAfter = s.milliseconds("x-expires", 1)
