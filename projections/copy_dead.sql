@@ -10,6 +10,7 @@
 --    "at": <the first time>, "keys": [<routing key then>], "from": <where that copy had gone; null: it was no dead letter>}
 --
 -- In AMQP queues, a repeated death also has lastFrom, which is like from for the last time.
+-- A death in a quorum queue has "quorum": true.
 create function leat_core.copy_dead(
     channel    leat.channels,
     now_       timestamptz,
@@ -45,8 +46,10 @@ begin
                 case when reason is not null then coalesce(channel.dead_letter_key, r.routing_key) else r.routing_key end as routing_key,
                 case when reason is null then r.headers else coalesce(r.headers, '{}') || jsonb_build_object('leat-deaths',
                         case when (d.deaths #> '{0,count}') = '1' and o.headers ? 'CC'
-                            then jsonb_set(d.deaths, '{0,keys}', (d.deaths #> '{0,keys}') || (o.headers -> 'CC')) else d.deaths end)
-                    || case when o.headers is not null and channel.dead_letter_key is not null then '{"CC": null, "amqp-keys": null}'::jsonb else '{}' end
+                            then jsonb_set(d.deaths, '{0,keys}', (d.deaths #> '{0,keys}')
+                                || jsonb_path_query_array(o.headers, 'strict $.CC[*] ? (@.type() == "string")', silent => true))
+                            else d.deaths end)
+                    || case when o.headers is not null and channel.dead_letter_key is not null then '{"amqp-keys": null}'::jsonb else '{}' end
                 end as headers
             from leat.queue_runs r
             cross join lateral (
@@ -56,7 +59,8 @@ begin
                             'from', r.headers #> '{leat-deaths,0,to}'))
                         || kind || jsonb_build_object('to', entry.name, 'count', coalesce(sum((d.death ->> 'count')::integer) filter (where d.death @> kind), 0) + 1)
                         || case when channel.amqp is not null and bool_or(d.death @> kind)
-                            then jsonb_build_object('lastFrom', r.headers #> '{leat-deaths,0,to}') else '{}' end)
+                            then jsonb_build_object('lastFrom', r.headers #> '{leat-deaths,0,to}') else '{}' end
+                        || case when leat_core.amqp_argument(channel.amqp, 'x-queue-type') = 'quorum' then '{"quorum": true}'::jsonb else '{}' end)
                     || coalesce(jsonb_agg(d.death order by d.n) filter (where not d.death @> kind), '[]') as deaths
                 from jsonb_array_elements(r.headers -> 'leat-deaths') with ordinality d (death, n)
             ) d

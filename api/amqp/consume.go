@@ -202,7 +202,7 @@ func (c *consumer) outgoing(deliveries []commands.Delivery) []outgoing {
 		list[i] = outgoing{
 			delivered: delivered{from: &c.source, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers,
 			priority: d.Priority, again: d.Redelivered, publishedTo: d.PublishedTo, key: d.RoutingKey, payload: d.Payload,
-			more: deliveryCount(c.quorum, d),
+			quorum: c.quorum, attempt: d.Attempt,
 		}
 	}
 	return list
@@ -214,7 +214,9 @@ type outgoing struct {
 	contentType   string
 	headers       json.RawMessage
 	priority      int
-	again         bool
+	again         bool // propertiesOf may set it
+	quorum        bool // of the queue
+	attempt       int
 	publishedTo   string // a channel
 	exchange, key string // propertiesOf finds the exchange
 	payload       []byte
@@ -484,14 +486,14 @@ func (ch *channel) get(m *codec.BasicGet) error {
 	}
 	message := outgoing{
 		delivered: delivered{from: from, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers, priority: d.Priority,
-		publishedTo: d.PublishedTo, more: deliveryCount(isQuorum(found), d),
+		publishedTo: d.PublishedTo, again: d.Redelivered, quorum: isQuorum(found), attempt: d.Attempt,
 	}
 	properties := c.propertiesOf(&message)
 	c.out.send(maxOfReplies, func(b []byte) []byte {
 		ch.mu.Lock()
 		defer ch.mu.Unlock()
 		b = appendMethod(b, ch.id, &codec.BasicGetOK{
-			DeliveryTag: ch.hand(message.delivered, m.NoAck), Redelivered: d.Redelivered,
+			DeliveryTag: ch.hand(message.delivered, m.NoAck), Redelivered: message.again,
 			Exchange: message.exchange, RoutingKey: d.RoutingKey, MessageCount: left,
 		})
 		return codec.AppendContent(b, ch.id, properties, d.Payload, c.frameMax)

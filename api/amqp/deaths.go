@@ -16,6 +16,9 @@ const deathsHeader = "leat-deaths"
 // deathReasons translates the reasons of Leat.
 var deathReasons = map[string]string{"expired": "expired", "queue_full": "maxlen", "retries_exhausted": "delivery_limit"}
 
+// reasonRejected stands for all other reasons.
+const reasonRejected = "rejected"
+
 // addDeaths adds the headers by which clients of RabbitMQ know a dead letter. Then the message comes from the exchange that
 // got it last.
 func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outgoing) {
@@ -51,25 +54,17 @@ func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outg
 		p.Headers.Set("x-last-death-exchange", c.exchangeOf(from, queue))
 	}
 	p.Expiration = ""             // it has had its effect
-	if headers.Get("CC") == nil { // the keys have ended with the first x-dead-letter-routing-key
+	if headers.Get("CC") == nil { // earlier releases removed it by storing null
 		p.Headers.Delete("CC")
 	}
 }
 
 func (c *connection) deathOf(death codec.Table, queue, exchange string) codec.Table {
-	text := func(name string) string { s, _ := death.Get(name).(string); return s }
-	reason := deathReasons[text("reason")]
-	if reason == "" {
-		reason = "rejected"
-	}
-	count := int64(1)
-	if n, ok := death.Get("count").(int32); ok {
-		count = int64(n)
-	}
-	at, _ := time.Parse(time.RFC3339, text("at")) // of Leat's own making
+	text, _ := death.Get("at").(string)
+	at, _ := time.Parse(time.RFC3339, text) // of Leat's own making
 	return codec.Table{
-		{Name: "count", Value: count},
-		{Name: "reason", Value: reason},
+		{Name: "count", Value: countOf(death)},
+		{Name: "reason", Value: reasonOf(death)},
 		{Name: "queue", Value: c.queueName(queue)},
 		{Name: "time", Value: codec.Timestamp(at.Unix())},
 		{Name: "exchange", Value: exchange},
@@ -77,16 +72,43 @@ func (c *connection) deathOf(death codec.Table, queue, exchange string) codec.Ta
 	}
 }
 
+func reasonOf(death codec.Table) string {
+	reason, _ := death.Get("reason").(string)
+	return cmp.Or(deathReasons[reason], reasonRejected)
+}
+
+func countOf(death codec.Table) int64 {
+	if n, ok := death.Get("count").(int32); ok {
+		return int64(n)
+	}
+	return 1
+}
+
 func isQuorum(queue commands.Declared) bool {
 	return attributesOf(queue.AMQP).Arguments["x-queue-type"] == "quorum"
 }
 
-// deliveryCount returns the header by which a quorum queue tells how often a message has come back.
-func deliveryCount(quorum bool, d *commands.Delivery) []codec.Field {
-	if !quorum || d.Attempt <= 1 {
-		return nil
+// addDeliveryCount adds the header by which a quorum queue tells how often a message has come back. Until it first comes back,
+// a dead letter shows how often quorum queues have seen it rejected.
+func addDeliveryCount(p *codec.Properties, headers codec.Table, m *outgoing) {
+	count := int64(m.attempt - 1)
+	if count <= 0 {
+		count = quorumRejections(headers)
+		m.again = m.again || count > 0
 	}
-	return []codec.Field{{Name: "x-delivery-count", Value: int64(d.Attempt - 1)}}
+	if count > 0 {
+		p.Headers.Set("x-delivery-count", count)
+	}
+}
+
+func quorumRejections(headers codec.Table) (count int64) {
+	deaths, _ := headers.Get(deathsHeader).([]any)
+	for _, one := range deaths {
+		if death, _ := one.(codec.Table); death.Get("quorum") == true && reasonOf(death) == reasonRejected {
+			count += countOf(death)
+		}
+	}
+	return count
 }
 
 // allowDeadLetters checks the rights to declare a queue whose dead letters can reach any other.

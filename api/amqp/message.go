@@ -195,6 +195,9 @@ func (c *connection) encodeProperties(m *outgoing) ([]byte, error) {
 		takeHeaders(&p, table)
 	}
 	c.addDeaths(&p, table, m)
+	if m.quorum {
+		addDeliveryCount(&p, table, m)
+	}
 	for _, f := range m.more {
 		p.Headers.Set(f.Name, f.Value)
 	}
