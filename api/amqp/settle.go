@@ -237,7 +237,8 @@ func (s *source) settle(all []settling) {
 	for _, one := range all {
 		by[one.how] = append(by[one.how], one)
 	}
-	for how, list := range by {
+	for _, how := range []how{requeued, acked, rejected} { // a dead letter may come back to the queue, behind the requeued
+		list := by[how]
 		retry := s.connection.retrySettle
 		if how == acked { // their batch has a deadline of its own
 			retry = s.connection.patiently
@@ -311,9 +312,11 @@ func (h queueHandle) free(d delivered)               { h.Free(d.receipt) }
 func (h queueHandle) hold(ctx context.Context) error { return h.Hold(ctx) }
 func (h queueHandle) close()                         { h.Close() }
 
-// hold extends the leases of what the client has not settled, and keeps its exclusive queues.
+// hold extends the leases of what the client has not settled, and keeps its exclusive queues. It also expires the cached
+// exchanges, which a client of another broker may have declared again as internal.
 func (c *connection) hold() {
 	c.mu.Lock()
+	maps.DeleteFunc(c.targets, func(t target, _ string) bool { return t.exchange != "" })
 	channels := slices.Collect(maps.Values(c.channels))
 	queues := slices.Collect(maps.Keys(c.exclusive))
 	c.mu.Unlock()

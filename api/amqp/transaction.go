@@ -38,15 +38,54 @@ func (ch *channel) commit() error {
 	}
 	c.answer(done.published)
 	ch.beginTransaction()
-	for _, s := range done.settled {
-		if !s.acksInQueue() {
+	ch.settleCommitted(done.settled)
+	return ch.reply(false, &codec.TxCommitOK{})
+}
+
+// settleCommitted makes room for the consumers, and carries out the rejections of a transaction. As in RabbitMQ, a requeued
+// message is back before a dead letter arrives.
+func (ch *channel) settleCommitted(list []settled) {
+	var dead []settling
+	ch.mu.Lock()
+	ch.markReturned(list)
+	for _, s := range list {
+		if !s.acksInQueue() && s.how != rejected {
 			s.from.add(s.settling)
-		} else if s.from.handle != nil {
+			continue
+		}
+		if s.how == rejected {
+			dead = append(dead, s.settling)
+		}
+		if s.from.handle != nil {
 			s.from.handle.free(s.delivered)
 		}
 	}
+	ch.mu.Unlock()
 	ch.finish()
-	return ch.reply(false, &codec.TxCommitOK{})
+	for len(dead) > 0 { // in the client's order, because several queues may share a dead-letter queue
+		n := 1
+		for n < len(dead) && dead[n].from == dead[0].from {
+			n++
+		}
+		dead[0].from.settle(dead[:n])
+		dead = dead[n:]
+	}
+}
+
+// markReturned gives a requeued message precedence over waiting ones if its consumer has had no room before the requeue.
+// The caller holds mu.
+func (ch *channel) markReturned(list []settled) {
+	first, count := map[*source]how{}, map[*source]int{}
+	for _, s := range list {
+		if count[s.from]++; count[s.from] == 1 {
+			first[s.from] = s.how
+		}
+	}
+	for _, c := range ch.consumers {
+		if _, queue := c.handle.(queueHandle); queue && first[&c.source] == requeued && c.room() <= count[&c.source] {
+			c.returned = true
+		}
+	}
 }
 
 // unit is what a transaction stores atomically.
