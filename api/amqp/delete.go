@@ -26,12 +26,33 @@ func (ch *channel) deleteQueue(m *codec.QueueDelete) error {
 		return found, err
 	})
 	if err == nil {
+		c.awaitExpiry(found.ID)
 		err = c.deleteChannel(found.Name, commands.Precondition{ID: found.ID, Empty: m.IfEmpty, Unused: m.IfUnused})
 	}
 	if err := c.deleteFault(err, "queue", name); err != nil {
 		return err
 	}
 	return ch.reply(m.NoWait, &codec.QueueDeleteOK{MessageCount: ready})
+}
+
+// sweptWithin limits the wait for a sweep, because further messages may expire all the time.
+const sweptWithin = 5 * time.Second
+
+// awaitExpiry waits for the sweep of a queue's expired messages. They must not count for if-empty, and their dead letters
+// must not be deleted with the queue.
+func (c *connection) awaitExpiry(queue eventstore.ChannelID) {
+	ctx, cancel := context.WithTimeout(c.work, sweptWithin)
+	defer cancel()
+	for {
+		if expiring, err := c.server.Commands.Expiring(ctx, queue); err != nil || !expiring {
+			return // the deletion handles a database that is away
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(firstPause):
+		}
+	}
 }
 
 func (ch *channel) deleteExchange(m *codec.ExchangeDelete) error {

@@ -19,6 +19,36 @@ func ready(t *testing.T, b broker, queue string) int {
 	return q.Messages
 }
 
+func TestDeletionFollowsExpiry(t *testing.T) {
+	t.Parallel()
+	pool, database := dbtest.NewURL(t)
+	b := serve(t, database)
+	ch := b.channel(t)
+	declare(t, ch, "dead", nil)
+	declare(t, ch, "brief", rabbit.Table{"x-message-ttl": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+	publish(t, ch, "", "brief", texts("late")...)
+	_, err := pool.Exec(t.Context(), "select pg_sleep(0.002)") // the TTL, by the clock that counts
+	require.NoError(t, err)
+	_, err = ch.QueueDelete("brief", false, true, false)
+	require.NoError(t, err)
+	require.Equal(t, 1, ready(t, b, "dead"))
+}
+
+func TestExchangeBecomesInternalAtAnotherBroker(t *testing.T) {
+	t.Parallel()
+	_, database := dbtest.NewURL(t)
+	publisher, admin := serve(t, database).channel(t), serve(t, database).channel(t)
+	closed := publisher.NotifyClose(make(chan *rabbit.Error, 1))
+	require.NoError(t, admin.ExchangeDeclare("events", "fanout", true, false, false, false, nil))
+	publish(t, publisher, "events", "", texts("cached")...)
+	require.NoError(t, admin.ExchangeDelete("events", false, false))
+	require.NoError(t, admin.ExchangeDeclare("events", "fanout", true, false, true, false, nil))
+	require.Eventually(t, func() bool {
+		return publisher.Publish("events", "", false, false, rabbit.Publishing{}) != nil
+	}, 3*patience, 100*time.Millisecond)
+	require.Equal(t, rabbit.AccessRefused, (<-closed).Code)
+}
+
 func TestDeletionsKeepConfirmedMessages(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)

@@ -53,6 +53,17 @@ func (b *Broker) Ready(ctx context.Context, queue string) (ready int64, err erro
 	return ready, err
 }
 
+const expiringSQL = `-- commands.expiring
+select exists (
+    select from leat.queue_runs r
+    where r.expires_at is not null and r.state <= 1 and r.expires_at <= now() and r.channel_id = $1)`
+
+// Expiring reports whether a queue has expired messages that no sweep has removed yet.
+func (b *Broker) Expiring(ctx context.Context, queue eventstore.ChannelID) (expiring bool, err error) {
+	err = stmt.QueryRow(ctx, b.env.Pool, expiringSQL, []any{queue}, &expiring)
+	return expiring, err
+}
+
 const awaitingSQL = `-- commands.awaiting
 select c.name, c.kind
 from leat.channels c
