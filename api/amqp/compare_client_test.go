@@ -15,6 +15,7 @@ import (
 	"time"
 
 	rabbit "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -83,13 +84,13 @@ func connect(t testing.TB, s site) *player {
 	}
 	for _, i := range []int{0, 4} {
 		for _, name := range queues {
-			require.Eventually(t, func() bool { // exclusive queues end a moment after their connection
+			require.EventuallyWithT(t, func(attempt *assert.CollectT) { // exclusive queues end a moment after their connection
 				_, err := c.channels[i].QueueDelete(name, false, false, false)
 				if err != nil {
 					c.openChannel(i)
 				}
-				return err == nil
-			}, patience, time.Millisecond, name)
+				assert.NoError(attempt, err)
+			}, 3*patience, time.Millisecond, "delete %s at %s", name, s.http)
 		}
 		for _, name := range exchanges {
 			if !strings.HasPrefix(name, "amq.") {
