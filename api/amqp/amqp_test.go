@@ -512,8 +512,10 @@ func TestRefusedTransaction(t *testing.T) {
 	d, _, err := ch.Get("q", false)
 	require.NoError(t, err)
 	require.NoError(t, d.Ack(false))
+	closed := ch.NotifyClose(make(chan *rabbit.Error, 1))
 	require.NoError(t, ch.Publish("none", "", false, false, rabbit.Publishing{}))
-	require.ErrorContains(t, ch.TxCommit(), "NOT_FOUND")
+	require.Error(t, ch.TxCommit()) // the channel may close before it
+	require.Equal(t, 404, (<-closed).Code)
 	require.Equal(t, "job", string(next(t, consume(t, b.channel(t), "q")).Body))
 }
 
