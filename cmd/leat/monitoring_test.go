@@ -213,12 +213,12 @@ func scrape(t *testing.T, target string) string {
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test's context has killed it
-	address := ""
-	for lines := bufio.NewScanner(log); lines.Scan(); {
+	address, ready := "", false
+	for lines := bufio.NewScanner(log); lines.Scan(); { // the two lines come in either order
 		if _, after, found := strings.Cut(lines.Text(), `msg="Listening on" address=`); found {
 			address = after
 		}
-		if strings.Contains(lines.Text(), "Server is ready") {
+		if ready = ready || strings.Contains(lines.Text(), "Server is ready"); ready && address != "" {
 			go func() { _, _ = io.Copy(io.Discard, log) }()
 			return "http://" + address
 		}
