@@ -146,6 +146,7 @@ func TestDirectDeliveryObeysTheQueue(t *testing.T) {
 			nothing(t, c)
 			_, err := b.pool.Exec(ctx, fmt.Sprintf(`update leat.channels set %s where name = 'q'`, change)) // the broker has not heard of it
 			require.NoError(t, err)
+			b.waitWaiting() // a running claim may have read the old settings
 			b.publishTexts("q", "k", "held")
 			nothing(t, c)
 		})
@@ -189,6 +190,7 @@ func TestDirectDeliveryTakesTurns(t *testing.T) {
 	first, second := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 100}), b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 100})
 	nothing(t, first)
 	nothing(t, second)
+	b.waitWaitingFor(2) // a claim for the first alone would take all messages
 	b.publishTexts("q", "", "1", "2", "3", "4")
 	require.Len(t, next(t, first), 2)
 	require.Len(t, next(t, second), 2)
