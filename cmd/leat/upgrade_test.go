@@ -52,6 +52,7 @@ func TestUpgradeDatabase(t *testing.T) {
 		old := serveRelease(t, program, "--database-url", url)
 		data := old.fill()
 		old.sql(applicationSQL)
+		application := old.sql(`select application_name from pg_stat_activity where datname = current_database() and application_name ~ '^leat(/|$)'`)
 
 		before := old.sql(schemaLinesSQL)
 		killUpgrade(t, url)
@@ -60,7 +61,6 @@ func TestUpgradeDatabase(t *testing.T) {
 
 		const versionSQL, digestSQL = `select max(version_id) from leat.schema_versions`, `select digest from leat.sql_functions`
 		version, digest := old.sql(versionSQL), old.sql(digestSQL)
-		application := old.sql(`select application_name from pg_stat_activity where datname = current_database() and application_name ~ '^leat(/|$)'`)
 		broker := serveProcess(t, "--database-url", url)
 		if broker.sql(digestSQL) != digest {
 			require.NotEqual(t, version, broker.sql(versionSQL), "the functions differ from the release: add a migration, so that it cannot restore its own")
