@@ -1,11 +1,14 @@
 package main
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
@@ -69,6 +72,23 @@ func (p *process) messageOf(text string) string {
 	return ""
 }
 
+// dropExpired runs retention until it drops something. The projections and open transactions of a running broker
+// may hold it back for a while.
+func dropExpired(t *testing.T, pool *pgxpool.Pool) eventstore.Position {
+	t.Helper()
+	retention := eventstore.Retention{Store: eventstore.New(pool), Age: 1}
+	for deadline := time.Now().Add(patience); ; pauseFor(t.Context(), 100*time.Millisecond) {
+		dropped, err := retention.Drop(t.Context())
+		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
+			require.NoError(t, err)
+		}
+		if dropped > 0 {
+			return dropped
+		}
+		require.True(t, time.Now().Before(deadline), "retention drops nothing: %v", err)
+	}
+}
+
 // Retention has dropped a message from the log, and its archive still has it.
 func TestEraseOnlyInArchive(t *testing.T) {
 	t.Parallel()
@@ -86,9 +106,7 @@ func TestEraseOnlyInArchive(t *testing.T) {
 	}
 	broker.leat("publish", "orders", `{"name": "Cem"}`)
 	broker.leat("archive", "--to", dir)
-	dropped, err := (&eventstore.Retention{Store: eventstore.New(pool), Age: 1}).Drop(t.Context())
-	require.NoError(t, err)
-	require.Positive(t, dropped)
+	dropExpired(t, pool)
 	require.NotContains(t, broker.leat("log"), "Ada")
 	for headers, found := range map[string]bool{`{"of":{"id":1.5,"tags":[{"b":1}]}}`: true, `{"of":{"id":2}}`: false, `{"of":[]}`: false} {
 		counted := broker.leat("erase", "--headers", headers, "--archive", dir, "--dry-run")

@@ -9,7 +9,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
 	"leat/migrations/dbtest"
 )
 
@@ -123,9 +122,7 @@ func TestEraseEverywhereAfterRetention(t *testing.T) {
 	g.publish("jobs", `{"payload":"innocent"}`)
 	g.settle()
 	g.leat("archive", "--to", dir, "--format", "parquet")
-	dropped, err := (&eventstore.Retention{Store: eventstore.New(pool), Age: 1}).Drop(t.Context())
-	require.NoError(t, err)
-	require.Positive(t, dropped)
+	dropExpired(t, pool)
 	require.Contains(t, g.leat("log", "--kind", "log.dropped"), marker)
 	g.leat("archive", "--to", dir)
 	checkpoint := fileWith(t, g.leat("log", "checkpoint"))

@@ -5,7 +5,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/migrations/dbtest"
 )
@@ -28,9 +27,7 @@ func TestRestoreKeptEvents(t *testing.T) {
 	broker.sql(`select setval('leat.position_seq', min(high)) from leat.partitions`)
 	broker.leat("publish", "jobs", "2")
 	broker.leat("archive", "--to", before)
-	dropped, err := (&eventstore.Retention{Store: eventstore.New(pool), Age: 1}).Drop(t.Context())
-	require.NoError(t, err)
-	require.Positive(t, dropped)
+	dropped := dropExpired(t, pool)
 	require.Contains(t, broker.leat("log", "--kept"), `"payload":"Bob"`)
 	broker.leat("archive", "--to", after, "--format", "parquet")
 	broker.leat("erase", "--key", "Bob", "--yes")
