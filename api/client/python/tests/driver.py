@@ -9,9 +9,10 @@ import os
 import sys
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, cast
 
 import leat
+from leat._publisher import Publisher
 
 SYNC = sys.argv[1] == "sync"
 job = json.loads(sys.argv[2])
@@ -149,6 +150,20 @@ def read() -> Any:
     return getattr(client, method)(channel, plain(handler) if SYNC else handler, **options)
 
 
+enqueue = Publisher.publish
+queued = 0
+
+
+async def count_and_enqueue(*arguments: Any, **named: Any) -> Any:
+    """Counts the messages that have their place in the client's order."""
+    global queued
+    queued += 1
+    return await enqueue(*arguments, **named)
+
+
+cast(Any, Publisher).publish = count_and_enqueue
+
+
 async def publish(n: int, given: dict[str, str]) -> None:
     values: dict[str, Callable[[], object]] = {
         "text": lambda: given["value"],
@@ -157,7 +172,8 @@ async def publish(n: int, given: dict[str, str]) -> None:
         "json": lambda: json.loads(given["value"]),
         "unsendable": lambda: {1, 2},
     }
-    await asyncio.sleep(0.25 * n if SYNC else 0)  # threads have no other order
+    while SYNC and queued < n:  # threads have no other order; an unsendable message has to be the last
+        await asyncio.sleep(0.01)
     try:
         payload = values[given["kind"]]()
         await call("publish", channel, payload, key=given.get("key", ""), content_type=given.get("contentType"))
