@@ -148,6 +148,19 @@ export const test = base.extend<{ page: Page; own: Broker }, { broker: Broker }>
     const faults: string[] = []
     page.on('pageerror', (error) => faults.push(String(error)))
     page.on('console', (message) => /Content Security Policy/.test(message.text()) && faults.push(message.text()))
+    // With max-stale, a response that was slow once is served for 50 times as long, which outlasts an expect.
+    await page.addInitScript(() => {
+      const plain = window.fetch.bind(window)
+      window.fetch = (input: RequestInfo | URL, init?: RequestInit) => {
+        const headers = new Headers(init?.headers)
+        const control = headers.get('Cache-Control')
+        if (!control) {
+          return plain(input, init)
+        }
+        headers.set('Cache-Control', control.replace(/, max-stale=\d+/, ''))
+        return plain(input, { ...init, headers })
+      }
+    })
     await use(page)
     expect(faults).toEqual([])
   },
