@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"leat/commands"
 	"leat/eventstore"
@@ -203,6 +204,47 @@ func TestEraseWaits(t *testing.T) {
 	require.NoError(t, tx.Rollback(ctx))
 	require.Equal(t, "ready:4", b.states("q"))
 	b.verify()
+}
+
+// A retry that arrives while its message is being erased is a duplicate.
+func TestEraseBesideARetry(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	ids := b.publish("q", commands.Message{Payload: []byte(`"secret"`), DedupID: "once"})
+	_, err := b.pool.Exec(ctx, `
+		create function public.stall() returns trigger language plpgsql as 'begin perform pg_advisory_xact_lock(7); return null; end';
+		create trigger stall after update of erased_until on leat.channels for each row execute function public.stall()`)
+	require.NoError(t, err)
+	gate, err := b.pool.Begin(ctx)
+	require.NoError(t, err)
+	defer func() { _ = gate.Rollback(ctx) }()
+	_, err = gate.Exec(ctx, `select pg_advisory_xact_lock(7)`)
+	require.NoError(t, err)
+	awaitWaiting := func(query string) {
+		require.Eventually(t, func() bool {
+			return len(texts(t, b.pool, `select a.query from pg_stat_activity a
+				where a.datname = current_database() and a.wait_event_type = 'Lock' and strpos(a.query, $1) > 0`, query)) > 0
+		}, patience, 10*time.Millisecond)
+	}
+
+	var (
+		both    errgroup.Group
+		retried eventstore.MessageID
+	)
+	both.Go(func() error {
+		_, err := b.Erase(ctx, commands.EraseRequest{IDs: ids})
+		return err
+	})
+	awaitWaiting("follow_edits")
+	both.Go(func() error {
+		return b.pool.QueryRow(ctx, `select leat.publish('q', '"secret"', dedup_id => 'once')`).Scan(&retried)
+	})
+	awaitWaiting("secret")
+	require.NoError(t, gate.Rollback(ctx))
+	require.NoError(t, both.Wait())
+	require.Equal(t, ids[0], retried)
+	require.Empty(t, b.traces("secret"))
 }
 
 // A large erasure takes many transactions.

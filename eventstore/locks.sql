@@ -10,7 +10,7 @@
 --   topology     1                    declares a channel or a relay, changes links or the channels for
 --                                     dead letters, or applies a configuration
 --   channel      id of the channel    shared: adds messages, or changes dead letters or circuits;
---                                     exclusive: deletes the channel or a link
+--                                     exclusive: deletes the channel or a link, or erases a dedup id
 --   key          append_lock, below   adds messages to a FIFO key or a stream, or changes a circuit
 --   filter       id of the queue      claims by routing key from a standard queue, for a broker
 --   fence        last position,       appends events; the lock is always shared, so no transaction

@@ -77,14 +77,34 @@ language sql stable as $$ -- runs under its callers' settings
       and exists (select from unnest(coalesce(r.origins, r.ids)) o where wanted @> o)
 $$;
 
+-- Keeps publishers out of the channels that still know the dedup id of one of these messages. Otherwise a retry could
+-- miss both the id and its pseudonym, and store the message again. Publishers queue behind this wait, so it is short.
+create function leat_core.hold_dedup(origins bigint[]) returns void
+language plpgsql set search_path = '' set lock_timeout = '1s' as $$
+declare
+    channels integer[] := array(
+        select c.id from leat.channels c
+        where c.id in (
+            select d.channel_id
+            from leat.events e
+            join leat.dedup d on d.channel_id = e.channel_id and d.dedup_id = (e.data ->> 'dedupId') and d.message_id = e.position
+            where e.position = any (origins))
+        order by c.id
+        for no key update);
+begin
+    perform pg_advisory_xact_lock(leat_core.lock_class('channel'), c) from unnest(channels) c;
+end
+$$;
+
 -- Takes the locks that an erasure needs before those of rows: the topology if it edits the catalog, and the append locks
 -- of the streams whose versions or producers it changes. That keeps their retention out, too.
-create function leat_core.hold_for_erasure(catalog boolean, streams integer[]) returns void
+create function leat_core.hold_for_erasure(catalog boolean, origins bigint[], streams integer[]) returns void
 language plpgsql set search_path = '' as $$
 begin
     if catalog then
         perform pg_advisory_xact_lock(leat_core.lock_class('topology'), 1);
     end if;
+    perform leat_core.hold_dedup(origins);
     perform pg_advisory_xact_lock(leat_core.lock_class('key'), l.number)
     from (select distinct leat_core.append_lock(s, '') as number from unnest(streams) s order by 1) l;
     perform from leat.streams s where s.channel_id = any (streams) order by s.channel_id for update;

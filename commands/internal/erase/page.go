@@ -47,8 +47,8 @@ select pg_advisory_xact_lock(leat_core.lock_class('erase'), 1)`
 select leat_core.settled_position(), set_config('jit', 'off', true), set_config('plan_cache_mode', 'force_custom_plan', true)`
 
 	holdSQL = `-- commands.holdForErasure
-select leat_core.hold_for_erasure($1, array(
-    select c.id from leat.channels c where c.id = any ($2) and c.versioned union select unnest($3::integer[])))`
+select leat_core.hold_for_erasure($1, $2, array(
+    select c.id from leat.channels c where c.id = any ($3) and c.versioned union select unnest($4::integer[])))`
 
 	purgeSQL = `-- commands.purgeErased
 select leat_core.purge_erased($1, nullif($2, ''))`
@@ -71,7 +71,7 @@ func (p *page) erase(ctx context.Context, tx pgx.Tx) error {
 	}
 	keyed, _ := columnsOf(keys)
 	produced, _ := columnsOf(p.subject.Producers())
-	err = stmt.Run(ctx, tx, stmt.NoRow(holdSQL, p.subject.HasSchedules(), keyed, produced),
+	err = stmt.Run(ctx, tx, stmt.NoRow(holdSQL, p.subject.HasSchedules(), p.subject.Origins(), keyed, produced),
 		stmt.OneRow(purgeSQL, []any{p.subject.Origins(), p.job.Actor}, &p.purged))
 	if err != nil {
 		return err
