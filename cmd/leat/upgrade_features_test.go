@@ -107,3 +107,27 @@ func (r releasedBroker) declareOverAMQP(vhost, queue string, arguments rabbit.Ta
 	_, err = channel.QueueDeclare(queue, true, false, false, false, arguments)
 	require.NoError(r.t, err)
 }
+
+// A cron job may go on archiving with the old program.
+func TestArchiveOfOldAndNewPrograms(t *testing.T) {
+	t.Parallel()
+	forEachRelease(t, func(t *testing.T, program string) {
+		dir := t.TempDir()
+		broker := serveProcess(t, "--database-url", dbtest.URL(dbtest.New(t)))
+		broker.sendf("PUT /v1/channels/people", `{"kind":"stream"}`)
+		broker.publishf("people", `{"payload":"Ada","routingKey":"key-of-ada"}`)
+		broker.leat("archive", "--to", dir)
+		broker.publishf("people", `{"payload":"Bob","routingKey":"key-of-bob"},{"payload":"Cy","routingKey":"key-of-cy"}`)
+		releasedBroker{broker, program}.cli("archive", "--to", dir)
+
+		for _, key := range []string{"key-of-ada", "key-of-bob"} {
+			broker.leat("erase", "--key", key, "--archive", dir, "--yes")
+		}
+		archived := broker.leat("log", "--archive", dir, "-o", "json")
+		require.NotRegexp(t, `"Ada"|"Bob"|key-of-ada|key-of-bob`, archived)
+		require.Contains(t, archived, "key-of-cy")
+		offline(t, exitOK, "verify", "--archive", dir)
+		restored, _ := restoreArchive(t, dir)
+		verifyRestored(t, restored)
+	})
+}

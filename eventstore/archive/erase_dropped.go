@@ -13,18 +13,24 @@ import (
 	"leat/eventstore/wire"
 )
 
-// planDropped adds edits for the events that the log has dropped, and that its erasures therefore could not plan.
-func (m *Manifest) planDropped(ctx context.Context, from Source, dir string, x *erasures, selection erasure.Selection) (left Leftovers, err error) {
+// lastDropped returns the position up to which retention has dropped events, or 0.
+func lastDropped(ctx context.Context, from Source) (eventstore.Position, error) {
 	var dropped struct {
 		To eventstore.Position `json:"to"`
 	}
 	for e, err := range from.Events(ctx, eventstore.LogDropped, 0) {
 		if err = cmp.Or(err, json.Unmarshal(e.Data, &dropped)); err != nil {
-			return left, fmt.Errorf("ask what the log has dropped: %w", err)
+			return 0, fmt.Errorf("ask what the log has dropped: %w", err)
 		}
 	}
-	if len(m.Files) == 0 || dropped.To < m.Files[0].From {
-		return left, nil
+	return dropped.To, nil
+}
+
+// planDropped adds edits for the events that the log has dropped, and that its erasures therefore could not plan.
+func (m *Manifest) planDropped(ctx context.Context, from Source, dir string, x *erasures, selection erasure.Selection) (left Leftovers, err error) {
+	dropped, err := lastDropped(ctx, from)
+	if err != nil || len(m.Files) == 0 || dropped < m.Files[0].From {
+		return left, err
 	}
 	s := &study{Subject: erasure.NewSubject(selection), recorded: x, requests: map[string]time.Time{}}
 	for id := range x.messages {
@@ -39,10 +45,10 @@ func (m *Manifest) planDropped(ctx context.Context, from Source, dir string, x *
 		return left, err
 	}
 	plan := s.Plan(nil)
-	x.add(plan.Edits, dropped.To)
+	x.add(plan.Edits, dropped)
 	left.Sealed = plan.Sealed
 	for _, m := range s.Messages() {
-		if eventstore.Position(m.ID) > dropped.To {
+		if eventstore.Position(m.ID) > dropped {
 			break
 		}
 		if x.messages[m.ID] == 0 {

@@ -105,6 +105,9 @@ func (m *Manifest) check(dir string) error {
 		if i > 0 && (f.From != m.Files[i-1].To+1 || f.Previous != m.Files[i-1].Digest) {
 			return fmt.Errorf("the file %s of the manifest does not follow on %s", f.Name, m.Files[i-1].Name)
 		}
+		if _, err := os.Stat(filepath.Join(dir, f.treeName())); err == nil {
+			f.Tree = true // the program of an earlier release saves the manifest without this field
+		}
 		info, err := os.Stat(filepath.Join(dir, f.Name))
 		if err != nil {
 			return fmt.Errorf("a file of the manifest is not there: %w", err)

@@ -54,11 +54,17 @@ func (m *Manifest) redact(ctx context.Context, from Source, dir string, i int, l
 	if err := f.saveTree(dir, &t); err != nil {
 		return err
 	}
-	m.Files[i] = f
+	return m.supersede(ctx, from, dir, i, &f)
+}
+
+// supersede puts a rewritten file in the place of an old one, which it deletes.
+func (m *Manifest) supersede(ctx context.Context, from Source, dir string, i int, f *File) error {
+	old := m.Files[i]
+	m.Files[i] = *f
 	if err := m.save(dir); err != nil {
 		return fmt.Errorf("write the manifest: %w", err)
 	}
-	err = errors.Join(note(ctx, from, &f), os.Remove(filepath.Join(dir, old.Name)))
+	err := errors.Join(note(ctx, from, f), os.Remove(filepath.Join(dir, old.Name)))
 	if old.Tree {
 		err = errors.Join(err, os.Remove(filepath.Join(dir, old.treeName())))
 	}

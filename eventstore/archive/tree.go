@@ -66,6 +66,37 @@ func readSegments(ctx context.Context, from Source, f *File, first bool) (all []
 	return all, nil
 }
 
+// addTrees copies the files again that lack their tree although the log has it. The program of an earlier release
+// writes such files.
+func (m *Manifest) addTrees(ctx context.Context, from Source, dir string) error {
+	if !slices.ContainsFunc(m.Files, func(f File) bool { return !f.Tree }) {
+		return nil
+	}
+	dropped, err := lastDropped(ctx, from)
+	if err != nil {
+		return err
+	}
+	for i, f := range m.Files {
+		if f.Tree || f.From <= dropped {
+			continue
+		}
+		segments, err := readSegments(ctx, from, &f, false)
+		if err != nil {
+			return err
+		} else if len(segments) == 0 {
+			continue
+		}
+		f.Erased = max(m.Erased, f.Erased+1) // the name must change
+		if err := f.fill(ctx, from, dir, f.Events, i == 0); err != nil {
+			return fmt.Errorf("archive positions %d to %d again: %w", f.From, f.To, err)
+		}
+		if err := m.supersede(ctx, from, dir, i, &f); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func sameSalts(a, b []tree.Stored) bool {
 	return slices.EqualFunc(a, b, func(a, b tree.Stored) bool {
 		return slices.Equal(a.Salts, b.Salts) && len(a.Rewrites) == len(b.Rewrites)

@@ -68,6 +68,9 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 		return m, added, err
 	}
 	before := m.digest()
+	if err := m.addTrees(ctx, from, dir); err != nil {
+		return m, added, err
+	}
 	if err := m.erase(ctx, from, dir, since); err != nil || m.digest() == before {
 		return m, added, err
 	}
@@ -148,28 +151,33 @@ func writeFile(ctx context.Context, from Source, dir string, format Format, page
 		Format: format, From: page.Begin.To + 1, To: page.End.To,
 		Seal: page.End.Seal, Digest: page.End.Digest, Previous: page.Begin.Digest,
 	}
+	err = f.fill(ctx, from, dir, page.Events, first)
+	return f, err
+}
+
+// fill copies the file's events and its tree from the log. first is set for the archive's first file.
+func (f *File) fill(ctx context.Context, from Source, dir string, events int64, first bool) error {
 	f.Name = f.name()
 	var t treeFile
 	if !f.kept() {
 		if err := f.readEnds(ctx, from, &t); err != nil {
-			return f, err
+			return err
 		}
 	}
-	before, err := readSegments(ctx, from, &f, first)
+	before, err := readSegments(ctx, from, f, first)
 	if err != nil {
-		return f, err
+		return err
 	}
-	if err := f.pack(dir, page.Events, func(w io.Writer) error { return from.Copy(ctx, w, f.From, f.To, f.kept()) }); err != nil {
-		return f, err
+	if err := f.pack(dir, events, func(w io.Writer) error { return from.Copy(ctx, w, f.From, f.To, f.kept()) }); err != nil {
+		return err
 	}
-	if t.Segments, err = readSegments(ctx, from, &f, first); err != nil {
-		return f, err
+	if t.Segments, err = readSegments(ctx, from, f, first); err != nil {
+		return err
 	}
 	if !sameSalts(before, t.Segments) {
-		return f, errors.Join(errors.New("an erasure or retention has changed them meanwhile: run the command again"), os.Remove(filepath.Join(dir, f.Name)))
+		return errors.Join(errors.New("an erasure or retention has changed them meanwhile: run the command again"), os.Remove(filepath.Join(dir, f.Name)))
 	}
-	err = f.saveTree(dir, &t)
-	return f, err
+	return f.saveTree(dir, &t)
 }
 
 // readEnds notes where the transactions and the last seals of the file end.
@@ -185,7 +193,7 @@ func (f *File) readEnds(ctx context.Context, from Source, t *treeFile) error {
 		}
 		f.Transactions = "{" + strings.Join(ranges, ",") + "}"
 	}
-	t.Seals = map[eventstore.Position]eventstore.Seal{}
+	t.Seals, f.SealEnds = map[eventstore.Position]eventstore.Seal{}, nil
 	for e, err := range from.Events(ctx, eventstore.LogSealed, f.To+1) {
 		if err != nil {
 			return err
