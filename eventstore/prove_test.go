@@ -231,6 +231,12 @@ func TestTamperingWithTheTree(t *testing.T) {
 		require.NotEmpty(t, c.verify(nil).Faults, column)
 		c.tamper(flip)
 	}
+	for hash := range 4 { // two groups, their summary, and the rest
+		flip := fmt.Sprintf(`update leat.tree_segments set hashes = set_byte(hashes, %[1]d, get_byte(hashes, %[1]d) # 1) where first_leaf = 0`, 33*hash+20)
+		c.tamper(flip)
+		require.NotEmpty(t, c.verify(nil).Faults, hash)
+		c.tamper(flip)
+	}
 	require.Empty(t, c.verify(nil).Faults)
 
 	c.tamper(`with gone as (delete from leat.tree_segments) delete from leat.events where kind = 'log.sealed'`)

@@ -71,6 +71,21 @@ func (s *Segment) node(level int, n int64, leaves []leaf) (tlog.Hash, error) {
 	return hash, err
 }
 
+// summarize stores the hashes of the segment's largest subtrees. With them, proofs of other segments' events
+// need not hash all of its groups.
+func (s *Segment) summarize() error {
+	stored := maps.Clone(s.nodes) // without those that node caches
+	for level, n := range subtrees(s.First, s.Size, maxLevel) {
+		hash, err := s.node(level, n, nil)
+		if err != nil {
+			return err
+		}
+		stored[tlog.StoredHashIndex(level, n)] = hash
+	}
+	s.nodes = stored
+	return nil
+}
+
 func leavesBelow(leaves []leaf, index int64) int {
 	i, _ := slices.BinarySearchFunc(leaves, index, func(l leaf, index int64) int { return cmp.Compare(l.index, index) })
 	return i
@@ -119,7 +134,19 @@ func (s *Segment) Check() error {
 	case err == nil && computed != s.Root:
 		return ErrMismatch
 	}
-	if stored, err := s.RootAt(s.Size); err != nil || stored != s.Root {
+	if err := s.checkStored(); err != nil || s.Events() < s.Size-s.First {
+		return err
+	}
+	for level, n := range subtrees(s.First, s.Size, maxLevel) { // a summary hides the hashes of its groups
+		if level > groupLevel {
+			delete(s.nodes, tlog.StoredHashIndex(level, n))
+		}
+	}
+	return s.checkStored()
+}
+
+func (s *Segment) checkStored() error {
+	if root, err := s.RootAt(s.Size); err != nil || root != s.Root {
 		return ErrDamaged
 	}
 	return nil

@@ -130,6 +130,9 @@ func (s *Segment) Close(to domain.Position) error {
 		s.nodes[tlog.StoredHashIndex(level, n)] = hash
 	}
 	s.Forget()
+	if err := s.summarize(); err != nil {
+		return err
+	}
 	s.encode()
 	root, err := s.RootAt(s.Size)
 	s.Root = root
