@@ -19,6 +19,6 @@
 // messages. For quick clients it takes some ahead (consume.go, push). Frames for the client are gathered, too (output.go). An
 // idle connection has one goroutine and small buffers.
 //
-// Reading order: server.go, handshake.go, connection.go, channel.go, publish.go, order.go, message.go, consume.go, settle.go, queues.go,
-// arguments.go, exchanges.go, stream.go, deaths.go, faults.go.
+// Reading order: server.go, handshake.go, connection.go, channel.go, publish.go, order.go, message.go, consume.go, deliver.go, get.go,
+// settle.go, queues.go, arguments.go, exchanges.go, stream.go, deaths.go, faults.go.
 package amqp

@@ -1,0 +1,183 @@
+package amqp
+
+import (
+	"encoding/json"
+	"time"
+
+	"leat/api/amqp/internal/codec"
+	"leat/commands"
+)
+
+func (c *consumer) outgoing(deliveries []commands.Delivery) []outgoing {
+	list := make([]outgoing, len(deliveries))
+	for i := range deliveries {
+		d := &deliveries[i]
+		list[i] = outgoing{
+			delivered: delivered{from: &c.source, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers,
+			priority: d.Priority, again: d.Redelivered, publishedTo: d.PublishedTo, key: d.RoutingKey, payload: d.Payload,
+			quorum: c.quorum, attempt: d.Attempt,
+		}
+	}
+	return list
+}
+
+// outgoing is a message on its way to a client.
+type outgoing struct {
+	delivered
+	contentType   string
+	headers       json.RawMessage
+	priority      int
+	again         bool // propertiesOf may set it
+	quorum        bool // of the queue
+	attempt       int
+	publishedTo   string // a channel
+	exchange, key string // propertiesOf finds the exchange
+	payload       []byte
+	more          []codec.Field // headers of RabbitMQ
+}
+
+// mostAtOnce is about how many bytes a consumer writes before others have their turn.
+const mostAtOnce = 128 << 10
+
+// deliver sends messages as long as the client may have more. It returns the rest when the consumer ends, or when the client
+// has no room for them after a while.
+func (c *consumer) deliver(list []outgoing, patience time.Duration) (unsent []outgoing) {
+	until := time.Now().Add(patience)
+	for len(list) > 0 {
+		room := c.await(until)
+		if room <= 0 || c.hasReturned() {
+			return list
+		}
+		n, size := 0, 0
+		for n < len(list) && n < room && size < mostAtOnce {
+			size += len(list[n].payload) + 100
+			n++
+		}
+		if n = c.send(list[:n]); n < 0 {
+			c.connection.cut()
+			<-c.life.Done()
+			return list
+		}
+		if c.noAck {
+			done := make([]settling, n)
+			for i := range done {
+				done[i] = settling{list[i].delivered, acked}
+			}
+			c.settle(done)
+		}
+		list = list[n:]
+	}
+	return nil
+}
+
+// await waits until the client may have more messages, and returns how many.
+func (c *consumer) await(until time.Time) int {
+	if _, room := c.limit(); room > 0 && c.life.Err() == nil {
+		return room
+	}
+	end := time.NewTimer(time.Until(until))
+	defer end.Stop()
+	for {
+		select {
+		case <-c.settled:
+			if _, room := c.limit(); room > 0 {
+				return room
+			}
+		case <-end.C:
+			return 0
+		case <-c.life.Done():
+			return 0
+		}
+	}
+}
+
+// hasReturned reports whether the client has given a message back since takeReturned.
+func (c *consumer) hasReturned() bool {
+	c.channel.mu.Lock()
+	defer c.channel.mu.Unlock()
+	return c.returned
+}
+
+func (c *consumer) takeReturned() bool {
+	c.channel.mu.Lock()
+	defer c.channel.mu.Unlock()
+	returned := c.returned
+	c.returned = false
+	return returned
+}
+
+// limit returns how many messages of this consumer the client may have now, and how many more than it has.
+func (c *consumer) limit() (limit, room int) {
+	c.channel.mu.Lock()
+	defer c.channel.mu.Unlock()
+	room = c.room()
+	return c.unsettled + room, room
+}
+
+// room returns how many more messages the client may have. The caller holds the channel's mu.
+func (c *consumer) room() int {
+	room := c.window - c.unsettled
+	if ch := c.channel; ch.shared > 0 && !c.noAck {
+		shared := ch.shared - len(ch.unacked)
+		for _, got := range ch.gets { // what basic.get has taken does not count
+			shared += got.unsettled
+		}
+		room = min(room, shared)
+	}
+	return max(room, 0)
+}
+
+// signal tells the consumers that the client may have more messages. The caller holds mu.
+func (ch *channel) signal() {
+	for _, c := range ch.consumers {
+		select {
+		case c.settled <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// send sends messages. It stops when other consumers of the channel have used up a limit that they share. If the client is
+// gone, it returns -1.
+func (c *consumer) send(list []outgoing) (sent int) {
+	sent = -1
+	properties := make([][]byte, len(list))
+	for i := range list {
+		properties[i] = c.connection.propertiesOf(&list[i])
+	}
+	ch := c.channel
+	c.connection.out.send(maxUnsent, func(b []byte) []byte {
+		ch.mu.Lock()
+		defer ch.mu.Unlock()
+		for sent = 0; sent < len(list) && c.room() > 0; sent++ {
+			m := &list[sent]
+			b = appendMethod(b, ch.id, &codec.BasicDeliver{
+				ConsumerTag: c.tag, DeliveryTag: ch.hand(m.delivered, c.noAck), Redelivered: m.again, Exchange: m.exchange, RoutingKey: m.key,
+			})
+			b = codec.AppendContent(b, ch.id, properties[sent], m.payload, c.connection.frameMax)
+		}
+		return b
+	})
+	return sent
+}
+
+// hand gives a delivery its tag. The caller holds mu.
+func (ch *channel) hand(d delivered, noAck bool) uint64 {
+	ch.tag++
+	if !noAck {
+		ch.keep(ch.tag, d)
+	}
+	return ch.tag
+}
+
+// propertiesOf returns the properties of a message. It also finds the exchange from which the message came.
+func (c *connection) propertiesOf(m *outgoing) []byte {
+	m.exchange = c.exchangeOf(m.publishedTo, m.from.queue)
+	list, err := c.encodeProperties(m)
+	if err != nil { // the headers come from another client, and AMQP cannot express them
+		c.server.Logger.Warn("send a message without its headers, which AMQP cannot express", "message", m.receipt.Message, "error", err)
+		m.headers = nil
+		list, _ = c.encodeProperties(m)
+	}
+	return list
+}

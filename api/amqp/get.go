@@ -1,0 +1,66 @@
+package amqp
+
+import (
+	"context"
+
+	"leat/api/amqp/internal/codec"
+	"leat/commands"
+)
+
+func (ch *channel) get(m *codec.BasicGet) error {
+	found, err := ch.consumed(m.Queue)
+	if err != nil {
+		return err
+	}
+	if found.Kind != commands.Queue {
+		return refuse(notImplemented, "basic.get not supported by stream queue '%s' in vhost '%s'", m.Queue, ch.connection.vhost)
+	}
+	broker, c := ch.connection.server.Commands, ch.connection
+	var deliveries []commands.Delivery
+	err = c.patiently(func(ctx context.Context) error {
+		deliveries, err = broker.Poll(ctx, commands.PollRequest{Queue: found.Name, Consumer: c.actor, Max: 1, Lease: lease})
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if len(deliveries) == 0 {
+		return ch.reply(false, &codec.BasicGetEmpty{})
+	}
+	d := &deliveries[0]
+	if m.NoAck {
+		err := c.patiently(func(ctx context.Context) error {
+			_, err := broker.Ack(ctx, commands.SettleRequest{Queue: found.Name, Actor: c.actor, Receipts: []string{d.Receipt.String()}})
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	left, err := c.depth(found.Name)
+	if err != nil {
+		return err
+	}
+	from := ch.gets[found.Name]
+	if from == nil {
+		from = &source{connection: c, queue: found.Name}
+		ch.mu.Lock()
+		ch.gets[found.Name] = from
+		ch.mu.Unlock()
+	}
+	message := outgoing{
+		delivered: delivered{from: from, receipt: d.Receipt}, contentType: d.ContentType, headers: d.Headers, priority: d.Priority,
+		publishedTo: d.PublishedTo, again: d.Redelivered, quorum: isQuorum(found), attempt: d.Attempt,
+	}
+	properties := c.propertiesOf(&message)
+	c.out.send(maxOfReplies, func(b []byte) []byte {
+		ch.mu.Lock()
+		defer ch.mu.Unlock()
+		b = appendMethod(b, ch.id, &codec.BasicGetOK{
+			DeliveryTag: ch.hand(message.delivered, m.NoAck), Redelivered: message.again,
+			Exchange: message.exchange, RoutingKey: d.RoutingKey, MessageCount: left,
+		})
+		return codec.AppendContent(b, ch.id, properties, d.Payload, c.frameMax)
+	})
+	return nil
+}
