@@ -54,7 +54,7 @@ func (o *object) add(name string, value any) {
 		o.text = append(o.text, "null"...)
 	default:
 		as, same := toJSON(value)
-		text, err := json.Marshal(as, json.Deterministic(true))
+		text, err := json.Marshal(as)
 		if err != nil {
 			o.err = err
 		}
