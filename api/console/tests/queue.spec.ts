@@ -125,7 +125,7 @@ test('the settings of channels: in words, changed after the plan of the broker',
 
   await page.goto('/channels/set.queue?tab=settings')
   await expect(page.getByRole('region', { name: 'Policy' })).toContainText(
-    /Dedup window10 min.*Lease30 s.*Dead letter retentionfor ever/,
+    /Dedup window10 min.*Lease30 s.*Dead letter retentionforever/,
   )
   await page.getByRole('button', { name: 'Change settings' }).click()
   const dialog = page.getByRole('dialog')
