@@ -178,14 +178,19 @@ def test_the_broker_is_killed(broker: Broker, name: str) -> None:
             await asyncio.to_thread(broker.kill)
             await asyncio.to_thread(broker.start)
             await publishes
-            while len(set(consumed)) < total or len(read) < total:
-                check(readers)
-                await asyncio.sleep(0.05)
+            # A handled message whose ack died with the broker is delivered again, possibly after all others.
+            async with asyncio.timeout(120):
+                while len(read) < total or await unsettled(client):
+                    check(readers)
+                    await asyncio.sleep(0.05)
             for reader in readers:
                 reader.cancel()
             await asyncio.gather(*readers, return_exceptions=True)
-            counts = (await client.call("GET", "/v1/channels/{name}", name=name + ".queue"))["counts"]
-            assert (counts["ready"], counts["inFlight"]) == (0, 0)
+
+    async def unsettled(client: AsyncClient) -> bool:
+        counts = (await client.call("GET", "/v1/channels/{name}", name=name + ".queue"))["counts"]
+        assert counts["dead"] == 0
+        return bool(counts["ready"] or counts["delayed"] or counts["inFlight"])
 
     asyncio.run(main())
     assert sorted(read) == sorted(set(consumed)) == list(range(total))
