@@ -52,7 +52,7 @@ func brokerWithAll(t *testing.T) *process {
 	noNATS.Start()
 	t.Cleanup(noNATS.Close)
 	broker.leat("mirror", "declare", "m", "--stream", "s", "--to", "nats://"+noNATS.Listener.Addr().String()+"/S")
-	broker.leat("schedule", "declare", "n", "x", "--cron", "0 3 * * *", "--to", "q")
+	broker.leat("schedule", "declare", "n", "x", "--cron", fmt.Sprintf("0 %d * * *", (time.Now().UTC().Hour()+12)%24), "--to", "q") // never during a test
 	return broker
 }
 
