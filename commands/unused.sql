@@ -137,6 +137,7 @@ create function leat_core.channel_in_use(channel leat.channels, idle boolean, ac
 language plpgsql set search_path = '' as $$
 declare
     span interval := leat_core.idle_limit(channel);
+    used timestamptz;
 begin
     if idle and ((channel.durable_stream ->> 'expiresAt')::timestamptz < clock_timestamp()
         or leat_core.broker_is_dead(channel.amqp ->> 'owner'))
@@ -156,7 +157,13 @@ begin
         return true;
     elsif not idle then
         return false;
+    elsif not leat_core.idle_for(channel.declared_at, span) then
+        return true;
     end if;
-    return not leat_core.idle_for(channel.declared_at, span) or not leat_core.idle_for(leat_core.last_use(channel), span);
+    used := leat_core.last_use(channel);
+    -- Messages that expired before the queue did are dead-lettered first, however far behind the sweep is.
+    return not leat_core.idle_for(used, span) or channel.dead_letter_expired and exists (
+        select from leat.queue_runs r
+        where r.expires_at is not null and r.state <= 1 and r.expires_at <= least(used + span, clock_timestamp()) and r.channel_id = channel.id);
 end
 $$;

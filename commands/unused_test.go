@@ -16,7 +16,7 @@ func TestDeletionNeedsProof(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	hour := commands.PolicyPatch{DeleteAfter: new(time.Hour)}
-	b.declare("q", commands.Standard, hour)
+	b.declare("q", commands.Standard, commands.PolicyPatch{DeleteAfter: new(time.Hour), DeadLetterExpired: new(true)})
 	for _, spec := range []commands.ChannelSpec{
 		{Name: "s", Kind: commands.Stream, Policy: hour},
 		{
@@ -51,6 +51,8 @@ func TestDeletionNeedsProof(t *testing.T) {
 		"leased":                {`select leat.poll('q')` + forget, "s"},
 		"leases being rebuilt":  {`select leat_core.lose_views()`, "s"},
 		"just acked":            {`select leat.ack('q', array[p.receipt]) from leat.poll('q') p` + forget, "s"},
+		"dead letter is due":    {`update leat.queue_runs set expires_at = now() - interval '90 min'`, "s"},
+		"message outlived it":   {`update leat.queue_runs set expires_at = now() - interval '1 min'`, "q s"},
 		"mirrored":              {mirror, "q"},
 		"mirror just deleted":   {mirror + `; select leat_core.report_service('b', '{}', false); delete from leat.mirrors`, "q"},
 	} {

@@ -26,7 +26,6 @@ func (ch *channel) deleteQueue(m *codec.QueueDelete) error {
 		return found, err
 	})
 	if err == nil {
-		c.awaitExpiry(found.ID)
 		err = c.deleteChannel(found.Name, commands.Precondition{ID: found.ID, Empty: m.IfEmpty, Unused: m.IfUnused})
 	}
 	if err := c.deleteFault(err, "queue", name); err != nil {
@@ -99,6 +98,7 @@ func (c *connection) deleteFault(err error, noun, name string) error {
 // deleteChannel deletes a channel, and then the auto-delete exchanges that lost their last binding. The precondition
 // has the channel's id, so a retry never hits a new channel of the same name.
 func (c *connection) deleteChannel(name string, only commands.Precondition) error {
+	c.awaitExpiry(only.ID)
 	var sources []commands.Declared
 	err := c.patiently(func(ctx context.Context) (err error) {
 		sources, err = c.sourcesOf(ctx, name)
