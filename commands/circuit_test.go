@@ -191,7 +191,7 @@ func TestSQLPublishersHearOfCircuits(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, notices, c.told, "%v: %v", c, notices)
 		if c.told > 0 {
-			require.Contains(t, notices[0], "dead letters of f at once")
+			require.Contains(t, notices[0], "dead-lettered in f immediately")
 		}
 	}
 }

@@ -96,7 +96,7 @@ begin
         select o ->> 'target' from unnest(w.notes) answer, jsonb_array_elements(answer::jsonb) o where o -> 'dead' = 'true'
     ) d (name);
     if shut is not null then
-        raise notice 'Messages went to the dead letters of % at once: the circuit of their routing key is open.', shut
+        raise notice 'Messages were dead-lettered in % immediately: the circuit of their routing key is open.', shut
             using hint = 'leat.circuits says why, and leat.close_circuit(queue, routing_key, recover => true) lets the key go on.';
     end if;
     return w.ids;

@@ -52,7 +52,7 @@ func TestFollowOneMessage(t *testing.T) {
 	require.Contains(t, broker.leat("circuit", "list"), "customer-1")
 	require.Regexp(t, `open circuits +1\n`, broker.leat("channel", "show", "orders"))
 	require.Regexp(t, `open circuits +1: leat circuit list`, broker.leat("status"))
-	require.Regexp(t, `dead letters kept +for ever`, broker.leat("channel", "show", "orders"))
+	require.Regexp(t, `dead letters kept +forever`, broker.leat("channel", "show", "orders"))
 	broker.leat("circuit", "close", "orders", "customer-1")
 	broker.leat("dead-letters", "recover", "orders", "--reason", "circuit_open")
 	require.NotContains(t, broker.leat("circuit", "list"), "customer-1")

@@ -75,7 +75,7 @@ var policyWording = map[string]struct{ label, zero string }{
 	"dead-letter-to":        {"dead-letter to", none},
 	"dead-letter-key":       {"dead-letter key", "that of the message"},
 	"dead-letter-keep":      {"dead letters stay", ""},
-	"dead-letter-retention": {"dead letters kept", "for ever"},
+	"dead-letter-retention": {"dead letters kept", "forever"},
 	"circuit-cool-down":     {"circuit cool-down", "never"},
 	"limit-messages":        {"limit of messages", noLimit},
 	"limit-bytes":           {"limit of bytes", noLimit},

@@ -130,7 +130,7 @@ func (c *call) schedule(s *api.Schedule, err error) error {
 		t.row("payload", preview(s.Content))
 		t.row("headers", orNone(string(s.Headers)))
 		t.row("priority", s.Priority)
-		t.row("time to live", orElse(s.TTL, "for ever"))
+		t.row("time to live", orElse(s.TTL, "forever"))
 		for _, next := range s.Next {
 			t.row("next", next.Format(time.RFC3339))
 		}

@@ -122,7 +122,7 @@ export async function call<M extends Method, P extends PathOf<M>>(
     if (options.signal?.aborted) {
       throw error
     }
-    throw new Refusal(0, 'unreachable', 'The broker does not answer.')
+    throw new Refusal(0, 'unreachable', 'The broker is not responding.')
   }
   if (answer.ok) {
     return (text === '' ? undefined : parse(text)) as Output<P, M>

@@ -103,7 +103,7 @@ test('a circuit holds back a routing key until somebody closes it', async ({ pag
   const dialog = page.getByRole('dialog')
   await dialog.getByLabel('Routing key').fill('bob')
   await dialog.getByRole('button', { name: 'Open a circuit' }).click()
-  await expect(dialog).toContainText('1 message went to the dead letters.')
+  await expect(dialog).toContainText('1 message moved to the dead-letter queue.')
   await dialog.getByRole('button', { name: 'Close' }).click()
   await circuits.getByRole('checkbox', { name: 'Select bob of shipments' }).check()
   await expectAccessible(page)

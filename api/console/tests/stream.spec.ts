@@ -216,6 +216,6 @@ test('a replication point is made, paused, moved with a look at the effect, and 
   reader.abort()
   await detail.getByRole('button', { name: 'Delete' }).click()
   await dialog.getByRole('button', { name: 'Delete' }).click()
-  await expect(page.getByText('A replication point keeps the place of a consumer')).toBeVisible()
+  await expect(page.getByText('A replication point stores the offset of a consumer')).toBeVisible()
   expect((await broker.api('GET', '/v1/streams/points/points')).points).toEqual([])
 })

@@ -126,7 +126,7 @@ async def _check(response: aiohttp.ClientResponse) -> None:
         raise refusal(json.loads(data), retry_after)
     raise Error(  # something between the client and the broker has answered
         "unexpected_answer",
-        f"{response.url.host} answered {response.status} {response.reason}",
+        f"{response.url.host} responded with {response.status} {response.reason}",
         retryable=response.status in (408, 429) or response.status >= 500,
         uncertain=response.status >= 500,
         retry_after=retry_after,

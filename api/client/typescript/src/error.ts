@@ -58,7 +58,7 @@ export function refused(answer: Response, text: string): LeatError {
     return refusal(JSON.parse(text), { retryAfter })
   }
   // Something between the client and the broker has answered.
-  return new LeatError('unexpected_answer', `${new URL(answer.url).host} answered ${status} ${answer.statusText}`, {
+  return new LeatError('unexpected_answer', `${new URL(answer.url).host} responded with ${status} ${answer.statusText}`, {
     retryable: temporary(status),
     uncertain: status >= 500,
     retryAfter,

@@ -206,7 +206,7 @@ class Tail {
         if (this.over) {
           refresh() // the session may have ended
         } else {
-          this.fault ||= 'The broker does not answer.'
+          this.fault ||= 'The broker is not responding.'
           this.retry()
         }
     }

@@ -27,7 +27,7 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
               <Table
                 label={`Replication points of ${channel.name}`}
                 head={['Name', '#Next offset', '#Lag', '#Oldest unread', '#Readers', 'Paused']}
-                empty="A replication point keeps the place of a consumer in this stream. Create one here, or let a consumer subscribe with a point."
+                empty="A replication point stores the offset of a consumer in this stream. Create one here, or let a consumer subscribe with a point."
               >
                 {points.map((p) => (
                   <tr key={p.point}>

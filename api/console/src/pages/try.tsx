@@ -166,7 +166,7 @@ function Published({ channel, message, delay }: { channel: Channel; message: Sch
       {message.duplicate ? (
         <>Message {link} has this dedup id and the same content already. Nothing new was stored.</>
       ) : message.deadLettered ? (
-        <>Message {link} went to the dead letters at once, because the circuit of its routing key is not closed.</>
+        <>Message {link} was dead-lettered immediately, because the circuit of its routing key is not closed.</>
       ) : message.offset !== undefined ? (
         <>
           Message {link} is in the stream, at offset {message.offset}.
@@ -185,7 +185,7 @@ function Published({ channel, message, delay }: { channel: Channel; message: Sch
       )}
       {message.deadLetteredIn && (
         <p>
-          It went to the dead letters of <ChannelLinks names={message.deadLetteredIn} />, whose circuits are not closed.
+          It was dead-lettered in <ChannelLinks names={message.deadLetteredIn} />, whose circuits are not closed.
         </p>
       )}
     </>
