@@ -58,7 +58,7 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z][a-z\/-]*:.*## / { printf "  %-9s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: run
-run: postgres build ## start a broker on ./data with a PostgreSQL of its own
+run: postgres build ## start a broker on ./data with an embedded PostgreSQL
 	@exec $(BINARY) serve $(ARGS)
 
 .PHONY: build
@@ -91,12 +91,12 @@ compat: postgres build ## check that programs for each release still work: make 
 	@python=$$(.ci/python) && "$$python" .ci/gates/gates.py $(GATES)
 
 .PHONY: console
-console: build ## build the pages of the console anew and test them (needs Node.js)
+console: build ## rebuild and test the web console (needs Node.js)
 	@.ci/console
 	@$(MAKE) -s build
 
 .PHONY: pictures
-pictures: console ## take the pictures of docs/guides/console.md anew
+pictures: console ## retake the screenshots of docs/guides/console.md
 	@cd api/console && npm run --silent pictures
 
 .PHONY: release
@@ -104,7 +104,7 @@ release: ## build the archives and client packages in bin/release; CLIENTS=no om
 	@.ci/release $(VERSION) $(PLATFORMS)
 
 .PHONY: amqp
-amqp: postgres ## make random calls to a RabbitMQ and to Leat, and compare the answers: make amqp CALLS=5000 SEED=7
+amqp: postgres ## make random calls to a RabbitMQ and to Leat, and compare the responses: make amqp CALLS=5000 SEED=7
 	.ci/rabbitmq sh -c 'go test -vet=off -count=1 -timeout=0 -parallel=6 -v -run "^TestRandomCallsLikeRabbitMQ$$" ./api/amqp \
 		-rabbitmq="$$AMQP_URL" -rabbitmq.http="$$RABBITMQ_HTTP" -rabbitmq.calls=$(CALLS) -rabbitmq.seed=$(SEED) -rabbitmq.rounds=$(ROUNDS)'
 
@@ -113,7 +113,7 @@ shovel: build postgres ## move a queue from a RabbitMQ to Leat with the commands
 	.ci/rabbitmq sh -c '.ci/restartable /usr/bin/python3 api/amqp/testdata/clients/shovel_move.py "$$AMQP_URL"'
 
 .PHONY: torture
-torture: postgres ## load brokers, break everything at random, check every answer: make torture TIME=1h SEED=7
+torture: postgres ## load brokers, break everything at random, check every response: make torture TIME=1h SEED=7
 	go test -vet=off -count=1 -timeout=0 -v -run '^TestTorture$$' $(RACE) ./cmd/leat -torture.time=$(TIME) -torture.seed=$(SEED)
 
 .PHONY: test-full

@@ -62,7 +62,7 @@ var closeMeanings = []CloseMeaning{
 	{CloseTokenExpired, "the token or session has expired: connect again with a new one"},
 	{CloseInUse, "the queue has another consumer, and one of the two is exclusive"},
 	{CloseBadRequest, "a frame or a parameter is wrong"},
-	{ClosePointTaken, "another consumer reads with the replication point now"},
+	{ClosePointTaken, "another consumer has taken over the replication point"},
 	{CloseNotFound, "there is no such stream or queue, or it was deleted"},
 	{CloseEpochChanged, "the stream was deleted and declared again, or the database was restored"},
 	{CloseOffsetGone, "retention has removed the next message of the stream"},

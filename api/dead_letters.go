@@ -43,7 +43,7 @@ type RecoverRequest struct {
 	IDs    []domain.MessageID `json:"ids,omitempty" nullable:"false" minItems:"1" maxItems:"1000" doc:"dead letters to recover, even if the circuit of their key is not closed"`
 	Filter *DeadLettersFilter `json:"filter,omitempty" doc:"recovers the dead letters that match, except those of keys whose circuit is not closed"`
 	All    bool               `json:"all,omitempty" doc:"recovers all dead letters, except those of keys whose circuit is not closed"`
-	TTL    Duration           `json:"ttl,omitempty" doc:"time from now after which the messages expire; default 0s: never, even if they had an expiry before"`
+	TTL    Duration           `json:"ttl,omitempty" doc:"TTL of the recovered messages, replacing their original one; default 0s: the queue's messageTtl, if any"`
 	To     *string            `json:"to,omitempty" doc:"channel where the dead letters become new messages; default: their own queue, where they keep their ids"`
 }
 

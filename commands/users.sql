@@ -13,7 +13,7 @@ begin
             join leat.token_secrets s on s.id = t.id
             where t.user_name = u.name and t.revoked_at is null and (t.expires_at is null or t.expires_at > clock_timestamp())));
     if not found then
-        raise exception 'No administrator could log in any more: first give another user the role admin, with a password or a token.'
+        raise exception 'The change would lock out every administrator: first give another user the role admin, with a password or a token.'
             using errcode = 'LE103';
     end if;
 end

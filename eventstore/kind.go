@@ -14,13 +14,13 @@ const (
 	MessagePublished    Kind = "message.published"     // a message was published; the event holds its payload
 	MessageAltered      Kind = "message.altered"       // a waiting message got another time or priority
 	MessageDelivered    Kind = "message.delivered"     // a consumer got messages, under a lease
-	MessageExtended     Kind = "message.extended"      // their leases got a new end
+	MessageExtended     Kind = "message.extended"      // their leases were extended
 	MessageAcked        Kind = "message.acked"         // a consumer has processed the messages
 	MessageRetried      Kind = "message.retried"       // the messages failed, and will be delivered again
 	MessageLeaseExpired Kind = "message.lease_expired" // the lease ended before the messages were settled
 	MessageReleased     Kind = "message.released"      // a consumer gave messages back, without counting the attempt
 	MessageDeadLettered Kind = "message.dead_lettered" // the messages became dead letters
-	MessageExpired      Kind = "message.expired"       // the time to live of the messages is over
+	MessageExpired      Kind = "message.expired"       // the messages' TTL expired
 	MessagePurged       Kind = "message.purged"        // an operator, a retention or a full queue removed messages
 	MessageDiscarded    Kind = "message.discarded"     // a consumer dropped the messages
 	MessageRouted       Kind = "message.routed"        // links copied the messages
@@ -40,7 +40,7 @@ const (
 	PointCreated        Kind = "point.created"         // a replication point was created
 	PointCommitted      Kind = "point.committed"       // a consumer has processed all messages up to an offset
 	PointReset          Kind = "point.reset"           // an operator moved a replication point
-	PointAltered        Kind = "point.altered"         // a replication point was paused, or resumed
+	PointAltered        Kind = "point.altered"         // a replication point was paused or resumed, or its failure policy or attempt count changed
 	PointDeleted        Kind = "point.deleted"         // a replication point was deleted
 	LogSealed           Kind = "log.sealed"            // the digest of the log up to here
 	LogResealed         Kind = "log.resealed"          // sealed events got new digests, for an erasure
@@ -56,7 +56,7 @@ const (
 	RelayDeleted        Kind = "relay.deleted"         // a relay was deleted
 	MirrorDeclared      Kind = "mirror.declared"       // a mirror was created, or got another source or target
 	MirrorSkipped       Kind = "mirror.skipped"        // an operator made a mirror leave out a message
-	MirrorDeleted       Kind = "mirror.deleted"        // a mirror was stopped for good
+	MirrorDeleted       Kind = "mirror.deleted"        // a mirror was deleted
 	ScheduleDeclared    Kind = "schedule.declared"     // a schedule was created, or got other settings
 	ScheduleSkipped     Kind = "schedule.skipped"      // a schedule was due several times before a broker could publish, and has published one message
 	ScheduleDeleted     Kind = "schedule.deleted"      // a schedule was deleted
@@ -64,8 +64,8 @@ const (
 	UserCreated   Kind = "user.created"    // a user was created
 	UserAltered   Kind = "user.altered"    // the role, the permissions or the password of a user were changed
 	UserDeleted   Kind = "user.deleted"    // a user was deleted, with its tokens
-	UserLoggedIn  Kind = "user.logged_in"  // a person began a session
-	UserLoggedOut Kind = "user.logged_out" // a person ended a session
+	UserLoggedIn  Kind = "user.logged_in"  // a user logged in
+	UserLoggedOut Kind = "user.logged_out" // a user logged out
 	TokenCreated  Kind = "token.created"   // a token was created for a user
 	TokenRevoked  Kind = "token.revoked"   // a token was revoked
 	AccessDenied  Kind = "access.denied"   // a request was refused for lack of credentials or rights

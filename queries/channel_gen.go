@@ -24,12 +24,12 @@ type Channel struct {
 	BaseDelay           time.Duration // backoff before the first retry
 	MaxDelay            time.Duration // maximum backoff before a retry
 	Jitter              float64       // fraction of the backoff that is random, from 0 to 1
-	NonRetryable        []string      // error classes that make a message a dead letter at once
+	NonRetryable        []string      // error classes that dead-letter a message without a retry
 	DeadLetterExpired   bool          // whether expired messages become dead letters
 	DedupWindow         time.Duration // deduplication window: how long the channel remembers a dedupId
-	PriorityAgeing      time.Duration // a message gains one level of priority each time that it has waited so long; 0s: never
-	MaxPriority         int           // highest priority in a standard queue: a message with a higher one counts as one with this
-	MessageTTL          time.Duration // messages expire so long after they came to the queue, unless they expire earlier; 0s: never
+	PriorityAgeing      time.Duration // priority ageing: a waiting message gains one priority level per interval; 0s: never
+	MaxPriority         int           // maximum priority in a standard queue; higher ones are capped
+	MessageTTL          time.Duration // message TTL, counted from arrival in the queue; an earlier expiry wins; 0s: never
 	DeleteAfter         time.Duration // the queue or stream is deleted after this time without use; 0s: never
 	DeadLetterTo        string        // channel that gets copies of new dead letters; "": no channel
 	DeadLetterKey       string        // routing key of the copies in deadLetterTo; "": they keep theirs
@@ -38,8 +38,8 @@ type Channel struct {
 	Circuit             bool          // whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key
 	CircuitCoolDown     time.Duration // time after which an open circuit is half-open, and delivers one message as a probe; 0s: never. A new value holds for circuits that open later
 	CircuitThreshold    int           // number of dead letters in a row that open the circuit of a routing key
-	Audited             bool          // whether the log has events of requests that read messages without taking them; only operators may change this
-	Paused              string        // why the queue delivers no messages now, such as the bank is down; "": it delivers them
+	Audited             bool          // whether non-consuming reads are logged as access.read events; only operators may change this
+	Paused              string        // reason for pausing delivery; "": not paused
 	RetentionAge        time.Duration // how long a stream keeps messages; 0s: forever
 	RetentionBytes      int64         // how many bytes of payloads a stream keeps; 0: no limit
 	RetentionMessages   int64         // how many messages a stream keeps; 0: no limit

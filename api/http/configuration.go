@@ -68,7 +68,7 @@ var planConfigurationDoc = operation{
 }
 
 var applyConfigurationDoc = operation{
-	id: "applyConfiguration", summary: "Declare, alter and delete everything that a configuration says, or nothing",
+	id: "applyConfiguration", summary: "Apply a configuration atomically",
 	about:   "Without a body, this is the configuration that was applied last. A configuration with users or virtual hosts needs an administrator.",
 	bodies:  configurationBodies,
 	query:   configurationQuery,

@@ -33,7 +33,7 @@ func CheckpointOf(c *eventstore.SignedCheckpoint) api.LogCheckpoint {
 }
 
 var getProofDoc = operation{
-	id: "getProof", summary: "Get the history of a message's family with inclusion proofs, for leat verify --proof",
+	id: "getProof", summary: "Get the history of a message's lineage with inclusion proofs, for leat verify --proof",
 	about:   "The broker seals the log if necessary. Events of channels that the caller may not read are left out.",
 	query:   []parameter{sinceParameter},
 	answers: ok[api.Proof]("The proof."),

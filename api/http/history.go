@@ -8,7 +8,7 @@ import (
 )
 
 var getHistoryDoc = operation{
-	id: "getHistory", summary: "List all events that name a message, in order, with the family of the message",
+	id: "getHistory", summary: "List a message's events in order, with its lineage",
 	query:   paging(query[bool]("lineage", "whether the first page also has the family of the message; default true")),
 	answers: ok[api.History]("A page of the message's history."),
 }

@@ -28,7 +28,7 @@ func (b *broker) collectors(pool *pgxpool.Pool, config Config) []prometheus.Coll
 			func() float64 { return float64(b.hub.Delivered()) }),
 		gauge(connections, about, prometheus.Labels{"state": "busy"}, func() float64 { return float64(pool.Stat().AcquiredConns()) }),
 		gauge(connections, about, prometheus.Labels{"state": "idle"}, func() float64 { return float64(pool.Stat().IdleConns()) }),
-		gauge("leat_database_connections_max", "Most connections of this broker's pool.", nil, func() float64 { return float64(pool.Stat().MaxConns()) }),
+		gauge("leat_database_connections_max", "Maximum size of this broker's connection pool.", nil, func() float64 { return float64(pool.Stat().MaxConns()) }),
 		counter("leat_database_connection_wait_seconds_total", "Time that requests have waited for a connection of the pool.",
 			func() float64 { return pool.Stat().EmptyAcquireWaitTime().Seconds() }),
 	}, b.commands.Metrics()...)

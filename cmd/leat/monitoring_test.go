@@ -83,7 +83,7 @@ func metricRows(t *testing.T) string {
 			rows = append(rows, []string{code(name), m.kind, strings.Join(m.labels, ", "), m.help})
 		}
 	}
-	return tableOf([]string{"metric", "type", "labels", "what it says"}, rows)
+	return tableOf([]string{"Metric", "Type", "Labels", "Description"}, rows)
 }
 
 // query is an expression for Prometheus, with texts that use labels of its results.

@@ -9,12 +9,12 @@ type PolicyPatch struct {
 	Lease             *Duration  `json:"lease,omitempty" topic:"Delivery" range:"100ms,24h" doc:"lease of a delivery, unless the poll names another one; default 30s"`
 	MaxDeliveries     *int       `json:"maxDeliveries,omitempty" topic:"Failures" minimum:"0" maximum:"1000000" doc:"number of failed attempts after which a message becomes a dead letter; default 5; 0: never"`
 	Retry             RetryPatch `json:"retry,omitzero" topic:"Failures"`
-	NonRetryable      *[]string  `json:"nonRetryable,omitempty" topic:"Failures" rule:"classes" nullable:"false" doc:"error classes that make a message a dead letter at once"`
+	NonRetryable      *[]string  `json:"nonRetryable,omitempty" topic:"Failures" rule:"classes" nullable:"false" doc:"error classes that dead-letter a message without a retry"`
 	DeadLetterExpired *bool      `json:"deadLetterExpired,omitempty" topic:"Dead letters" doc:"whether expired messages become dead letters; default false"`
 	DedupWindow       *Duration  `json:"dedupWindow,omitempty" topic:"Publishing" for:"queue,stream,exchange" doc:"deduplication window: how long the channel remembers a dedupId; default 10m"`
-	PriorityAgeing    *Duration  `json:"priorityAgeing,omitempty" topic:"Delivery" doc:"a message gains one level of priority each time that it has waited so long; default 0s: never"`
-	MaxPriority       *int       `json:"maxPriority,omitempty" topic:"Delivery" minimum:"0" maximum:"255" doc:"highest priority in a standard queue: a message with a higher one counts as one with this; default 9"`
-	MessageTTL        *Duration  `json:"messageTtl,omitempty" topic:"Delivery" doc:"messages expire so long after they came to the queue, unless they expire earlier; default 0s: never"`
+	PriorityAgeing    *Duration  `json:"priorityAgeing,omitempty" topic:"Delivery" doc:"priority ageing: a waiting message gains one priority level per interval; default 0s: never"`
+	MaxPriority       *int       `json:"maxPriority,omitempty" topic:"Delivery" minimum:"0" maximum:"255" doc:"maximum priority in a standard queue; higher ones are capped; default 9"`
+	MessageTTL        *Duration  `json:"messageTtl,omitempty" topic:"Delivery" doc:"message TTL, counted from arrival in the queue; an earlier expiry wins; default 0s: never"`
 	DeleteAfter       *Duration  `json:"deleteAfter,omitempty" topic:"Retention" for:"queue,stream" doc:"the queue or stream is deleted after this time without use; default 0s: never"`
 
 	DeadLetterTo        *string      `json:"deadLetterTo,omitempty" topic:"Dead letters" rule:"channel" doc:"channel that gets copies of new dead letters; default \"\": no channel"`
@@ -23,8 +23,8 @@ type PolicyPatch struct {
 	DeadLetterRetention *Duration    `json:"deadLetterRetention,omitempty" topic:"Dead letters" doc:"how long the queue keeps dead letters; default 0s: forever"`
 	Circuit             CircuitPatch `json:"circuit,omitzero" topic:"Circuits" for:"fifo" doc:"circuit breakers of a FIFO queue"`
 
-	Audited *bool   `json:"audited,omitempty" topic:"Publishing" for:"queue,stream,exchange" doc:"whether the log has events of requests that read messages without taking them; only operators may change this; default false"`
-	Paused  *string `json:"paused,omitempty" maxLength:"255" doc:"why the queue delivers no messages now, such as the bank is down; default \"\": it delivers them"`
+	Audited *bool   `json:"audited,omitempty" topic:"Publishing" for:"queue,stream,exchange" doc:"whether non-consuming reads are logged as access.read events; only operators may change this; default false"`
+	Paused  *string `json:"paused,omitempty" maxLength:"255" doc:"reason for pausing delivery; default \"\": not paused"`
 
 	Retention RetentionPatch `json:"retention,omitzero" topic:"Retention" for:"stream" doc:"limits of a stream; the oldest messages that exceed a limit are removed"`
 	Versioned *bool          `json:"versioned,omitempty" topic:"Publishing" for:"stream" doc:"whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off; default false"`

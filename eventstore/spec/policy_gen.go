@@ -7,7 +7,7 @@ type Policy struct {
 	*QueuePolicy
 	DedupWindow Duration   `json:"dedupWindow" doc:"deduplication window: how long the channel remembers a dedupId"`
 	DeleteAfter *Duration  `json:"deleteAfter,omitempty" doc:"the queue or stream is deleted after this time without use; 0s: never"`
-	Audited     bool       `json:"audited" doc:"whether the log has events of requests that read messages without taking them; only operators may change this"`
+	Audited     bool       `json:"audited" doc:"whether non-consuming reads are logged as access.read events; only operators may change this"`
 	Retention   *Retention `json:"retention,omitempty" doc:"limits of a stream; the oldest messages that exceed a limit are removed"`
 	Versioned   *bool      `json:"versioned,omitempty" doc:"whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off"`
 	Producers   []string   `json:"producers" nullable:"false" doc:"names that may publish to the channel: users, or else names that clients give themselves; none: everybody"`
@@ -19,17 +19,17 @@ type QueuePolicy struct {
 	Lease               Duration `json:"lease" required:"false" doc:"lease of a delivery, unless the poll names another one"`
 	MaxDeliveries       int      `json:"maxDeliveries" required:"false" doc:"number of failed attempts after which a message becomes a dead letter; 0: never"`
 	Retry               Retry    `json:"retry" required:"false"`
-	NonRetryable        []string `json:"nonRetryable" required:"false" nullable:"false" doc:"error classes that make a message a dead letter at once"`
+	NonRetryable        []string `json:"nonRetryable" required:"false" nullable:"false" doc:"error classes that dead-letter a message without a retry"`
 	DeadLetterExpired   bool     `json:"deadLetterExpired" required:"false" doc:"whether expired messages become dead letters"`
-	PriorityAgeing      Duration `json:"priorityAgeing" required:"false" doc:"a message gains one level of priority each time that it has waited so long; 0s: never"`
-	MaxPriority         int      `json:"maxPriority" required:"false" doc:"highest priority in a standard queue: a message with a higher one counts as one with this"`
-	MessageTTL          Duration `json:"messageTtl" required:"false" doc:"messages expire so long after they came to the queue, unless they expire earlier; 0s: never"`
+	PriorityAgeing      Duration `json:"priorityAgeing" required:"false" doc:"priority ageing: a waiting message gains one priority level per interval; 0s: never"`
+	MaxPriority         int      `json:"maxPriority" required:"false" doc:"maximum priority in a standard queue; higher ones are capped"`
+	MessageTTL          Duration `json:"messageTtl" required:"false" doc:"message TTL, counted from arrival in the queue; an earlier expiry wins; 0s: never"`
 	DeadLetterTo        string   `json:"deadLetterTo" required:"false" doc:"channel that gets copies of new dead letters; \"\": no channel"`
 	DeadLetterKey       string   `json:"deadLetterKey" required:"false" doc:"routing key of the copies in deadLetterTo; \"\": they keep theirs"`
 	DeadLetterKeep      bool     `json:"deadLetterKeep" required:"false" doc:"whether a dead letter stays in the queue when deadLetterTo has a copy of it"`
 	DeadLetterRetention Duration `json:"deadLetterRetention" required:"false" doc:"how long the queue keeps dead letters; 0s: forever"`
 	Circuit             *Circuit `json:"circuit,omitempty" doc:"circuit breakers of a FIFO queue"`
-	Paused              string   `json:"paused" required:"false" doc:"why the queue delivers no messages now, such as the bank is down; \"\": it delivers them"`
+	Paused              string   `json:"paused" required:"false" doc:"reason for pausing delivery; \"\": not paused"`
 	Limit               Limit    `json:"limit" required:"false" doc:"limits on the messages that wait in a queue"`
 	DeliveryRate        float64  `json:"deliveryRate" required:"false" doc:"rate limit: messages per second that a queue delivers; 0: no limit"`
 	KeyConcurrency      *int     `json:"keyConcurrency,omitempty" doc:"messages of one routing key that a standard queue has in flight at once; 0: no limit"`

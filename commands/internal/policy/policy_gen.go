@@ -13,20 +13,20 @@ type Policy struct {
 	Lease               time.Duration // lease of a delivery, unless the poll names another one
 	MaxDeliveries       int           // number of failed attempts after which a message becomes a dead letter; 0: never
 	Retry               Retry
-	NonRetryable        []string      // error classes that make a message a dead letter at once
+	NonRetryable        []string      // error classes that dead-letter a message without a retry
 	DeadLetterExpired   bool          // whether expired messages become dead letters
 	DedupWindow         time.Duration // deduplication window: how long the channel remembers a dedupId
-	PriorityAgeing      time.Duration // a message gains one level of priority each time that it has waited so long; 0s: never
-	MaxPriority         int           // highest priority in a standard queue: a message with a higher one counts as one with this
-	MessageTTL          time.Duration // messages expire so long after they came to the queue, unless they expire earlier; 0s: never
+	PriorityAgeing      time.Duration // priority ageing: a waiting message gains one priority level per interval; 0s: never
+	MaxPriority         int           // maximum priority in a standard queue; higher ones are capped
+	MessageTTL          time.Duration // message TTL, counted from arrival in the queue; an earlier expiry wins; 0s: never
 	DeleteAfter         time.Duration // the queue or stream is deleted after this time without use; 0s: never
 	DeadLetterTo        string        // channel that gets copies of new dead letters; "": no channel
 	DeadLetterKey       string        // routing key of the copies in deadLetterTo; "": they keep theirs
 	DeadLetterKeep      bool          // whether a dead letter stays in the queue when deadLetterTo has a copy of it
 	DeadLetterRetention time.Duration // how long the queue keeps dead letters; 0s: forever
 	Circuit             Circuit       // circuit breakers of a FIFO queue
-	Audited             bool          // whether the log has events of requests that read messages without taking them; only operators may change this
-	Paused              string        // why the queue delivers no messages now, such as the bank is down; "": it delivers them
+	Audited             bool          // whether non-consuming reads are logged as access.read events; only operators may change this
+	Paused              string        // reason for pausing delivery; "": not paused
 	Retention           Retention     // limits of a stream; the oldest messages that exceed a limit are removed
 	Versioned           bool          // whether a stream numbers and indexes the messages of each routing key, for expectedVersion and key reads; it cannot be switched off
 	Limit               Limit         // limits on the messages that wait in a queue

@@ -1204,7 +1204,7 @@ PointStart = TypedDict(
 
 class Policy(TypedDict):
     audited: bool
-    """whether the log has events of requests that read messages without taking them; only operators may change this"""
+    """whether non-consuming reads are logged as access.read events; only operators may change this"""
     circuit: NotRequired[Circuit]
     """circuit breakers of a FIFO queue"""
     deadLetterExpired: NotRequired[bool]
@@ -1232,15 +1232,15 @@ class Policy(TypedDict):
     maxDeliveries: NotRequired[int]
     """number of failed attempts after which a message becomes a dead letter; 0: never"""
     maxPriority: NotRequired[int]
-    """highest priority in a standard queue: a message with a higher one counts as one with this"""
+    """maximum priority in a standard queue; higher ones are capped"""
     messageTtl: NotRequired[str]
-    """messages expire so long after they came to the queue, unless they expire earlier; 0s: never"""
+    """message TTL, counted from arrival in the queue; an earlier expiry wins; 0s: never"""
     nonRetryable: NotRequired[list[str]]
-    """error classes that make a message a dead letter at once"""
+    """error classes that dead-letter a message without a retry"""
     paused: NotRequired[str]
-    """why the queue delivers no messages now, such as the bank is down; \"\": it delivers them"""
+    """reason for pausing delivery; \"\": not paused"""
     priorityAgeing: NotRequired[str]
-    """a message gains one level of priority each time that it has waited so long; 0s: never"""
+    """priority ageing: a waiting message gains one priority level per interval; 0s: never"""
     producers: list[str]
     """names that may publish to the channel: users, or else names that clients give themselves; none: everybody"""
     publishRate: float
@@ -1254,7 +1254,7 @@ class Policy(TypedDict):
 
 class PolicyPatch(TypedDict):
     audited: NotRequired[bool]
-    """whether the log has events of requests that read messages without taking them; only operators may change this; default false"""
+    """whether non-consuming reads are logged as access.read events; only operators may change this; default false"""
     circuit: NotRequired[CircuitPatch]
     """circuit breakers of a FIFO queue"""
     deadLetterExpired: NotRequired[bool]
@@ -1282,15 +1282,15 @@ class PolicyPatch(TypedDict):
     maxDeliveries: NotRequired[int]
     """number of failed attempts after which a message becomes a dead letter; default 5; 0: never"""
     maxPriority: NotRequired[int]
-    """highest priority in a standard queue: a message with a higher one counts as one with this; default 9"""
+    """maximum priority in a standard queue; higher ones are capped; default 9"""
     messageTtl: NotRequired[str]
-    """messages expire so long after they came to the queue, unless they expire earlier; default 0s: never"""
+    """message TTL, counted from arrival in the queue; an earlier expiry wins; default 0s: never"""
     nonRetryable: NotRequired[list[str]]
-    """error classes that make a message a dead letter at once"""
+    """error classes that dead-letter a message without a retry"""
     paused: NotRequired[str]
-    """why the queue delivers no messages now, such as the bank is down; default \"\": it delivers them"""
+    """reason for pausing delivery; default \"\": not paused"""
     priorityAgeing: NotRequired[str]
-    """a message gains one level of priority each time that it has waited so long; default 0s: never"""
+    """priority ageing: a waiting message gains one priority level per interval; default 0s: never"""
     producers: NotRequired[list[str]]
     """names that may publish to the channel: users, or else names that clients give themselves; default none: everybody"""
     publishRate: NotRequired[float]
@@ -1531,7 +1531,7 @@ class RecoverRequest(TypedDict):
     to: NotRequired[str]
     """channel where the dead letters become new messages; default: their own queue, where they keep their ids"""
     ttl: NotRequired[str]
-    """time from now after which the messages expire; default 0s: never, even if they had an expiry before"""
+    """TTL of the recovered messages, replacing their original one; default 0s: the queue's messageTtl, if any"""
 
 
 class RecoverResult(TypedDict):
