@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
@@ -157,11 +158,11 @@ def test_leases_are_extended(broker: Broker, name: str) -> None:
 
             async def handle(message: Message) -> None:
                 attempts.append(message.attempt)
-                await asyncio.sleep(2.5)
-                if len(attempts) == 2:
+                await asyncio.sleep(6)
+                if len(attempts) >= 2:
                     raise leat.Stop
 
-            await client.consume(name, handle, lease=1.5)
+            await client.consume(name, handle, lease=5)
             assert attempts == [1, 1]
 
     asyncio.run(main())
@@ -247,15 +248,23 @@ def test_a_group_shares_a_stream(broker: Broker, name: str) -> None:
                 )
                 return asyncio.create_task(subscription)
 
+            async def point() -> Any:
+                return await client.call("GET", "/v1/streams/{name}/points/{point}", name=name, point="g")
+
             tasks = [member(0), member(1)]
             for n in range(50):
                 if n == 15:
                     tasks.append(member(2))
+                if n == 25:
+                    while len((await point())["members"]) < 3:
+                        await asyncio.sleep(0.05)
                 if n == 30:
+                    while not members[0]:
+                        await asyncio.sleep(0.05)
                     tasks[0].cancel()
                 await asyncio.gather(*(client.publish(name, n, key=str(key)) for key in range(20)))
                 await asyncio.sleep(0.05)
-            while (await client.call("GET", "/v1/streams/{name}/points/{point}", name=name, point="g"))["lag"]:
+            while (await point())["lag"]:
                 await asyncio.sleep(0.1)
             assert {key: list(dict.fromkeys(payloads)) for key, payloads in got.items()} == {
                 str(key): list(range(50)) for key in range(20)
@@ -265,7 +274,7 @@ def test_a_group_shares_a_stream(broker: Broker, name: str) -> None:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    asyncio.run(main())
+    asyncio.run(asyncio.wait_for(main(), 120))
 
 
 def test_without_asyncio(broker: Broker, name: str) -> None:
@@ -344,5 +353,8 @@ def test_signals_let_a_handler_finish(broker: Broker, name: str, program: str, n
             assert (process.returncode, output, errors) == (0, "ended\nleft\n", "")
         else:
             assert output == "ended\n" and errors.endswith("KeyboardInterrupt\n")
-        counts = client.call("GET", "/v1/channels/{name}", name=name)["counts"]
-        assert (counts["ready"], counts["inFlight"]) == (1, 0)
+        deadline = time.monotonic() + 10  # the broker releases the second message long before its lease ends
+        while (counts := client.call("GET", "/v1/channels/{name}", name=name)["counts"])["inFlight"]:
+            assert time.monotonic() < deadline, counts
+            time.sleep(0.05)
+        assert counts["ready"] == 1

@@ -189,7 +189,7 @@ def nothing_overtakes_a_failure_of_its_key(s: Stage) -> None:
 
 
 def a_stopping_worker_keeps_its_key(s: Stage) -> None:
-    s.declare(mode="fifo", lease="3s")
+    s.declare(mode="fifo", lease="5s")
     [first] = s.publish("", key="a", until=str(s.gate))
     old = s.start("consume")
     old.says(1, "begin", "id")
@@ -197,7 +197,7 @@ def a_stopping_worker_keeps_its_key(s: Stage) -> None:
     old.process.terminate()
     new = s.start("consume")
     [other] = s.publish("", key="b")
-    time.sleep(4)  # longer than the lease
+    time.sleep(6)  # longer than the lease
     assert set(new.said("begin", "id")) <= {other} and not old.ended()
     s.gate.touch()
     assert old.process.wait(60) == 0 and not s.dead_letters()

@@ -89,10 +89,12 @@ def test_connections_are_cut_at_every_moment(
     total = 1500
     queue, stream = name + ".queue", name + ".stream"
     consumed: list[tuple[str, int]] = []
+    returned: list[int] = []
     read: list[tuple[str, int]] = []
 
     async def consume(message: Message) -> None:
-        assert str(message.id) not in acked
+        if str(message.id) in acked:  # an exception would only be a nack
+            returned.append(message.id)
         await asyncio.sleep(random.choice([0, 0, 0.002]))
         consumed.append((message.key, message.payload))
 
@@ -122,9 +124,10 @@ def test_connections_are_cut_at_every_moment(
                             *(publisher.publish(queue, n, key=str(n % 7)) for n in range(first, first + 10)),
                             *(publisher.publish(stream, n, key=str(n % 7)) for n in range(first, first + 10)),
                         )
-                    while await left(direct):
-                        check(readers)
-                        await asyncio.sleep(0.05)
+                    async with asyncio.timeout(300):
+                        while await left(direct) or len(acked) < total:  # the last confirmation may be cut, too
+                            check(readers)
+                            await asyncio.sleep(0.05)
                     for reader in readers:
                         reader.cancel()
                     await asyncio.gather(*readers, return_exceptions=True)
@@ -140,7 +143,7 @@ def test_connections_are_cut_at_every_moment(
     everything = [(str(n % 7), n) for n in range(total)]
     assert read == everything, "a subscription gets each message once, and in order"
     assert sorted(set(consumed), key=lambda message: message[1]) == everything
-    assert len(acked) == total
+    assert len(acked) == total and not returned
     if mode == "fifo":
         for key in range(7):
             firsts = dict.fromkeys(payload for of, payload in consumed if of == str(key))

@@ -118,16 +118,16 @@ test('a FIFO queue keeps the order of each key, and others go on', async () => {
 
 test('a slow handler keeps its lease, and may finish after the stop', async () => {
   const leat = quiet()
-  await leat.declare('slow', { policy: { lease: '1s' } })
+  await leat.declare('slow', { policy: { lease: '5s' } })
   await Promise.all([1, 2, 3].map((n) => leat.publish('slow', n)))
   const stop = new AbortController()
   let handled = 0
   await leat.consume(
     'slow',
     async (_, lost) => {
-      await sleep(1500)
+      await sleep(6000)
       stop.abort()
-      await sleep(1000)
+      await sleep(5500)
       assert(!lost.aborted)
       handled++
     },
@@ -155,7 +155,7 @@ test('a handler hears that another consumer may have its message', async () => {
       }
       stop.abort()
     },
-    { signal: stop.signal, lease: '1s' },
+    { signal: stop.signal, lease: '9s' },
   )
   await consumed
   assert.equal(lost, 1)

@@ -37,9 +37,14 @@ test('broken connections lose nothing and double nothing', async () => {
   }
   await publish(2000)
   const killed = broker.kill('SIGKILL').then(() => broker.restart())
+  const stopCutting = () => {
+    cutter.bytes = () => Number.POSITIVE_INFINITY
+  }
+  // After the downtime, the backoff leaves a publisher only a few attempts within its minute.
+  const deadline = killed.then(() => setTimeout(stopCutting, 15_000))
   await publish(2000)
-  await killed
-  cutter.bytes = () => Number.POSITIVE_INFINITY
+  clearTimeout(await deadline)
+  stopCutting()
   cutter.cut()
   await publish(100)
   await until(() => handled.size === all && read.size === all)
