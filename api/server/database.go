@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/commands"
@@ -39,7 +38,7 @@ func openReplica(ctx context.Context, primary *pgxpool.Pool, config Config) (*ev
 }
 
 // openPool opens the pool of a broker.
-func openPool(ctx context.Context, config Config, gate *restoreGate, start *silence) (*pgxpool.Pool, error) {
+func openPool(ctx context.Context, config Config, gate *restoreGate) (*pgxpool.Pool, error) {
 	database, err := pgsession.Parse(config.DatabaseURL)
 	if err != nil {
 		return nil, err
@@ -55,33 +54,19 @@ func openPool(ctx context.Context, config Config, gate *restoreGate, start *sile
 		config.Logger.Warn("the connection pool is reduced to fit a limit; pool_max_conns in the URL chooses its size", "size", size, "limit", limit.Name, "free", limit.Free)
 		database.Pool.MinConns = size // so that brokers which start later count them as taken
 	}
-	database.Pool.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
-		return errors.Join(start.add(ctx, conn), gate.check(ctx, conn))
-	}
+	database.Pool.AfterConnect = gate.check
 	return pgxpool.NewWithConfig(ctx, database.Pool)
 }
 
 // upgrade brings the schema to the version of this binary.
 func upgrade(ctx context.Context, config Config) error {
 	logger := config.Logger
-	var result migrations.Result
-	err := unlessSilent(ctx, config.DirectURL, silentAfter, func(ctx context.Context, s *silence) error {
-		database, err := pgsession.Parse(config.DirectURL)
-		if err != nil {
-			return err
-		}
-		if _, err := database.Fit(ctx); err != nil {
-			return err
-		}
-		database.Pool.AfterConnect = s.add
-		pool, err := pgxpool.NewWithConfig(ctx, database.Pool)
-		if err != nil {
-			return err
-		}
-		defer pool.Close()
-		result, err = Migrate(ctx, pool, logger)
+	pool, err := Connect(ctx, config.DirectURL)
+	if err != nil {
 		return err
-	})
+	}
+	defer pool.Close()
+	result, err := Migrate(ctx, pool, logger)
 	if err != nil {
 		return err
 	}

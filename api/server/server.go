@@ -198,14 +198,8 @@ func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
 	if err := startStep(ctx, config, "migrate the schema", func() error { return upgrade(ctx, config) }); err != nil {
 		return err
 	}
-	return unlessSilent(ctx, config.DatabaseURL, silentAfter, func(ctx context.Context, start *silence) error {
-		return runMigrated(ctx, config, private, start)
-	})
-}
-
-func runMigrated(ctx context.Context, config Config, private *pgserver.Server, start *silence) error {
 	var gate restoreGate
-	pool, err := openPool(ctx, config, &gate, start)
+	pool, err := openPool(ctx, config, &gate)
 	if err != nil {
 		return err
 	}
@@ -233,6 +227,5 @@ func runMigrated(ctx context.Context, config Config, private *pgserver.Server, s
 	if err := startStep(ctx, config, "load users and tokens", func() error { return b.prepareAccess(ctx, config) }); err != nil {
 		return err
 	}
-	start.end()
 	return b.run(ctx, config)
 }

@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"testing"
@@ -57,6 +58,8 @@ const (
 	tortureBrokers = 3
 	// callWithin bounds each call of a client: a frozen broker never answers.
 	callWithin = 5 * time.Second
+	// roundWithin turns a hang into a failure, because make torture has no timeout.
+	roundWithin = 10 * time.Minute
 )
 
 // TestTorture holds G1 to G7 and G9 while everything breaks: see type torture. In CI it is one
@@ -74,6 +77,10 @@ func TestTorture(t *testing.T) {
 		name := fmt.Sprintf("SEED=%d", seed)
 		fmt.Fprintf(t.Output(), "make torture %s\n", name)
 		if !t.Run(name, func(t *testing.T) {
+			defer time.AfterFunc(roundWithin, func() {
+				debug.SetTraceback("all")
+				panic("the round " + name + " hangs")
+			}).Stop()
 			h := newTorture(t, seed, randomServer(t, seed))
 			h.run(h.breakThings)
 		}) {

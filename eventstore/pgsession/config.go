@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -29,6 +31,9 @@ type Config struct {
 	sized    bool                     // the URL has pool_max_conns
 	prepares bool                     // the URL asks for named prepared statements, even through a pooler
 	preamble atomic.Pointer[preamble] // nil until a pooler is detected
+
+	probeEvery time.Duration
+	probing    sync.Mutex
 }
 
 // Parse reads a URL or a keyword/value string, which may have the parameters of pgx and its pool. Of several hosts, it
@@ -84,6 +89,8 @@ func parse(url string) (*Config, error) {
 	c := &Config{
 		sized:    raw.RuntimeParams["pool_max_conns"] != "",
 		prepares: raw.RuntimeParams["default_query_exec_mode"] == "cache_statement",
+
+		probeEvery: probeEvery,
 	}
 	c.Pool, err = pgxpool.ParseConfig(url)
 	return c, err
@@ -142,9 +149,10 @@ func (c *Config) pin(way route) pgconn.AfterConnectFunc {
 	}
 }
 
-// adapt prepares a new connection for the pooler, if there is one.
+// adapt prepares a new connection for the pooler, if there is one. Without one, its session is known and can be watched.
 func (c *Config) adapt(config *pgx.ConnConfig) {
 	if c.preamble.Load() == nil {
+		c.watchSilence(&config.Config)
 		return
 	}
 	if !c.prepares {
