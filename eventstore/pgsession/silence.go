@@ -22,7 +22,8 @@ var errSilent = errors.New("the connection to the database went silent, although
 // watchSilence makes one new connection fail its request if the request or the response was lost. A proxy can drop a
 // connection and still acknowledge its packets, and a timeout could not tell that from a long statement.
 //
-// A standby's session is not watched, because its address may lead the probe to another standby.
+// A standby's session is not watched, because its address may lead the probe to another standby. Nor is a batch under
+// default_query_exec_mode=exec, which pgx writes past the frontend.
 func (c *Config) watchSilence(config *pgconn.Config) {
 	var wire *watchedWire
 	build, pin := config.BuildFrontend, config.AfterConnect
@@ -49,8 +50,6 @@ select pg_is_in_recovery() or exists (
 
 // abandoned reports whether the primary confirms that a session is gone, or waits for its client.
 func (c *Config) abandoned(pid uint32) bool {
-	c.probing.Lock() // one extra connection at a time
-	defer c.probing.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), connectWithin)
 	defer cancel()
 	conn, err := c.Connect(ctx, "leat probe")
@@ -76,19 +75,21 @@ type watchedWire struct {
 	reads     atomic.Uint64 // counts the starts and ends of watched reads, so it is odd during one
 	suspect   atomic.Uint64 // reads at the last probe, if that found the session abandoned
 	silent    atomic.Bool
+	copying   atomic.Bool // the server is in COPY FROM,
+	copied    atomic.Bool // and pgx has sent the end of the data
 
-	copying bool // in COPY FROM, where the server may wait for a slow source
-	head    []byte
-	left    int // unread bytes of the current message
+	head []byte
+	left int // unread bytes of the current message
 }
 
 func (w *watchedWire) Write(request []byte) (int, error) {
 	w.requested.Store(true)
+	w.copied.Store(len(request) > 0 && (request[0] == 'c' || request[0] == 'f')) // CopyDone, CopyFail
 	return w.w.Write(request)
 }
 
 func (w *watchedWire) Read(into []byte) (int, error) {
-	if w.timer != nil && w.requested.Load() && !w.copying {
+	if w.timer != nil && w.requested.Load() {
 		w.reads.Add(1)
 		w.timer.Reset(w.config.probeEvery)
 		defer w.timer.Stop()
@@ -113,9 +114,9 @@ func (w *watchedWire) follow(data []byte) {
 		switch w.head[0] {
 		case 'Z': // ReadyForQuery
 			w.requested.Store(false)
-			w.copying = false
+			w.copying.Store(false)
 		case 'G': // CopyInResponse
-			w.copying = true
+			w.copying.Store(true)
 		}
 		w.left, w.head = max(0, int(binary.BigEndian.Uint32(w.head[1:]))-(header-1)), w.head[:0]
 	}
@@ -124,10 +125,13 @@ func (w *watchedWire) follow(data []byte) {
 
 func (w *watchedWire) check() {
 	read := w.reads.Load()
-	if read%2 == 0 {
+	w.config.probing.Lock() // one extra connection at a time
+	defer w.config.probing.Unlock()
+	if read%2 == 0 || w.reads.Load() != read {
 		return
 	}
-	abandoned := w.config.abandoned(w.pid)
+	slowSource := w.copying.Load() && !w.copied.Load()
+	abandoned := !slowSource && w.config.abandoned(w.pid)
 	switch {
 	case w.reads.Load() != read:
 		return

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strings"
 	"testing"
 	"time"
 
@@ -59,6 +58,10 @@ func TestSilentConnectionsFail(t *testing.T) {
 			batch.Queue(sql, "x")
 			return conn.SendBatch(ctx, &batch).Close()
 		},
+		"copy": func(ctx context.Context, conn *pgx.Conn, lose func()) error {
+			_, err := conn.PgConn().CopyFrom(ctx, slowSource{then: lose}, copySQL)
+			return err
+		},
 		"half a response": func(ctx context.Context, conn *pgx.Conn, lose func()) error {
 			rows, err := conn.Query(ctx, `select repeat('x', 100000) from generate_series(1, 10000)`)
 			if err != nil {
@@ -92,10 +95,14 @@ func TestSilentConnectionsFail(t *testing.T) {
 	}
 }
 
-type slowSource struct{}
+const copySQL = `create temporary table numbers (n integer); copy numbers from stdin`
 
-func (slowSource) Read([]byte) (int, error) {
+// slowSource is empty, and calls then before it says so.
+type slowSource struct{ then func() }
+
+func (s slowSource) Read([]byte) (int, error) {
 	time.Sleep(5 * probeEvery)
+	s.then()
 	return 0, io.EOF
 }
 
@@ -121,8 +128,7 @@ func TestQuietConnectionsStay(t *testing.T) {
 			require.NoError(t, rows.Err())
 		},
 		"slow copy": func(t *testing.T, conn *pgx.Conn) {
-			_, err := conn.PgConn().CopyFrom(t.Context(), io.MultiReader(strings.NewReader("1\n"), slowSource{}),
-				`create temporary table numbers (n integer); copy numbers from stdin`)
+			_, err := conn.PgConn().CopyFrom(t.Context(), slowSource{then: func() {}}, copySQL)
 			require.NoError(t, err)
 		},
 	} {
