@@ -39,11 +39,11 @@ const sweptWithin = 5 * time.Second
 
 // awaitExpiry waits for the sweep of a queue's expired messages. They must not count for if-empty, and their dead letters
 // must not be deleted with the queue.
-func (c *connection) awaitExpiry(queue eventstore.ChannelID) {
+func (c *connection) awaitExpiry(only commands.Precondition) {
 	ctx, cancel := context.WithTimeout(c.work, sweptWithin)
 	defer cancel()
 	for {
-		if expiring, err := c.server.Commands.Expiring(ctx, queue); err != nil || !expiring {
+		if expiring, err := c.server.Commands.Expiring(ctx, only.ID, only.Empty); err != nil || !expiring {
 			return // the deletion handles a database that is away
 		}
 		select {
@@ -98,7 +98,7 @@ func (c *connection) deleteFault(err error, noun, name string) error {
 // deleteChannel deletes a channel, and then the auto-delete exchanges that lost their last binding. The precondition
 // has the channel's id, so a retry never hits a new channel of the same name.
 func (c *connection) deleteChannel(name string, only commands.Precondition) error {
-	c.awaitExpiry(only.ID)
+	c.awaitExpiry(only)
 	var sources []commands.Declared
 	err := c.patiently(func(ctx context.Context) (err error) {
 		sources, err = c.sourcesOf(ctx, name)

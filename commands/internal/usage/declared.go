@@ -56,11 +56,13 @@ func (b *Broker) Ready(ctx context.Context, queue string) (ready int64, err erro
 const expiringSQL = `-- commands.expiring
 select exists (
     select from leat.queue_runs r
-    where r.expires_at is not null and r.state <= 1 and r.expires_at <= now() and r.channel_id = $1)`
+    where r.expires_at is not null and r.state <= 1 and r.expires_at <= now() and r.channel_id = $1)
+    and exists (select from leat.channels c where c.id = $1 and (c.dead_letter_expired or $2))`
 
-// Expiring reports whether a queue has expired messages that no sweep has removed yet.
-func (b *Broker) Expiring(ctx context.Context, queue eventstore.ChannelID) (expiring bool, err error) {
-	err = stmt.QueryRow(ctx, b.env.Pool, expiringSQL, []any{queue}, &expiring)
+// Expiring reports whether a queue has expired messages that no sweep has dead-lettered yet. With dropped, it also
+// counts those that the sweep will drop.
+func (b *Broker) Expiring(ctx context.Context, queue eventstore.ChannelID, dropped bool) (expiring bool, err error) {
+	err = stmt.QueryRow(ctx, b.env.Pool, expiringSQL, []any{queue, dropped}, &expiring)
 	return expiring, err
 }
 
