@@ -14,10 +14,13 @@ import (
 
 	"leat/eventstore"
 	"leat/eventstore/pgsession"
+	"leat/eventstore/supervise"
 	"leat/migrations/dbtest"
 )
 
 const probeEvery = 300 * time.Millisecond
+
+func outlastProbes(ctx context.Context) { supervise.Sleep(ctx, 5*probeEvery) }
 
 // watched returns a connection of a pool that probes often, and the proxy that it passes.
 func watched(t *testing.T) (*pgx.Conn, *dbtest.Proxy) {
@@ -59,7 +62,7 @@ func TestSilentConnectionsFail(t *testing.T) {
 			return conn.SendBatch(ctx, &batch).Close()
 		},
 		"copy": func(ctx context.Context, conn *pgx.Conn, lose func()) error {
-			_, err := conn.PgConn().CopyFrom(ctx, slowSource{then: lose}, copySQL)
+			_, err := conn.PgConn().CopyFrom(ctx, emptySource(func() { outlastProbes(ctx); lose() }), copySQL)
 			return err
 		},
 		"half a response": func(ctx context.Context, conn *pgx.Conn, lose func()) error {
@@ -97,12 +100,11 @@ func TestSilentConnectionsFail(t *testing.T) {
 
 const copySQL = `create temporary table numbers (n integer); copy numbers from stdin`
 
-// slowSource is empty, and calls then before it says so.
-type slowSource struct{ then func() }
+// emptySource calls itself before it reports its end.
+type emptySource func()
 
-func (s slowSource) Read([]byte) (int, error) {
-	time.Sleep(5 * probeEvery)
-	s.then()
+func (s emptySource) Read([]byte) (int, error) {
+	s()
 	return 0, io.EOF
 }
 
@@ -123,12 +125,12 @@ func TestQuietConnectionsStay(t *testing.T) {
 		"slow reader": func(t *testing.T, conn *pgx.Conn) {
 			rows, err := conn.Query(t.Context(), `select repeat('x', 100000) from generate_series(1, 300)`)
 			require.NoError(t, err)
-			time.Sleep(5 * probeEvery)
+			outlastProbes(t.Context())
 			rows.Close()
 			require.NoError(t, rows.Err())
 		},
 		"slow copy": func(t *testing.T, conn *pgx.Conn) {
-			_, err := conn.PgConn().CopyFrom(t.Context(), slowSource{then: func() {}}, copySQL)
+			_, err := conn.PgConn().CopyFrom(t.Context(), emptySource(func() { outlastProbes(t.Context()) }), copySQL)
 			require.NoError(t, err)
 		},
 	} {
