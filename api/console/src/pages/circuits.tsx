@@ -155,7 +155,9 @@ function Open({ queue = '', routingKey = '' }: { queue?: string; routingKey?: st
           path: { name },
           query: { routingKey: key },
         })
-        return changed ? `The circuit is open. ${many(messages, 'message')} moved to the dead-letter queue.` : 'It was open before.'
+        return changed
+          ? `The circuit is open. ${many(messages, 'message')} moved to the dead-letter queue.`
+          : 'It was open before.'
       }}
     >
       <p>
