@@ -88,7 +88,12 @@ func TestSilentConnectionsFail(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
 				err := request(ctx, conn, func() { lose(proxy) })
-				require.Regexp(t, "went silent|conn closed", err) // pgx drops the cause of a simple query's failure
+				require.NoError(t, ctx.Err())
+				if name == "simple" { // pgx drops the cause of its failure
+					require.ErrorIs(t, err, pgconn.ErrConnClosed)
+				} else {
+					require.ErrorContains(t, err, "went silent")
+				}
 				var fault *eventstore.Error
 				require.ErrorAs(t, eventstore.FromPg(err), &fault)
 				require.Equal(t, eventstore.DatabaseUnavailable, fault.Code)
