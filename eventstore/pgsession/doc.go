@@ -9,8 +9,8 @@
 //   - Both hold through a transaction pooler, whose other clients are unaffected (TestThroughPgBouncer).
 //   - A pool fits the connection limits that it finds when it opens (TestPoolFitsConnectionLimits).
 //   - A request that is lost between a pool and a primary fails within 30 s, also without a deadline, unless a pooler is
-//     in between or no connection is free (TestSilentConnectionsFail). Long statements and listeners go on
-//     (TestQuietConnectionsStay).
+//     in between, no connection is free, or it is a batch under default_query_exec_mode=exec (TestSilentConnectionsFail).
+//     Long statements and listeners go on (TestQuietConnectionsStay).
 //   - Errors about a URL do not quote it (TestMalformedURLsKeepTheirPassword).
 //
 // # How it works
