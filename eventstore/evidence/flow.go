@@ -24,14 +24,17 @@ type FlowProof struct {
 	Format    string   `json:"format"`
 	Truncated bool     `json:"truncated,omitempty"`
 	Proofs    []*Proof `json:"proofs"` // that of the message in question, and then the others by ascending id
+	// If the proofs have several checkpoints, these lead from each to the latest one.
+	Extensions []Extension `json:"extensions,omitempty"`
 }
 
 // VerifiedFlow is what a FlowProof shows.
 type VerifiedFlow struct {
-	MessageID domain.MessageID  `json:"messageId"`
-	Truncated bool              `json:"truncated,omitempty"` // as the proof claims
-	Messages  []VerifiedMessage `json:"messages"`            // by ascending id
-	Proofs    []Verified        `json:"proofs"`
+	MessageID  domain.MessageID  `json:"messageId"`
+	Checkpoint Checkpoint        `json:"checkpoint"`          // the latest one; its log has all the events
+	Truncated  bool              `json:"truncated,omitempty"` // as the proof claims
+	Messages   []VerifiedMessage `json:"messages"`            // by ascending id
+	Proofs     []Verified        `json:"proofs"`
 	// The message.erased events that the older checkpoint does not cover; nil without one.
 	ErasuresSince *int `json:"erasuresSinceCheckpoint,omitempty"`
 }
@@ -69,8 +72,9 @@ func ParseFlowProof(text []byte) (*FlowProof, error) {
 }
 
 // ProveFlow makes the proof of a message's flow. others are the messages of that flow, and prove returns the proof of
-// one, or nil if it has none. Families that no proven edge connects with the message are left out.
-func ProveFlow(own *Proof, others []domain.MessageID, prove func(domain.MessageID) (*Proof, error)) (*FlowProof, error) {
+// one for an older checkpoint of a size, or nil if it has none.
+// Families that no proven edge connects with the message are left out.
+func ProveFlow(own *Proof, others []domain.MessageID, prove func(id domain.MessageID, since int64) (*Proof, error)) (*FlowProof, error) {
 	flow := &FlowProof{Format: FlowProofFormat}
 	var parts []part
 	shown := map[domain.MessageID]bool{}
@@ -80,7 +84,7 @@ func ProveFlow(own *Proof, others []domain.MessageID, prove func(domain.MessageI
 		}
 		proof, err := own, error(nil)
 		if i > 0 {
-			proof, err = prove(id)
+			proof, err = prove(id, own.Since)
 		}
 		if err != nil {
 			return nil, err
@@ -102,7 +106,7 @@ func ProveFlow(own *Proof, others []domain.MessageID, prove func(domain.MessageI
 		}
 		flow.Truncated = flow.Truncated || !connected || parts[i].proof.Truncated
 	}
-	return flow, nil
+	return flow, flow.extend(prove)
 }
 
 // Verify verifies each proof as Proof.Verify does, that all are of one log, and that their events connect each family
@@ -123,8 +127,6 @@ func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, erro
 			return VerifiedFlow{}, fmt.Errorf("message %d: %w", proof.MessageID, err)
 		case shown[proof.MessageID] || i > 1 && proof.MessageID < p.Proofs[i-1].MessageID:
 			return VerifiedFlow{}, fmt.Errorf("the proof of message %d is repeated or out of order", proof.MessageID)
-		case i > 0 && !sameLog(v.Checkpoint, flow.Proofs):
-			return VerifiedFlow{}, fmt.Errorf("the proof of message %d is from another log", proof.MessageID)
 		}
 		parts[i] = partOf(proof, v.Events)
 		for _, m := range parts[i].messages {
@@ -135,6 +137,10 @@ func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, erro
 		parts[i].mark(shown)
 		flow.Proofs, flow.Truncated = append(flow.Proofs, v), flow.Truncated || v.Truncated
 	}
+	var err error
+	if flow.Checkpoint, err = p.latest(keys, flow.Proofs); err != nil {
+		return VerifiedFlow{}, err
+	}
 	if i := slices.Index(connectedParts(parts), false); i >= 0 {
 		return VerifiedFlow{}, fmt.Errorf("no event connects message %d with the flow of message %d", p.Proofs[i].MessageID, flow.MessageID)
 	}
@@ -143,13 +149,6 @@ func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, erro
 		flow.ErasuresSince = new(p.erasuresSince(older.Size))
 	}
 	return flow, nil
-}
-
-// sameLog reports whether a checkpoint can be of the same log as earlier ones. Message ids mean nothing in another one.
-func sameLog(c Checkpoint, earlier []Verified) bool {
-	return !slices.ContainsFunc(earlier, func(v Verified) bool {
-		return v.Checkpoint.Origin != c.Origin || v.Checkpoint.Size == c.Size && v.Checkpoint.Root != c.Root
-	})
 }
 
 // erasuresSince counts an erasure once, although it may be in the proofs of several families.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -46,13 +47,13 @@ func readTrust(cmd *cobra.Command, keys []string, checkpoint string) (t trust, e
 		return t, wrongUsage(cmd, "--checkpoint: %v", err)
 	}
 	var holder struct { // a proof, or a response of the API
-		Checkpoint string
-		Proofs     []struct{ Checkpoint string }
+		Checkpoint         string
+		Proofs, Extensions []struct{ Checkpoint string }
 	}
 	if json.Unmarshal(text, &holder) != nil {
 		holder.Checkpoint = string(text)
-	} else if n := len(holder.Proofs); n > 0 {
-		holder.Checkpoint = holder.Proofs[n-1].Checkpoint
+	} else if all := slices.Concat(holder.Proofs, holder.Extensions); len(all) > 0 {
+		holder.Checkpoint = all[len(all)-1].Checkpoint // in a valid proof, it extends the others
 	}
 	older, err := evidence.ParseCheckpoint(holder.Checkpoint)
 	if err != nil {

@@ -33,10 +33,10 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 	for _, m := range flow.Messages {
 		others = append(others, m.MessageID)
 	}
-	proof, err := evidence.ProveFlow(&own, others, func(id eventstore.MessageID) (*evidence.Proof, error) {
-		proof, err := c.broker.Proof(c.ctx(), id, t.since())
-		if p, ok := errors.AsType[*api.Problem](err); ok && (p.Code == eventstore.NotFound || p.Code == eventstore.MessageNotFound) {
-			return nil, nil // an earlier release has sealed it, or retention has just dropped it
+	proof, err := evidence.ProveFlow(&own, others, func(id eventstore.MessageID, since int64) (*evidence.Proof, error) {
+		proof, err := c.broker.Proof(c.ctx(), id, since)
+		if p, ok := errors.AsType[*api.Problem](err); ok && (p.Code == eventstore.NotFound || p.Code == eventstore.EventsGone) {
+			return nil, nil // no checkpoint covers it, or retention has just dropped it
 		}
 		return &proof, err
 	})
@@ -44,8 +44,8 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 		return err
 	}
 	if proof.Truncated = proof.Truncated || flow.Truncated || flow.NextCursor != ""; proof.Truncated {
-		c.cmd.PrintErrln("leat: the proof lacks a part of the flow: it is very large, an earlier release has sealed it, " +
-			"or only messages that you may not read lead to it")
+		c.cmd.PrintErrln("leat: the proof lacks a part of the flow: it is very large, no checkpoint covers that part, " +
+			"or the causes that lead to it are withheld, dropped or in channels that you may not read")
 	}
 	withheld := 0
 	for _, part := range proof.Proofs {
@@ -65,8 +65,7 @@ func verifyFlowProof(p printer, text []byte, t trust) error {
 	}
 	return p.show(v, func(table *table) {
 		table.row(fmt.Sprintf("the proof of the flow of message %d is valid", v.MessageID))
-		last := slices.MaxFunc(v.Proofs, func(a, b evidence.Verified) int { return cmp.Compare(a.Checkpoint.Size, b.Checkpoint.Size) })
-		t.rows(table, &last.Checkpoint, v.ErasuresSince)
+		t.rows(table, &v.Checkpoint, v.ErasuresSince)
 		table.row("it cannot show that the flow has no further messages")
 		table.row("")
 		provenTree(table, v.Messages)

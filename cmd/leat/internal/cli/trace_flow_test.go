@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/api/client"
 	"leat/cmd/leat/internal/clitest"
 	"leat/eventstore"
 	"leat/eventstore/evidence"
@@ -82,6 +84,50 @@ func TestFlowAndItsProof(t *testing.T) {
 	require.Contains(t, shown, "caused by "+a.correction+" (as an erasure has left it)")
 	require.Contains(t, shown, "erasures since that checkpoint: 1")
 	mutateFlowProof(t, a, erased)
+}
+
+// Whoever has the key can sign a fork of the log. So the checkpoints of a flow's proofs must be shown to extend each other.
+func TestFlowProofAcrossSeals(t *testing.T) {
+	t.Parallel()
+	a := newAudited(t, "")
+	effect := clitest.Value[api.PublishResult](a.Process, "publish", "orders", "1", "--caused-by", a.eve).Messages[0].MessageID
+	broker, err := client.New(a.URL, client.Options{})
+	require.NoError(t, err)
+	older, err := evidence.ParseCheckpoint(clitest.ReadFile(t, a.older))
+	require.NoError(t, err)
+	own := clitest.Decode[api.Proof](t, []byte(a.proof(a.eve).Out))
+	seals := 2 // before the second proof, and before the first extension
+	proof, err := evidence.ProveFlow(&own, []eventstore.MessageID{effect}, func(id eventstore.MessageID, since int64) (*evidence.Proof, error) {
+		if seals--; seals >= 0 {
+			a.Publishf("orders", `{"payload":1}`)
+			a.Leat("log", "seal")
+		}
+		proof, err := broker.Proof(t.Context(), id, since)
+		return &proof, err
+	})
+	require.NoError(t, err)
+	require.Equal(t, older.Size, proof.Proofs[1].Since)
+	require.Len(t, proof.Extensions, 2)
+	with := func(extensions ...evidence.Extension) string {
+		text, err := json.Marshal(evidence.FlowProof{Format: proof.Format, Proofs: proof.Proofs, Extensions: extensions})
+		require.NoError(t, err)
+		return string(text)
+	}
+	first, second := proof.Extensions[0], proof.Extensions[1]
+	latest, err := evidence.ParseCheckpoint(second.Checkpoint)
+	require.NoError(t, err)
+	require.Contains(t, a.verify(0, with(first, second), "--proof", "-"), fmt.Sprintf(", %d events", latest.Size))
+	require.Contains(t, a.Leat("verify", "--chain", "--checkpoint", a.file(t, "kept.json", with(first, second))), fmt.Sprintf("checkpoint of %d events", latest.Size))
+	require.Contains(t, a.verify(exitDifferent, with(), "--proof", "-"), "nothing shows that its checkpoints")
+	require.Contains(t, a.verify(exitDifferent, with(second), "--proof", "-"), "nothing shows that its checkpoints")
+	require.Contains(t, a.verify(exitDifferent, with(first, second, first), "--proof", "-"), "does not extend")
+
+	keys, err := evidence.ReadKeys(filepath.Join(a.dir, "signing.key"))
+	require.NoError(t, err)
+	latest.Root[0]++
+	first.Checkpoint, err = latest.Sign(keys)
+	require.NoError(t, err)
+	require.Contains(t, a.verify(exitDifferent, with(first, second), "--proof", "-"), "does not extend")
 }
 
 // mutateFlowProof requires that a changed proof fails, or shows nothing but what the original shows.

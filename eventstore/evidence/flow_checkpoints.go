@@ -1,0 +1,83 @@
+package evidence
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"leat/eventstore/domain"
+)
+
+// The broker may seal the log between the proofs of two families. Their checkpoints then differ, and signatures alone do not
+// show that both are of one history.
+
+// Extension shows that the log of a checkpoint begins with that of an earlier checkpoint of a FlowProof.
+type Extension struct {
+	Checkpoint  string   `json:"checkpoint"`
+	Since       int64    `json:"since"`       // size of the earlier checkpoint
+	Consistency [][]byte `json:"consistency"` // RFC 6962 consistency proof from that size
+}
+
+// extraExtensions is how many new checkpoints may appear while those of a flow are being extended.
+const extraExtensions = 20
+
+// extend adds extensions until they lead from each checkpoint to the latest one.
+func (p *FlowProof) extend(prove func(id domain.MessageID, since int64) (*Proof, error)) error {
+	open := map[int64]bool{}
+	note := func(signed string) error {
+		c, err := ParseCheckpoint(signed)
+		open[c.Size] = true
+		return err
+	}
+	for _, proof := range p.Proofs {
+		if err := note(proof.Checkpoint); err != nil {
+			return err
+		}
+	}
+	for left := len(open) + extraExtensions; len(open) > 1; left-- {
+		since := slices.Min(slices.Collect(maps.Keys(open)))
+		later, err := prove(p.Proofs[0].MessageID, since)
+		if later == nil || err != nil || left == 0 {
+			return cmp.Or(err, errors.New("the log has changed too much while the proof was made: try again"))
+		}
+		delete(open, since)
+		p.Extensions = append(p.Extensions, Extension{later.Checkpoint, since, later.Consistency})
+		if err := note(later.Checkpoint); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// latest verifies that the extensions lead from the checkpoint of each proof to a single one, and returns that.
+func (p *FlowProof) latest(keys *Trusted, proofs []Verified) (Checkpoint, error) {
+	open := map[int64]Checkpoint{} // by size: those that nothing has extended yet
+	fits := func(c Checkpoint) bool {
+		same, known := open[c.Size]
+		open[c.Size] = c
+		return c.Origin == proofs[0].Checkpoint.Origin && (!known || same == c)
+	}
+	for _, v := range proofs {
+		if !fits(v.Checkpoint) {
+			return Checkpoint{}, fmt.Errorf("the proof of message %d is from another log", v.MessageID)
+		}
+	}
+	for _, x := range p.Extensions {
+		c, err := keys.Open(x.Checkpoint)
+		if err != nil {
+			return Checkpoint{}, err
+		}
+		earlier, known := open[x.Since]
+		if !known || c.Size <= x.Since || c.Extends(earlier, x.Consistency) != nil || !fits(c) {
+			return Checkpoint{}, fmt.Errorf("its checkpoint of %d events does not extend one of %d events", c.Size, x.Since)
+		}
+		delete(open, x.Since)
+	}
+	sizes := slices.Sorted(maps.Keys(open))
+	if len(sizes) > 1 {
+		return Checkpoint{}, fmt.Errorf("nothing shows that its checkpoints of %d and %d events are of the same log", sizes[0], sizes[1])
+	}
+	return open[sizes[0]], nil
+}
