@@ -44,11 +44,11 @@ func (a *archivedLog) findRange(ctx context.Context, f *EventsFilter) (all reach
 }
 
 func (a *archivedLog) findHits(ctx context.Context, f *FindFilter, all reach, limit int) (hits []hit, low eventstore.Position, err error) {
-	if low, err = a.archive.Window(all.low, all.high, findEvents); err != nil {
-		return nil, 0, err
-	}
 	m, err := a.matcher(ctx, f)
 	if err != nil {
+		return nil, 0, err
+	}
+	if low, err = a.archive.Window(m.channels, all.low, all.high, findEvents); err != nil {
 		return nil, 0, err
 	}
 	err = a.archive.Arrivals(m.channels, low, all.high, func(e *wire.Event) (bool, error) {

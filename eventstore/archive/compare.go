@@ -10,7 +10,7 @@ import (
 // Comparison says how the log of a broker relates to an archive.
 type Comparison struct {
 	Same   bool                          // the archive is of this log, so their ids mean the same messages
-	Erased map[eventstore.MessageID]bool // by the log, but perhaps not yet in the archive
+	Erased map[eventstore.MessageID]bool // perhaps not yet in their files
 }
 
 // Compare compares the archive with the log of a broker.
@@ -19,6 +19,9 @@ func (r *Reader) Compare(ctx context.Context, from Source) (c Comparison, err er
 	var applied eventstore.Position
 	err = r.Read(ctx, func(s *Snapshot) error {
 		applied = s.Erased
+		if c.Erased, err = s.unapplied(); err != nil {
+			return err
+		}
 		return s.each(search{high: s.Last, may: func(k *keys) bool { return len(k.Settings) > 0 }}, func(e *wire.Event) (bool, error) {
 			for _, at := range declarationsOf(e) {
 				declared[at] = true
@@ -32,7 +35,6 @@ func (r *Reader) Compare(ctx context.Context, from Source) (c Comparison, err er
 	if c.Same, err = sharesChannel(ctx, from, declared); !c.Same {
 		return c, err
 	}
-	c.Erased = map[eventstore.MessageID]bool{}
 	dropped, err := lastDropped(ctx, from)
 	if err != nil {
 		return c, err
@@ -46,4 +48,21 @@ func (r *Reader) Compare(ctx context.Context, from Source) (c Comparison, err er
 		}
 	}
 	return c, nil
+}
+
+// unapplied returns the messages whose erasure the archive records, although an interrupted run has not rewritten their files.
+func (s *Snapshot) unapplied() (map[eventstore.MessageID]bool, error) {
+	erased := map[eventstore.MessageID]bool{}
+	for _, id := range s.erasing {
+		erased[id] = true
+	}
+	err := s.each(search{low: s.Erased + 1, high: s.Last, may: func(k *keys) bool { return len(k.Named) > 0 }}, func(e *wire.Event) (bool, error) {
+		if e.Kind == string(eventstore.MessageErased) {
+			for _, id := range e.Messages {
+				erased[id] = true
+			}
+		}
+		return true, nil
+	})
+	return erased, err
 }

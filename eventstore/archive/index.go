@@ -165,9 +165,12 @@ func (f *File) readIndex(dir storage.Store) (*index, error) {
 	return nil, unlessMissing(err)
 }
 
-// fits reports whether the ranges of an index lie within its file.
+// maxTail is far more than the footer of any table.
+const maxTail = 64 << 20
+
+// fits reports whether the ranges of an index lie within its file, and end near the size that the manifest states.
 func (x *index) fits(f *File) bool {
-	return x.Tail >= 0 && x.Tail <= f.Size &&
+	return x.Tail >= 0 && x.Tail <= f.Size && f.Size-x.Tail <= maxTail &&
 		!slices.ContainsFunc(x.Chunks, func(c fileChunk) bool { return c.Offset < 0 || c.Size < 0 || c.Size > x.Tail-c.Offset }) &&
 		!slices.ContainsFunc(x.Blocks, func(b block) bool { return b.Chunk < 0 || b.Chunk >= len(x.Chunks) })
 }
@@ -220,7 +223,7 @@ func (f *File) withVerified(dir storage.Store, use func(io.ReaderAt) error) erro
 		if _, err := io.Copy(sum, io.NewSectionReader(local, 0, f.Size)); err != nil {
 			return fmt.Errorf("read %s: %w", dir.Path(f.Name), err)
 		}
-		if eventstore.Digest(sum.Sum(nil)) != f.SHA256 {
+		if local.Size() != f.Size || eventstore.Digest(sum.Sum(nil)) != f.SHA256 {
 			return f.damaged(dir)
 		}
 		return use(local)

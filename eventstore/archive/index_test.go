@@ -106,6 +106,18 @@ func TestIndex(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, 1, added)
 
+			// The reader does not allocate whatever size the manifest states.
+			manifest := filepath.Join(dir, "manifest.json")
+			text, err = os.ReadFile(manifest)
+			require.NoError(t, err)
+			for _, size := range []int64{1 << 60, m.Files[0].Size + 1, 1, -1} {
+				edited := bytes.Replace(text, fmt.Appendf(nil, `"size": %d`, m.Files[0].Size), fmt.Appendf(nil, `"size": %d`, size), 1)
+				require.NoError(t, os.WriteFile(manifest, edited, 0o600))
+				_, _, err = lookUp(t, dir, ids[0])
+				require.ErrorContains(t, err, m.Files[0].Name+" is not what was archived", size)
+			}
+			require.NoError(t, os.WriteFile(manifest, text, 0o600))
+
 			// An index does not hide damage of its file.
 			data, err := os.ReadFile(file)
 			require.NoError(t, err)
@@ -142,5 +154,44 @@ func TestIndexOfOneFrame(t *testing.T) {
 		_, _, err = archive.AddIndexes(t.Context(), dir, func(_, _ eventstore.Position) {})
 		require.NoError(t, err)
 		require.FileExists(t, filepath.Join(dir, f.Name+".index"))
+	}
+}
+
+// A run may end after it has added an erasure to the archive, and before it has rewritten the file of the message.
+func TestErasuresThatAnArchiveHasNotApplied(t *testing.T) {
+	t.Parallel()
+	l, dir := logOf(wire.Event{Kind: "message.erased", Messages: []eventstore.MessageID{1}}, wire.Event{Kind: "message.erased", Messages: []eventstore.MessageID{2}}), t.TempDir()
+	m, err := write(t, l, dir, archive.NDJSON)
+	require.NoError(t, err)
+	m.Erased, m.Erasing = 1, []eventstore.MessageID{3}
+	text, err := json.Marshal(m)
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "manifest.json"), text, 0o600))
+	r, err := archive.NewReader(t.Context(), dir)
+	require.NoError(t, err)
+	c, err := r.Compare(t.Context(), log{})
+	require.NoError(t, err)
+	require.Equal(t, archive.Comparison{Erased: map[eventstore.MessageID]bool{2: true, 3: true}}, c)
+}
+
+// A broker's reader lives as long as the broker, so it must not collect the indexes of the whole archive.
+func TestReaderForgetsIndexes(t *testing.T) {
+	t.Parallel()
+	large, _ := scattered()
+	for forgets, l := range map[bool]log{true: large, false: large[:10]} {
+		dir := t.TempDir()
+		_, err := write(t, l, dir, archive.NDJSON)
+		require.NoError(t, err)
+		r, err := archive.NewReader(t.Context(), dir)
+		require.NoError(t, err)
+		var read [2]int64
+		for i := range read {
+			require.NoError(t, r.Read(t.Context(), func(s *archive.Snapshot) error {
+				_, err := s.Event(1)
+				return err
+			}))
+			read[i] = r.BytesRead()
+		}
+		require.Equal(t, forgets, read[1] == 2*read[0], read)
 	}
 }

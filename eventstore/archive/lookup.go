@@ -3,7 +3,6 @@ package archive
 import (
 	"cmp"
 	"encoding/json"
-	"maps"
 	"slices"
 	"time"
 
@@ -78,15 +77,23 @@ func (s *Snapshot) Effects(causes []eventstore.MessageID, high eventstore.Positi
 	return effects, err
 }
 
-// Arrivals visits the events from low to high that publish or copy messages to some channels, in order. nil stands for all channels.
-func (s *Snapshot) Arrivals(channels []string, low, high eventstore.Position, visit func(*wire.Event) (more bool, err error)) error {
-	wanted, hashes := map[string]bool{}, make([]int64, len(channels))
+// mayArrive selects the files and blocks that may bring messages to some channels. nil stands for all channels.
+func mayArrive(channels []string) func(*keys) bool {
+	hashes := make([]int64, len(channels))
 	for i, name := range channels {
-		wanted[name], hashes[i] = true, channelKey(name)
+		hashes[i] = channelKey(name)
 	}
 	slices.Sort(hashes)
-	may := func(k *keys) bool { return len(k.Arrivals) > 0 && (channels == nil || hasAny(k.Arrivals, hashes...)) }
-	return s.each(search{low: low, high: high, may: may}, func(e *wire.Event) (bool, error) {
+	return func(k *keys) bool { return len(k.Arrivals) > 0 && (channels == nil || hasAny(k.Arrivals, hashes...)) }
+}
+
+// Arrivals visits the events from low to high that publish or copy messages to some channels, in order. nil stands for all channels.
+func (s *Snapshot) Arrivals(channels []string, low, high eventstore.Position, visit func(*wire.Event) (more bool, err error)) error {
+	wanted := map[string]bool{}
+	for _, name := range channels {
+		wanted[name] = true
+	}
+	return s.each(search{low: low, high: high, may: mayArrive(channels)}, func(e *wire.Event) (bool, error) {
 		if originsOf(e) == nil || channels != nil && !wanted[e.Channel] {
 			return true, nil
 		}
@@ -107,22 +114,26 @@ func (s *Snapshot) FirstSince(at time.Time, low, high eventstore.Position) (even
 	return first, err
 }
 
-// Window returns where a search of about so many events before a position has to begin. It takes whole chunks, which can only be
-// read forwards.
-func (s *Snapshot) Window(low, high eventstore.Position, events int64) (eventstore.Position, error) {
+// Window returns where Arrivals has to begin to read about so many events before a position. It takes whole chunks, which can
+// only be read forwards.
+func (s *Snapshot) Window(channels []string, low, high eventstore.Position, events int64) (eventstore.Position, error) {
+	may := mayArrive(channels)
 	for _, f := range slices.Backward(s.files[:min(s.fileAt(high)+1, len(s.files))]) {
 		if f.To < low {
 			break
+		}
+		if summary := f.summary.Load(); summary != nil && !may(summary) {
+			continue
 		}
 		x, err := s.index(f)
 		if err != nil {
 			return 0, err
 		}
 		for _, b := range slices.Backward(x.Blocks) {
-			if b.First > high {
-				continue
+			if b.First <= high && may(&b.keys) {
+				events -= b.Events
 			}
-			if events -= b.Events; events <= 0 && b.Skip == 0 {
+			if events <= 0 && b.Skip == 0 {
 				return max(low, b.First), nil
 			}
 		}
@@ -130,19 +141,33 @@ func (s *Snapshot) Window(low, high eventstore.Position, events int64) (eventsto
 	return low, nil
 }
 
-// ChannelNames returns the names of all channels that have events, in order.
-func (s *Snapshot) ChannelNames() ([]string, error) {
-	names := map[string]bool{}
+// ChannelNames returns the names of all channels that were declared or got messages. They are in the order of their first
+// files, so each keeps its place when the archive grows.
+func (s *Snapshot) ChannelNames() (names []string, err error) {
+	listed, hashes := map[string]bool{}, map[int64]bool{}
+	declares := func(r [2]int64) bool { return r[1] != channelKey("") }
+	// The declaration of a channel may be older than the archive.
+	unknown := func(r [2]int64) bool { return s.First > 1 && (r[0] != r[1] || !hashes[r[0]]) }
 	for _, f := range s.files {
+		if f.summary.Load() == nil {
+			if _, err := s.index(f); err != nil {
+				return nil, err
+			}
+		}
+		if k := f.summary.Load(); !slices.ContainsFunc(k.Settings, declares) && !slices.ContainsFunc(k.Arrivals, unknown) {
+			continue
+		}
 		x, err := s.index(f)
 		if err != nil {
 			return nil, err
 		}
 		for _, name := range x.Channels {
-			names[name] = true
+			if !listed[name] {
+				names, listed[name], hashes[channelKey(name)] = append(names, name), true, true
+			}
 		}
 	}
-	return slices.Sorted(maps.Keys(names)), nil
+	return names, nil
 }
 
 // Forgotten reports whether retention had dropped the history of a message when the archive was begun. The kept events of

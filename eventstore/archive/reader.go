@@ -20,12 +20,16 @@ const (
 	readerPatience = 30 * time.Second
 )
 
+// keptBlocks is how many entries of indexes a Reader keeps from one lookup to the next. Each takes up to 5 KiB. Tests use fewer.
+var keptBlocks int64 = 20_000
+
 // Reader looks up events in an archive, by the indexes of its files. It reads a file without a valid index as a whole, and
 // keeps the index that it makes. It is safe for concurrent use.
 type Reader struct {
-	dir   storage.Store
-	slots chan struct{}
-	bytes atomic.Int64
+	dir     storage.Store
+	slots   chan struct{}
+	bytes   atomic.Int64
+	indexed atomic.Int64 // blocks in the indexes that files hold
 
 	mu       sync.Mutex // held while the manifest is read
 	manifest Manifest
@@ -117,6 +121,12 @@ func (r *Reader) snapshot(ctx context.Context) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
+	if r.indexed.Load() > keptBlocks {
+		r.indexed.Store(0)
+		for _, f := range r.files {
+			f.index.Store(nil) // the summary stays, so a later lookup loads only those that it needs
+		}
+	}
 	files := make([]*indexedFile, len(m.Files))
 	for i := range m.Files {
 		f := &m.Files[i]
@@ -129,8 +139,8 @@ func (r *Reader) snapshot(ctx context.Context) (*Snapshot, error) {
 	}
 	r.manifest, r.files = m, files
 	return &Snapshot{
-		First: m.completeFrom(), Last: m.last(), Erased: m.Erased,
-		ctx: ctx, dir: dir, files: files, channels: map[string][]*Channel{}, trees: map[int]tree.Segments{},
+		First: m.completeFrom(), Last: m.last(), Erased: m.Erased, erasing: m.Erasing,
+		ctx: ctx, dir: dir, files: files, indexed: &r.indexed, channels: map[string][]*Channel{}, trees: map[int]tree.Segments{},
 	}, nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync/atomic"
 
 	"leat/eventstore"
 	"leat/eventstore/internal/tree"
@@ -27,7 +28,10 @@ type Snapshot struct {
 	ctx     context.Context //nolint:containedctx // like a transaction, it belongs to one call
 	dir     countingStore
 	files   []*indexedFile
-	failure error // the last error of reading
+	indexed *atomic.Int64 // see Reader
+	failure error         // the last error of reading
+
+	erasing []eventstore.MessageID // see Manifest
 
 	blocks   recent[[]*wire.Event]
 	chunks   recent[pieces]
@@ -156,8 +160,9 @@ func (s *Snapshot) index(f *indexedFile) (*index, error) {
 	if err != nil {
 		return nil, s.failed(err)
 	}
+	f.summary.CompareAndSwap(nil, x.summary()) // first, so that whoever finds the index finds a summary too
 	f.index.Store(x)
-	f.summary.CompareAndSwap(nil, x.summary())
+	s.indexed.Add(int64(len(x.Blocks)))
 	return x, nil
 }
 
@@ -247,6 +252,9 @@ func (s *Snapshot) readRange(f *indexedFile, offset, size int64) ([]byte, error)
 		return nil, err
 	}
 	defer file.Close()
+	if file.Size() != f.Size {
+		return nil, f.damaged(s.dir)
+	}
 	data := make([]byte, size)
 	s.dir.bytes.Add(size)
 	if _, err := io.ReadFull(io.NewSectionReader(file, offset, size), data); err != nil {
