@@ -50,7 +50,7 @@
 //	Status                 the server, the sequence, pg_stat_activity
 //
 // The queries about messages find events through a source (source.go): the live log, an archive (archived.go), or both
-// (tiers.go). All three give the same answers (TestArchiveAnswersAsTheLog).
+// (tiers.go, tiers_recent.go). All three give the same answers (TestArchiveAnswersAsTheLog).
 //
 // A session plans the statements about a single message only once. The statements of a LogReader
 // are planned for their parameters each time (TestPlansThatAreKept).

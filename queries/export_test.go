@@ -35,7 +35,7 @@ func Statements() []string {
 		declaredChannelsSQL, declaredLinksSQL, declaredRelaysSQL, configurationSQL, configuredSQL, pastPlansSQL, revisionsSQL, channelStatesSQL, outdatedSQL,
 		recentCausesSQL, causedSQL, observedFlowsSQL, latestEffectsSQL,
 		keySQL, keysSQL, backlogsSQL, edgesSQL,
-		erasedSinceSQL, orphansSQL, eventAtSQL, channelThenSQL,
+		archivedToSQL, erasedSinceSQL, orphansSQL, eventAtSQL, channelThenSQL,
 		accessVersionSQL, tokensSQL, userSessionsSQL, usersSQL, vhostsSQL,
 		republishSQL, republishesSQL, statusSQL, streamIDSQL, streamMessagesSQL, streamSQL, viewsAliveSQL, windowSQL,
 	}

@@ -1,6 +1,7 @@
 package queries
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -34,33 +35,58 @@ func (q *Queries) fromTiers(ctx context.Context, fromDatabase func(context.Conte
 	if q.archive == nil {
 		return fromDatabase(ctx, ask)
 	}
-	if q.pool != nil {
-		beyond := false
-		err := fromDatabase(ctx, func(q *Queries) error {
-			t, err := q.tiers(ctx)
-			if err == nil {
-				err = ask(&Queries{source: t})
-				beyond = t.beyond
-			}
+	if q.pool == nil {
+		return q.archive.Read(ctx, func(s *archive.Snapshot) error {
+			return ask(&Queries{source: &archivedLog{archive: s, end: s.Last}})
+		})
+	}
+	beyond := false
+	err := fromDatabase(ctx, func(q *Queries) error {
+		return q.atBorder(ctx, func(t *twoTiers) error {
+			err := ask(&Queries{source: t})
+			beyond = t.beyond
 			return err
 		})
-		if !beyond {
-			return err
-		}
+	})
+	if !beyond {
+		return err
 	}
-	return q.archive.Read(ctx, func(s *archive.Snapshot) error {
-		source, err := q.sourceWith(ctx, s)
-		if err != nil {
+	return q.atBorder(ctx, func(t *twoTiers) error {
+		var reached eventstore.Position // before the manifest is read, which therefore has to have it
+		if err := q.pool.QueryRow(ctx, archivedToSQL).Scan(&reached); err != nil {
 			return err
 		}
-		return ask(&Queries{source: source})
+		return q.archive.Read(ctx, func(s *archive.Snapshot) error {
+			source, err := t.with(ctx, s, reached)
+			if err != nil {
+				return err
+			}
+			return ask(&Queries{source: source})
+		})
 	})
 }
 
-func (q *Queries) tiers(ctx context.Context) (*twoTiers, error) {
-	t := &twoTiers{liveLog: liveLog{q}}
-	return t, q.pool.QueryRow(ctx, logBeginSQL).Scan(&t.border)
+// atBorder calls ask with the position where the log begins. If retention moves that meanwhile, ask has looked for some events
+// in the wrong tier, and is called again.
+func (q *Queries) atBorder(ctx context.Context, ask func(*twoTiers) error) error {
+	var before, after eventstore.Position
+	if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&before); err != nil {
+		return err
+	}
+	for range 3 {
+		result := ask(&twoTiers{liveLog: liveLog{q}, border: before})
+		if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&after); err != nil || after == before {
+			return cmp.Or(result, err)
+		}
+		before = after
+	}
+	e := eventstore.NewError(eventstore.Busy, "Retention is dropping events that the request reads; try again soon.")
+	e.RetryAfter = time.Second
+	return e
 }
+
+const archivedToSQL = `-- queries.archivedTo
+select coalesce((select a.archived_to from leat.archiver a), 0)`
 
 // An erasure reaches the archive with its next run.
 const erasedSinceSQL = `-- queries.erasedSince
@@ -69,17 +95,21 @@ from leat_core.rare_log('{message.erased}', $1) e
 where e.position > $1
 order by 1`
 
-func (q *Queries) sourceWith(ctx context.Context, s *archive.Snapshot) (source, error) {
-	if q.pool == nil {
-		return &archivedLog{archive: s, end: s.Last}, nil
+// with adds an archive. reached is the position up to which the continuous archiver has written it, and found it to be of this log.
+func (t *twoTiers) with(ctx context.Context, s *archive.Snapshot, reached eventstore.Position) (_ source, err error) {
+	rest, end := &recentLog{live: t.liveLog, border: t.border}, t.border-1
+	switch {
+	case s.Last < end && reached >= end:
+		return nil, eventstore.NewError(eventstore.Internal, "The archive ends at position %d, but it had reached %d: its files are missing.", s.Last, reached)
+	case s.Last < end: // it is new, or retention had overtaken it
+		return t.liveLog, nil
+	case reached < end:
+		if err := rest.checkSame(ctx, s); err != nil {
+			return nil, err
+		}
 	}
-	t, err := q.tiers(ctx)
-	if err != nil || s.Last < t.border-1 { // the events between the two are lost
-		return q.source, err
-	}
-	rest := &recentLog{live: t.liveLog, border: t.border}
-	t.old = &archivedLog{archive: s, end: t.border - 1, rest: rest}
-	rest.erased, err = collect(ctx, q.pool, pgx.RowTo[eventstore.MessageID], erasedSinceSQL, s.Erased)
+	t.old = &archivedLog{archive: s, end: end, rest: rest}
+	rest.erased, err = collect(ctx, t.q.pool, pgx.RowTo[eventstore.MessageID], erasedSinceSQL, s.Erased)
 	return t, err
 }
 
@@ -334,81 +364,4 @@ func (t *twoTiers) findHits(ctx context.Context, f *FindFilter, all reach, limit
 	}
 	slices.SortFunc(hits, func(a, b hit) int { return compareHits(b, a) })
 	return slices.CompactFunc(hits, func(a, b hit) bool { return a.id == b.id }), low, err
-}
-
-// recentLog is what the database knows of archived messages.
-type recentLog struct {
-	live   liveLog
-	border eventstore.Position
-	erased []eventstore.MessageID // in order; the archive may still have their content
-}
-
-func (r *recentLog) erases(id eventstore.MessageID) bool {
-	if r == nil || eventstore.Position(id) >= r.border {
-		return false
-	}
-	_, found := slices.BinarySearch(r.erased, id)
-	return found
-}
-
-// checkErased keeps a message back until the archive has erased it.
-func (r *recentLog) checkErased(b *beginning) error {
-	if !r.erases(b.Origin) {
-		return nil
-	}
-	e := eventstore.NewError(eventstore.Busy, "Message %d is being erased in the archive; try again soon.", b.ID)
-	e.RetryAfter = time.Second
-	return e
-}
-
-const eventAtSQL = `-- queries.eventAt
-select ` + eventColumns + `
-from leat_core.event($1) e
-left join leat.channels c on c.id = e.channel_id`
-
-func (r *recentLog) event(ctx context.Context, p eventstore.Position) (*Event, error) {
-	found, err := plannedOnce(ctx, r.live.q.pool, scanEvent, eventAtSQL, p)
-	if err != nil || len(found) == 0 {
-		return nil, err
-	}
-	return &found[0], nil
-}
-
-const channelThenSQL = `-- queries.channelThen
-select c.id,
-       c.kind = 'exchange',
-       c.deleted_at is not null,
-       coalesce($3::bigint < s.first_offset, false)
-from leat.channels c
-left join leat.streams s on s.channel_id = c.id
-where c.name = $1
-  and c.epoch <= $2
-order by c.epoch desc, c.id desc
-limit 1`
-
-// place adds the present state of its channel to a beginning, if the catalog has the channel.
-func (r *recentLog) place(ctx context.Context, b *beginning) (known bool, err error) {
-	if err := r.checkErased(b); err != nil && b.archived {
-		return false, err
-	}
-	err = r.live.q.pool.QueryRow(ctx, channelThenSQL, b.Channel, b.Position, b.Offset).Scan(&b.ChannelID, &b.Exchange, &b.Deleted, &b.Trimmed)
-	if errors.Is(err, pgx.ErrNoRows) {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// history returns the first events of a message that are after the border and a position. A walk can only begin at an event of
-// the message, so it begins at the id.
-func (r *recentLog) history(ctx context.Context, b *beginning, after eventstore.Position, limit int) (events []Event, err error) {
-	if err := r.checkErased(b); err != nil {
-		return nil, err
-	}
-	err = r.live.q.eachEvent(ctx, b, func(e Event) bool {
-		if e.Position >= r.border && e.Position > after {
-			events = append(events, e)
-		}
-		return len(events) < limit
-	})
-	return events, err
 }

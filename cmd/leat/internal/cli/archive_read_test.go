@@ -2,14 +2,17 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
@@ -231,6 +234,89 @@ func TestArchiveBesideTheLog(t *testing.T) {
 	proof := a.Exits(0, "", "trace", a.eve, "--proof", "--checkpoint", a.older, "--archive", dir).Out
 	require.NotContains(t, proof, "DE03")
 	require.Contains(t, a.verify(0, proof, "--proof", "-"), "is valid")
+}
+
+// A broker must not answer as if nothing were missing when its archive is gone, and must not show another log's messages as its own.
+func TestBrokerWithTheWrongArchive(t *testing.T) {
+	t.Parallel()
+	a, other := newAudited(t, ""), newAudited(t, "")
+	own, foreign := filepath.Join(a.dir, "archive"), filepath.Join(other.dir, "archive")
+	a.closePartition()
+	a.Leat("archive", "--to", own)
+	other.closePartition()
+	other.Leat("archive", "--to", foreign)
+	old, err := eventstore.ParseMessageID(a.eve)
+	require.NoError(t, err)
+	continued := func(dir string) *queries.Queries {
+		reader, err := archive.NewReader(t.Context(), dir)
+		require.NoError(t, err)
+		q := queries.New(a.pool)
+		q.ContinueInto(reader)
+		return q
+	}
+
+	// Retention drops the flow while it is being read.
+	want, err := continued(own).Flow(t.Context(), old, queries.FlowFilter{})
+	require.NoError(t, err)
+	drop := sync.OnceFunc(a.dropClosed)
+	got, err := continued(own).Flow(t.Context(), old, queries.FlowFilter{Allow: func(string) error { drop(); return nil }})
+	require.NoError(t, err)
+	assert.Len(t, got.Messages, len(want.Messages))
+	assert.False(t, got.Truncated)
+
+	_, err = continued(foreign).Message(t.Context(), old)
+	assert.ErrorContains(t, err, "another log")
+
+	eve := queries.FindFilter{Text: "DE03"}
+	_, err = continued(t.TempDir()).Find(t.Context(), eve, nil)
+	require.NoError(t, err, "a new archive has lost nothing")
+	a.SQL(`insert into leat.archiver (location, every, archived_to) select 'somewhere', '1h', first_position from leat.log_begin`)
+	_, err = continued(t.TempDir()).Find(t.Context(), eve, nil)
+	assert.ErrorContains(t, err, "but it had reached")
+	found, err := continued(own).Find(t.Context(), eve, nil)
+	require.NoError(t, err)
+	require.Len(t, found.Messages, 2)
+}
+
+// A search names its channels by numbers, which must not change when the archive gets another channel.
+func TestSearchInAGrowingArchive(t *testing.T) {
+	t.Parallel()
+	a := newAudited(t, "")
+	dir := filepath.Join(a.dir, "archive")
+	a.Leat("archive", "--to", dir)
+	reader, err := archive.NewReader(t.Context(), dir)
+	require.NoError(t, err)
+	before, err := queries.OfArchive(reader).ChannelNames(t.Context())
+	require.NoError(t, err)
+	a.Leat("channel", "declare", "accounts")
+	a.Leat("archive", "--to", dir)
+	after, err := queries.OfArchive(reader).ChannelNames(t.Context())
+	require.NoError(t, err)
+	assert.Subset(t, after, before)
+	require.Len(t, after, len(before)+1)
+
+	// The search reads nothing of a file without its channel.
+	a.Publishf("accounts", `{"payload":"DE03"}`)
+	files := clitest.Value[archive.Manifest](a.Process, "archive", "--to", dir).Files
+	last := filepath.Join(dir, files[len(files)-1].Name)
+	require.NoError(t, errors.Join(os.Remove(last), os.Remove(last+".index")))
+	require.Len(t, clitest.Value[api.Found](a.Process, "find", "orders", "--text", "DE03", "--archive", dir).Messages, 1)
+	require.Contains(t, a.Exits(exitFailed, "", "find", "--text", "DE03", "--archive", dir).Errs, last)
+}
+
+// An archive's erasure has salts that no checkpoint covers. So a proof lacks the causes that were sealed together with a dedupId.
+func TestFlowProofOfAnErasedArchive(t *testing.T) {
+	t.Parallel()
+	a := newAudited(t, "")
+	dir := filepath.Join(a.dir, "archive")
+	effect := strings.TrimSpace(a.Leat("publish", "orders", "1", "--caused-by", a.eve, "--dedup-id", "eve", "--field", "messageId"))
+	a.Leat("archive", "--to", dir)
+	a.Leat("erase", "--id", effect, "--archive", dir, "--yes")
+	a.Leat("archive", "--to", dir)
+	require.Contains(t, a.Leat("trace", a.eve, "--flow", "--archive", dir), "caused by "+a.eve)
+	proof := a.Exits(0, "", "trace", effect, "--flow", "--proof", "--checkpoint", a.older, "--archive", dir)
+	require.Contains(t, proof.Errs, "lacks a part of the flow")
+	require.Regexp(t, effect+` +orders .* withheld`, a.verify(0, proof.Out, "--proof", "-"))
 }
 
 // checkRepublish checks that a republish from an archive gives a channel the same messages as one from the log.

@@ -1,0 +1,108 @@
+package queries
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+	"leat/eventstore/archive"
+)
+
+// recentLog is what the database knows of archived messages.
+type recentLog struct {
+	live   liveLog
+	border eventstore.Position
+	erased []eventstore.MessageID // in order; the archive may still have their content
+}
+
+// checkSame refuses the archive of another log, in which the same ids stand for other messages. It compares the first event that
+// both have.
+func (r *recentLog) checkSame(ctx context.Context, s *archive.Snapshot) error {
+	first, err := r.live.q.firstSince(ctx, time.Time{}, r.border, s.Last+1)
+	if err != nil || first > s.Last {
+		return err
+	}
+	ours, err := r.event(ctx, first)
+	if ours == nil {
+		return err
+	}
+	theirs, err := s.Event(first)
+	if err == nil && (theirs == nil || !theirs.At.Equal(ours.At)) {
+		return eventstore.NewError(eventstore.Internal, "The archive belongs to another log: it lacks event %d.", first)
+	}
+	return err
+}
+
+func (r *recentLog) erases(id eventstore.MessageID) bool {
+	if r == nil || eventstore.Position(id) >= r.border {
+		return false
+	}
+	_, found := slices.BinarySearch(r.erased, id)
+	return found
+}
+
+// checkErased keeps a message back until the archive has erased it.
+func (r *recentLog) checkErased(b *beginning) error {
+	if !r.erases(b.Origin) {
+		return nil
+	}
+	e := eventstore.NewError(eventstore.Busy, "Message %d is being erased in the archive; try again soon.", b.ID)
+	e.RetryAfter = time.Second
+	return e
+}
+
+const eventAtSQL = `-- queries.eventAt
+select ` + eventColumns + `
+from leat_core.event($1) e
+left join leat.channels c on c.id = e.channel_id`
+
+func (r *recentLog) event(ctx context.Context, p eventstore.Position) (*Event, error) {
+	found, err := plannedOnce(ctx, r.live.q.pool, scanEvent, eventAtSQL, p)
+	if err != nil || len(found) == 0 {
+		return nil, err
+	}
+	return &found[0], nil
+}
+
+const channelThenSQL = `-- queries.channelThen
+select c.id,
+       c.kind = 'exchange',
+       c.deleted_at is not null,
+       coalesce($3::bigint < s.first_offset, false)
+from leat.channels c
+left join leat.streams s on s.channel_id = c.id
+where c.name = $1
+  and c.epoch <= $2
+order by c.epoch desc, c.id desc
+limit 1`
+
+// place adds the present state of its channel to a beginning, if the catalog has the channel.
+func (r *recentLog) place(ctx context.Context, b *beginning) (known bool, err error) {
+	if err := r.checkErased(b); err != nil && b.archived {
+		return false, err
+	}
+	err = r.live.q.pool.QueryRow(ctx, channelThenSQL, b.Channel, b.Position, b.Offset).Scan(&b.ChannelID, &b.Exchange, &b.Deleted, &b.Trimmed)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// history returns the first events of a message that are after the border and a position. A walk can only begin at an event of
+// the message, so it begins at the id.
+func (r *recentLog) history(ctx context.Context, b *beginning, after eventstore.Position, limit int) (events []Event, err error) {
+	if err := r.checkErased(b); err != nil {
+		return nil, err
+	}
+	err = r.live.q.eachEvent(ctx, b, func(e Event) bool {
+		if e.Position >= r.border && e.Position > after {
+			events = append(events, e)
+		}
+		return len(events) < limit
+	})
+	return events, err
+}
