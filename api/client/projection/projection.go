@@ -1,4 +1,4 @@
-// Package projection keeps a read model in a PostgreSQL database up to date with a stream. It stores a checkpoint in
+// Package projection keeps a read model in a PostgreSQL database up to date with a stream. It stores the offset in
 // the same transaction as the changes, so each message takes effect exactly once. The Python and TypeScript clients use
 // the same table. docs/guides/read-models.md has an example.
 package projection
@@ -34,7 +34,7 @@ type Config struct {
 	Partitions int
 	// MaxBatch bounds the messages of one transaction. Default: 100.
 	MaxBatch int
-	// Table has the checkpoints, and is created if it is missing. It may have a schema. Default: leat_checkpoints.
+	// Table has the offsets, and is created if it is missing. It may have a schema. Default: leat_offsets.
 	Table string
 	// Logger is told why the runner waits, or passes messages. Default: slog.Default().
 	Logger *slog.Logger
@@ -43,15 +43,15 @@ type Config struct {
 // Handler applies a message to the read model. It must not end the transaction, or have effects outside it.
 type Handler func(ctx context.Context, tx pgx.Tx, m client.Message) error
 
-// ErrCheckpointMismatch reports that the read model has messages that the stream no longer has, because the stream was
+// ErrOffsetMismatch reports that the read model has messages that the stream no longer has, because the stream was
 // recreated or the broker's database was restored. The read model has to be rebuilt.
-var ErrCheckpointMismatch = errors.New("the stream has other messages than those that were applied")
+var ErrOffsetMismatch = errors.New("the stream has other messages than those that were applied")
 
 // Run applies the messages of a point, except erased ones. A message that fails is tried alone, as the failure policy
 // of the point says. While the database is unavailable, Run waits, which counts no attempts.
 //
 // It returns nil when the context has ended or handle returned client.ErrStop, and the error of handle if the point
-// stops. Its other errors are ErrCheckpointMismatch, those of client.Subscribe, and those of the database at the start.
+// stops. Its other errors are ErrOffsetMismatch, those of client.Subscribe, and those of the database at the start.
 func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle Handler) error {
 	if config.Stream == "" || config.Point == "" {
 		return errors.New("run projection: it needs a stream and a point")
@@ -60,13 +60,13 @@ func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle 
 	defer stop()
 	r := runner{
 		db: db, handle: handle, stop: stop,
-		checkpoints: checkpoints{
-			table:  pgx.Identifier(strings.Split(cmp.Or(config.Table, "leat_checkpoints"), ".")).Sanitize(),
+		offsets: offsets{
+			table:  pgx.Identifier(strings.Split(cmp.Or(config.Table, "leat_offsets"), ".")).Sanitize(),
 			stream: config.Stream, point: config.Point,
 		},
 		log: cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point),
 	}
-	if err := r.checkpoints.create(ctx, db); err != nil {
+	if err := r.offsets.create(ctx, db); err != nil {
 		return err
 	}
 	subscription := client.SubscribeConfig{
@@ -82,11 +82,11 @@ func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle 
 }
 
 type runner struct {
-	db          DB
-	checkpoints checkpoints
-	handle      Handler
-	log         *slog.Logger
-	stop        func() // a subscription that is ending reports no failures
+	db      DB
+	offsets offsets
+	handle  Handler
+	log     *slog.Logger
+	stop    func() // a subscription that is ending reports no failures
 }
 
 var errInterrupted = errors.New("the runner ended while it waited for its database")
@@ -108,7 +108,7 @@ func (r runner) apply(running, working context.Context, batch []client.Message) 
 		if m.Offset <= last[partition].offset {
 			if m.MessageID > last[partition].id { // ids rise with the offsets
 				r.stop()
-				return ErrCheckpointMismatch
+				return ErrOffsetMismatch
 			}
 			passed++
 			continue
@@ -118,29 +118,29 @@ func (r runner) apply(running, working context.Context, batch []client.Message) 
 		} else if err != nil {
 			return err
 		}
-		last[partition] = checkpoint{m.Offset, m.MessageID}
+		last[partition] = storedOffset{m.Offset, m.MessageID}
 	}
-	if err := r.checkpoints.save(working, tx, last); err != nil {
+	if err := r.offsets.save(working, tx, last); err != nil {
 		return err
 	}
 	if err := tx.Commit(working); err != nil {
 		return fmt.Errorf("commit read model: %w", err)
 	}
 	if passed > 0 {
-		r.log.Warn("passed messages that were applied before; to rebuild the read model, delete its checkpoints",
-			"messages", passed, "table", r.checkpoints.table)
+		r.log.Warn("passed messages that were applied before; to rebuild the read model, delete its offsets",
+			"messages", passed, "table", r.offsets.table)
 	}
 	return result
 }
 
-// begin starts a transaction that holds the checkpoints of a batch. No message is to blame if that fails, so it waits.
-func (r runner) begin(running, working context.Context, batch []client.Message) (pgx.Tx, map[int]checkpoint, error) {
+// begin starts a transaction that holds the offsets of a batch. No message is to blame if that fails, so it waits.
+func (r runner) begin(running, working context.Context, batch []client.Message) (pgx.Tx, map[int]storedOffset, error) {
 	backoff := supervise.Backoff{Min: 50 * time.Millisecond, Max: 10 * time.Second}
 	for pause := time.Duration(0); ; {
 		tx, err := r.db.Begin(working)
 		if err == nil {
-			var last map[int]checkpoint
-			if last, err = r.checkpoints.lock(working, tx, batch); err == nil {
+			var last map[int]storedOffset
+			if last, err = r.offsets.lock(working, tx, batch); err == nil {
 				return tx, last, nil
 			}
 			_ = tx.Rollback(working)

@@ -378,7 +378,7 @@ class AsyncClient(EventStore):
         handle: Callable[[Any, Message], object],
         *,
         connect: Callable[[], Any],
-        table: str = "leat_checkpoints",
+        table: str = "leat_offsets",
         partitions: int | None = None,
         max_batch: int = 100,
     ) -> None:
@@ -386,12 +386,12 @@ class AsyncClient(EventStore):
 
         A message that fails is tried alone, as the failure policy of the point says. While the database is unavailable,
         the runner waits, which counts no attempts. It ends as subscribe does with report_failures, or with the Error
-        checkpoint_mismatch if the read model has messages that the stream no longer has.
+        offset_mismatch if the read model has messages that the stream no longer has.
 
         :param point: a new one starts at the earliest message.
         :param handle: gets a cursor and a message. It must not end the transaction, or have effects outside it.
         :param connect: returns a new connection of psycopg 2 or 3. With an AsyncConnection, handle must be async.
-        :param table: has the checkpoints, and is created if it is missing. It may have a schema.
+        :param table: has the offsets, and is created if it is missing. It may have a schema.
         :param partitions: more than 1 lets several runners share the point as a consumer group.
         :param max_batch: the most messages in one transaction.
         """

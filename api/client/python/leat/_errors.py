@@ -17,7 +17,7 @@ class Error(Exception):
 
     code: str
     """for programs. The client itself adds unreachable, connection_lost, unexpected_answer, timeout, history_trimmed
-    and checkpoint_mismatch"""
+    and offset_mismatch"""
     detail: str
     """for people"""
     field: str | None = None

@@ -16,7 +16,7 @@ from leat._reader import Work, log
 from leat._subscription import Subscription
 from leat._versions import EventStore
 
-CREATE = """select pg_advisory_xact_lock(hashtext('leat_checkpoints')); create table if not exists {} (
+CREATE = """select pg_advisory_xact_lock(hashtext('leat_offsets')); create table if not exists {} (
     stream text not null, point text not null, partition integer not null, stream_offset bigint not null,
     message_id bigint not null, primary key (stream, point, partition))"""
 """runners start together, and "if not exists" alone lets one of them fail"""
@@ -27,7 +27,7 @@ SAVE = """update {} c set stream_offset = n.stream_offset, message_id = n.messag
     from unnest(%s::integer[], %s::bigint[], %s::bigint[]) n (partition, stream_offset, message_id)
     where c.stream = %s and c.point = %s and c.partition = n.partition"""
 
-Checkpoints = dict[int, tuple[int, int]]
+Offsets = dict[int, tuple[int, int]]
 """by partition: the offset and the id of the last message that was applied"""
 
 
@@ -99,7 +99,7 @@ def to_its_end(step: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
 
 
 class Projection:
-    """Applies each batch of a subscription in one transaction, together with a checkpoint."""
+    """Applies each batch of a subscription in one transaction, together with its last offset."""
 
     def __init__(
         self,
@@ -150,8 +150,8 @@ class Projection:
         if stop:
             raise Stop
 
-    async def begin(self, batch: list[Message]) -> Checkpoints:
-        """Starts a transaction that holds the checkpoints of a batch. No message is to blame if that fails."""
+    async def begin(self, batch: list[Message]) -> Offsets:
+        """Starts a transaction that holds the offsets of a batch. No message is to blame if that fails."""
 
         async def lock() -> list[Any]:
             await self.database.begin()
@@ -167,7 +167,7 @@ class Projection:
                 self.subscription.cancel(self.subscription.running)
                 await asyncio.sleep(0)  # raises the cancellation
 
-    async def apply(self, batch: list[Message], last: Checkpoints) -> bool:
+    async def apply(self, batch: list[Message], last: Offsets) -> bool:
         """Applies a batch and commits. Returns whether the handler has raised Stop."""
         stop, passed = False, 0
         for message in batch:
@@ -175,7 +175,7 @@ class Projection:
             if message.offset <= offset:
                 if message.id > id:  # ids rise with the offsets
                     detail = "the stream has other messages than those that were applied: rebuild the read model"
-                    raise Fatal(Error("checkpoint_mismatch", detail))
+                    raise Fatal(Error("offset_mismatch", detail))
                 passed += 1
                 continue
             try:
@@ -190,7 +190,7 @@ class Projection:
         await self.database.execute(self.save_sql, list(last), offsets, ids, *self.names)
         await self.database.commit()
         if passed:
-            text = "point %s: passed %d messages that were applied before; to rebuild, delete its checkpoints in %s"
+            text = "point %s: passed %d messages that were applied before; to rebuild, delete its offsets in %s"
             log.warning(text, self.names[1], passed, self.table)
         return stop
 

@@ -86,7 +86,7 @@ def a_redelivered_message_is_applied_once(s: Stage) -> None:
     runner = model.run(partitions=4)
     assert runner.process.wait(60) != 0 and "other messages" in runner.err.read_text()
     assert s.point()["next"] == 0 and "paused" not in s.point()
-    model.sql("truncate {0}.applied, {0}.leat_checkpoints")
+    model.sql("truncate {0}.applied, {0}.leat_offsets")
     model.run()
     assert model.applied() == anew
 
@@ -114,7 +114,7 @@ def an_outage_of_the_database_counts_no_attempts(s: Stage) -> None:
 
 
 def nothing_overtakes_a_failure_that_a_reset_has_voided(s: Stage) -> None:
-    """Otherwise the checkpoint would pass the failed message, which then is neither applied nor parked."""
+    """Otherwise the stored offset would pass the failed message, which then is neither applied nor parked."""
     model = ReadModel(s, maxAttempts=1)
     [thrown] = s.publish("throw", until=str(s.gate))
     later = s.publish("")

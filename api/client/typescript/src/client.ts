@@ -190,7 +190,7 @@ export class Client extends EventStore {
    * Applies the messages of a point to a read model in PostgreSQL, each exactly once. It passes erased ones.
    *
    * A message that fails is tried alone, as the failure policy of the point says. While the database is unavailable, the runner
-   * waits, which counts no attempts. It ends as subscribe does with reportFailures, or with the error checkpoint_mismatch if the
+   * waits, which counts no attempts. It ends as subscribe does with reportFailures, or with the error offset_mismatch if the
    * read model has messages that the stream no longer has.
    *
    * @param point a new one starts at the earliest message.

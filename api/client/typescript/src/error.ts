@@ -5,7 +5,7 @@ export class LeatError extends Error {
   override readonly name = 'LeatError'
   /**
    * For programs. The client adds unreachable, connection_lost, unexpected_answer, timeout, history_trimmed and
-   * checkpoint_mismatch to the codes of the broker.
+   * offset_mismatch to the codes of the broker.
    */
   readonly code: string
   /** For people. */

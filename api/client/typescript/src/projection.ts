@@ -22,14 +22,14 @@ type Connection = Database & Emitter & { release(destroy?: boolean): void }
 export interface ProjectOptions extends BatchOptions, Pick<SubscribeOptions, 'signal' | 'partitions'> {
   /** The database with the read model. */
   pool: Pool
-  /** Has the checkpoints, and is created if it is missing. It may have a schema. Default: leat_checkpoints. */
+  /** Has the offsets, and is created if it is missing. It may have a schema. Default: leat_offsets. */
   table?: string
 }
 
 /** By partition: the last message that was applied. */
-type Checkpoints = Map<number, { offset: number; messageId: number }>
+type Offsets = Map<number, { offset: number; messageId: number }>
 
-/** Applies each batch of a subscription in one transaction, together with a checkpoint. */
+/** Applies each batch of a subscription in one transaction, together with its last offset. */
 export class Projection<T> {
   private readonly table: string
   private readonly stop = new AbortController()
@@ -45,7 +45,7 @@ export class Projection<T> {
     if (!point || !options.pool) {
       throw new TypeError('A projection needs a point and a pool.')
     }
-    this.table = quoted(options.table ?? 'leat_checkpoints')
+    this.table = quoted(options.table ?? 'leat_offsets')
     this.signal = AbortSignal.any([this.stop.signal, options.signal ?? this.stop.signal])
   }
 
@@ -85,7 +85,7 @@ export class Projection<T> {
   private async create(tx: Database): Promise<void> {
     if ((await tx.query('select where to_regclass($1) is null', [this.table])).rowCount) {
       // Runners start together, and "if not exists" alone lets one of them fail.
-      await tx.query(`select pg_advisory_xact_lock(hashtext('leat_checkpoints'));
+      await tx.query(`select pg_advisory_xact_lock(hashtext('leat_offsets'));
         create table if not exists ${this.table} (
           stream text not null,
           point text not null,
@@ -120,8 +120,8 @@ export class Projection<T> {
     }
   }
 
-  /** Returns the checkpoints of a batch's partitions, and keeps other runners from them until the transaction ends. */
-  private async lock(tx: Database, batch: StreamMessage<T>[]): Promise<Checkpoints> {
+  /** Returns the offsets of a batch's partitions, and keeps other runners from them until the transaction ends. */
+  private async lock(tx: Database, batch: StreamMessage<T>[]): Promise<Offsets> {
     const { rows } = await tx.query(
       `insert into ${this.table} as c select distinct $1::text, $2::text, p, -1, 0 from unnest($3::integer[]) p order by p
       on conflict (stream, point, partition) do update set stream_offset = c.stream_offset
@@ -133,20 +133,20 @@ export class Projection<T> {
     )
   }
 
-  private async apply(tx: Database, batch: StreamMessage<T>[], last: Checkpoints): Promise<void> {
+  private async apply(tx: Database, batch: StreamMessage<T>[], last: Offsets): Promise<void> {
     let passed = 0
     for (const message of batch) {
       const { offset, messageId } = message
-      const checkpoint = last.get(partitionOf(message))
-      if (!checkpoint || offset > checkpoint.offset) {
+      const stored = last.get(partitionOf(message))
+      if (!stored || offset > stored.offset) {
         await this.handler(tx, message)
         last.set(partitionOf(message), { offset, messageId })
-      } else if (messageId <= checkpoint.messageId) {
+      } else if (messageId <= stored.messageId) {
         passed++ // ids rise with the offsets
       } else {
         this.stop.abort() // a subscription that is ending reports no failures
         throw new LeatError(
-          'checkpoint_mismatch',
+          'offset_mismatch',
           'The stream has other messages than those that were applied: rebuild the read model.',
         )
       }
@@ -159,7 +159,7 @@ export class Projection<T> {
       [this.stream, this.point, [...last.keys()], reached.map((m) => m.offset), reached.map((m) => m.messageId)],
     )
     if (passed > 0) {
-      const advice = `to rebuild, delete its checkpoints in ${this.table}`
+      const advice = `to rebuild, delete its offsets in ${this.table}`
       this.client.warn(`point ${this.point}: passed ${passed} messages that were applied before; ${advice}`)
     }
   }
