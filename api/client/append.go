@@ -29,6 +29,9 @@ func (c *Client) Append(ctx context.Context, stream, key string, expected int64,
 // AppendIf is Append for a decision that also depends on other keys of the stream, which must be at their versions.
 func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int64, others map[string]int64, messages ...api.Message,
 ) (api.PublishResult, error) {
+	if err := wellFormed(messages...); err != nil {
+		return api.PublishResult{}, err
+	}
 	body, id := api.PublishRequest{Messages: append([]api.Message{}, c.withCauses(ctx, messages)...), ExpectedVersions: others}, rand.Text()
 	for i := range body.Messages {
 		m := &body.Messages[i]

@@ -53,6 +53,14 @@ func (c *Client) handling(ctx context.Context, id domain.MessageID) context.Cont
 	return context.WithValue(ctx, causesKey{}, contextCauses{[]domain.MessageID{id}, &c.identity})
 }
 
+// withoutAutoCause removes the message of a handler from ctx, and keeps the ids of WithCauses.
+func withoutAutoCause(ctx context.Context) context.Context {
+	if causes, _ := ctx.Value(causesKey{}).(contextCauses); causes.received != nil {
+		return WithCauses(ctx)
+	}
+	return ctx
+}
+
 // withCauses returns messages that have the causes of ctx. It does not change the caller's.
 func (c *Client) withCauses(ctx context.Context, messages []api.Message) []api.Message {
 	causes := c.Causes(ctx)

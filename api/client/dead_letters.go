@@ -72,6 +72,9 @@ func (c *Client) Recover(
 
 // Correct replaces a dead letter with a corrected message. The log keeps both, and their lineage joins them.
 func (c *Client) Correct(ctx context.Context, queue string, id domain.MessageID, r api.CorrectRequest) (api.CorrectResult, error) {
+	if err := wellFormed(api.Message{Payload: r.Payload, Headers: r.Headers}); err != nil {
+		return api.CorrectResult{}, err
+	}
 	path := []string{"v1", "queues", queue, "dead-letters", id.String(), "correct"}
 	return call[api.CorrectResult](ctx, c, request{method: http.MethodPost, path: path, body: r})
 }

@@ -12,6 +12,7 @@ import (
 	"leat/api"
 	"leat/eventstore/domain"
 	"leat/eventstore/supervise"
+	"leat/eventstore/wire"
 )
 
 // Publish stores one message. A Publisher is faster if many goroutines publish.
@@ -40,7 +41,25 @@ type Batch struct {
 // as long as the context has a deadline that leaves time for it. Without a deadline, it returns the
 // refusal at once.
 func (c *Client) PublishBatch(ctx context.Context, channel string, batch Batch) (api.PublishResult, error) {
+	if err := wellFormed(batch.Messages...); err != nil {
+		return api.PublishResult{}, err
+	}
 	return c.publishBatch(ctx, channel, batch, nil)
+}
+
+// wellFormed refuses a payload or headers that are not one JSON value. Their bytes go into the request as they are, where
+// text such as 1,"priority":9 would become a field of the message.
+func wellFormed(messages ...api.Message) error {
+	for i := range messages {
+		m := &messages[i]
+		if len(m.Payload) > 0 && !wire.Valid(m.Payload) {
+			return api.NewProblem(domain.InvalidRequest, fmt.Sprintf("The Payload of message %d is not JSON. Put other bytes in PayloadBase64.", i))
+		}
+		if len(m.Headers) > 0 && !wire.Valid(m.Headers) {
+			return api.NewProblem(domain.InvalidRequest, fmt.Sprintf("The Headers of message %d are not JSON.", i))
+		}
+	}
+	return nil
 }
 
 func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, headers http.Header) (api.PublishResult, error) {

@@ -40,11 +40,15 @@ func (c *Client) Keys(ctx context.Context, stream, cursor string, limit int) (ap
 // Transact publishes, acks and commits points atomically. It is idempotent if it has an ack or a commit, or
 // if all its messages have a DedupID.
 func (c *Client) Transact(ctx context.Context, t api.Transaction) (api.TransactionResult, error) {
-	if !t.NoAutoCause {
-		t.Publish = slices.Clone(t.Publish)
-		for i := range t.Publish {
-			t.Publish[i].Messages = c.withCauses(ctx, t.Publish[i].Messages)
+	if t.NoAutoCause {
+		ctx = withoutAutoCause(ctx)
+	}
+	t.Publish = slices.Clone(t.Publish)
+	for i, part := range t.Publish {
+		if err := wellFormed(part.Messages...); err != nil {
+			return api.TransactionResult{}, err
 		}
+		t.Publish[i].Messages = c.withCauses(ctx, part.Messages)
 	}
 	return call[api.TransactionResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "transactions"}, body: t})
 }
