@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -37,11 +37,21 @@ def handling(client: Transport, id: int | None) -> Iterator[None]:
         call.id = None
 
 
+def id_of(name: str, message: object) -> int:
+    """Returns the id of a message, or the id itself. name is the argument that has it, for errors."""
+    if isinstance(message, Message):
+        return message.id
+    if isinstance(message, int):
+        return message
+    kind = type(message).__name__
+    raise TypeError(f'{name} takes a Message or its id, such as the "messageId" that publish returns, not a {kind}')
+
+
 def causes_of(client: Transport, given: Causes | None) -> list[int]:
     """Returns the causes that the caller has named, or else the message of the running handler."""
     if given is not None:
-        causes = [given] if isinstance(given, int | str | Message) else given
-        return [cause.id if isinstance(cause, Message) else cause for cause in causes]
+        causes = given if isinstance(given, Iterable) and not isinstance(given, str | bytes | Mapping) else [given]
+        return [id_of("caused_by", cause) for cause in causes]
     call = current.get()
     # An id means something else to another broker, and another user may not be allowed to name it.
     if call and call.id and client._auto_cause and call.client._identity == client._identity:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Literal, Self, TypedDict, Unpack
 
-from leat._causes import Causes, causes_of
+from leat._causes import Causes, causes_of, id_of
 from leat._consumer import Consumer
 from leat._errors import Error
 from leat._message import BatchHandler, Handler, Message, dumps
@@ -161,7 +161,7 @@ class AsyncClient(EventStore):
 
         It reads as many pages as necessary. To read a very large flow page by page, use call.
         """
-        path, id = "/v1/messages/{id}/flow", message.id if isinstance(message, Message) else message
+        path, id = "/v1/messages/{id}/flow", id_of("flow", message)
         page: Flow = await self.call("GET", path, id=id, scope=scope, limit=1000)
         flow = page
         while cursor := page.pop("nextCursor", None):

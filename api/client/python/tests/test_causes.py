@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from conftest import Broker
 
 import leat
@@ -35,3 +36,15 @@ def test_a_task_that_outlives_its_handler_has_no_cause(broker: Broker, name: str
             assert causes == {"invoice": [order], "unrelated": None}
 
     asyncio.run(main())
+
+
+def test_a_cause_is_a_message_or_its_id(broker: Broker, name: str) -> None:
+    with leat.Client(broker.url) as client:
+        client.declare(name)
+        order = client.publish(name, "order")
+        for wrong in order, [order], str(order["messageId"]):
+            with pytest.raises(TypeError, match='caused_by takes a Message or its id, such as the "messageId"'):
+                client.publish(name, "invoice", caused_by=wrong)  # type: ignore[arg-type]
+        client.publish(name, "invoice", caused_by=order["messageId"])
+        flow = client.flow(order["messageId"])
+        assert [m.get("causedBy") for m in flow["messages"]] == [None, [order["messageId"]]]

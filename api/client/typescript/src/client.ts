@@ -49,7 +49,9 @@ export class Client extends EventStore {
   }
 
   private submit(channel: string, payload: unknown, options: PublishOptions, signal?: AbortSignal): Promise<Published> {
-    const { key, dedupId = `${this.id}-${++this.published}`, ...others } = options
+    // Without a type check, nothing else would stop the HTTP API's name for the key from being ignored.
+    const { routingKey } = options as { routingKey?: string }
+    const { key = routingKey, dedupId = `${this.id}-${++this.published}`, ...others } = options
     const causedBy = causesOf(this, options.causedBy)
     const line = (content: object) =>
       stringify({ ...others, ...content, causedBy, routingKey: key, dedupId: dedupId || undefined })

@@ -33,6 +33,14 @@ test('a dedupId names a message', async () => {
   await assert.rejects(leat.publish('named', 2, { dedupId: 'one' }), { code: 'dedup_conflict', field: 'dedupId' })
 })
 
+test('routingKey, as the HTTP API calls the key, is not lost', async () => {
+  const leat = quiet()
+  await leat.declare('spelled')
+  await leat.publish('spelled', 1, { routingKey: 'ann' } as object)
+  const page = await leat.call('get', '/v1/queues/{name}/messages', { path: { name: 'spelled' } })
+  assert.equal(page.messages[0]?.routingKey, 'ann')
+})
+
 test('errors say what is wrong', async () => {
   const leat = quiet()
   await assert.rejects(leat.publish('nowhere', 1), {
