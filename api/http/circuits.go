@@ -134,7 +134,7 @@ func circuitRequest(c *call) (commands.CircuitRequest, error) {
 	request := commands.CircuitRequest{Queue: c.name(), RoutingKey: c.param("routingKey"), Actor: c.actor}
 	if len(c.op.query) > 0 {
 		if !c.query.has("routingKey") {
-			return request, invalid("routingKey", "must be given, even if it is empty")
+			return request, invalid("routingKey", "must be given as a query parameter, even if it is empty")
 		}
 		request.RoutingKey = c.query.text("routingKey")
 	}
