@@ -169,8 +169,8 @@ func TestHeldQueueIsBusy(t *testing.T) {
 	defer func() { require.NoError(t, tx.Rollback(ctx)) }()
 	_, err = tx.Exec(ctx, `select leat.publish('q', 'x'::text)`)
 	require.NoError(t, err)
-	require.Equal(t, []string{"q:3", "other:0"}, texts(t, b.pool, `
-		select c.name || ':' || coalesce(w.statuses[1], 0)
+	require.Equal(t, []string{"q:busy", "other:stored"}, texts(t, b.pool, `
+		select c.name || ':' || coalesce(w.statuses[1], 'stored')
 		from leat.channels c
 		cross join leat_core.write_messages(c.id, false, array[''], array['x']::bytea[]) w
 		order by c.id`))

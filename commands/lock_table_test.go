@@ -62,8 +62,8 @@ func TestG2LockOfAllKeys(t *testing.T) {
 		return err != nil
 	}
 	busy := func(channel string) bool {
-		return counted(t, pool, `select coalesce((leat_core.write_messages((leat_core.live_channel('`+channel+`')).id, false,
-			array(select n::text from generate_series(1, 700) n), array_fill('x'::bytea, array[700]))).statuses[1], 0)`) == 3
+		return counted(t, pool, `select count(*) where (leat_core.write_messages((leat_core.live_channel('`+channel+`')).id, false,
+			array(select n::text from generate_series(1, 700) n), array_fill('x'::bytea, array[700]))).statuses[1] = 'busy'`) == 1
 	}
 
 	tx := opened(t, pool, wide)

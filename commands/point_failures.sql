@@ -38,7 +38,7 @@ begin
                     jsonb_build_object('stream', stream, 'point', p.name, 'offset', place, 'reason', reason)))::leat.arrival
             from leat.channels q, leat_core.stream_messages(p.channel_id, place, 1) m
             where q.name = p.failures ->> 'parkIn' and q.deleted_at is null and q.kind = 'queue'), 'dead_letter', true) a
-        where a.status = 0);
+        where a.status = 'stored');
 end
 $$;
 

@@ -358,10 +358,10 @@ func TestFS8NoDuplicateOfRefused(t *testing.T) {
 	b := setup(t)
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})
 	b.publish("f", commands.Message{DedupID: "used", Payload: []byte("other")})
-	publish := func(requests []int, dedup ...string) (statuses []int16) {
+	publish := func(requests []int, dedup ...string) (statuses string) {
 		n := len(requests)
 		err := b.pool.QueryRow(ctx, `
-			select coalesce(w.statuses, array_fill(0::smallint, array[$2::integer]))
+			select array_to_string(coalesce(w.statuses, leat_core.statuses($2)), ' ')
 			from leat_core.write_messages((select c.id from leat.channels c where c.name = 'f'), false, array_fill(''::text, array[$2::integer]),
 				array_fill('x'::bytea, array[$2]), requests => $1, dedup_ids => $3) w`,
 			requests, n, dedup).Scan(&statuses)
@@ -370,10 +370,11 @@ func TestFS8NoDuplicateOfRefused(t *testing.T) {
 	}
 	// The first is refused because of another message of its request. The second was a
 	// duplicate of the first, and the third a duplicate of the second.
-	require.Equal(t, []int16{5, 2, 3, 5, 3, 0}, publish([]int{1, 1, 2, 2, 3, 4}, "a", "used", "a", "c", "c", "d"))
+	require.Equal(t, "refused_with_request dedup_conflict busy refused_with_request busy stored",
+		publish([]int{1, 1, 2, 2, 3, 4}, "a", "used", "a", "c", "c", "d"))
 	require.Equal(t, "ready:2", b.states("f"))
-	require.Equal(t, []int16{0, 0, 0}, publish([]int{1, 1, 2}, "a", "b", "c"), "all are stored")
-	require.Equal(t, []int16{1, 1, 1, 1}, publish([]int{1, 1, 2, 3}, "a", "b", "c", "d"))
+	require.Equal(t, "stored stored stored", publish([]int{1, 1, 2}, "a", "b", "c"))
+	require.Equal(t, "duplicate duplicate duplicate duplicate", publish([]int{1, 1, 2, 3}, "a", "b", "c", "d"))
 }
 
 // G9: after the maximum wait, the answer is busy.

@@ -149,7 +149,7 @@ begin
             from unnest(page.messages) m
             having count(*) > 0);
     else
-        select coalesce(array_agg(i.n) filter (where i.status = 0), '{}'), count(*) filter (where i.dead), bool_or(i.status = 3)
+        select coalesce(array_agg(i.n) filter (where i.status = 'stored'), '{}'), count(*) filter (where i.dead), bool_or(i.status = 'busy')
         into places, dead, busy
         from leat_core.write_copies(page.messages, 'republish', false, patience) i;
         if busy then

@@ -84,25 +84,25 @@ begin
     if w.statuses is null and w.dead is null then
         return w.ids;
     end if;
-    conflict := array_position(w.statuses, 2::smallint) - 1;
+    conflict := array_position(w.statuses, 'dedup_conflict') - 1;
     if conflict is not null then
         raise exception '%dedupId was used for a message with other content', case when cardinality(w.ids) > 1 then format('message %s: ', conflict) else '' end
             using errcode = 'LE006', column = 'dedupId', constraint = conflict;
-    elsif 9 = any (w.statuses) then
-        conflict := array_position(w.statuses, 9::smallint);
+    elsif 'version_conflict' = any (w.statuses) then
+        conflict := array_position(w.statuses, 'version_conflict');
         raise exception 'The key % is at version %, not at the expected one.', to_json(w.notes[conflict]), w.versions[conflict]
             using errcode = 'LE039', detail = w.versions[conflict];
-    elsif w.statuses && '{4,10}' then -- 10: another channel has taken the name since it was checked
+    elsif w.statuses && '{no_channel,not_versioned}' then -- or another channel has taken the name since it was checked
         raise exception 'There is no channel %.', to_json(channel) using errcode = 'LE002';
-    elsif 11 = any (w.statuses) then
+    elsif 'unknown_cause' = any (w.statuses) then
         raise exception 'causedBy has an id that no earlier message can have' using errcode = 'LE003', column = 'causedBy';
-    elsif 8 = any (w.statuses) then
+    elsif 'producer_refused' = any (w.statuses) then
         raise exception 'Channel % does not take messages of the producer %.', channel, split_part(actor, '/', 1) using errcode = 'LE090';
-    elsif 7 = any (w.statuses) then
-        raise exception 'The messages exceed the limit of the queue %, even if it were empty.', w.notes[array_position(w.statuses, 7::smallint)]
+    elsif 'over_limit' = any (w.statuses) then
+        raise exception 'The messages exceed the limit of the queue %, even if it were empty.', w.notes[array_position(w.statuses, 'over_limit')]
             using errcode = 'LE091';
-    elsif 6 = any (w.statuses) then
-        raise exception 'The queue % is full.', w.notes[array_position(w.statuses, 6::smallint)] using errcode = 'LE092';
+    elsif 'queue_full' = any (w.statuses) then
+        raise exception 'The queue % is full.', w.notes[array_position(w.statuses, 'queue_full')] using errcode = 'LE092';
     end if;
     select string_agg(distinct coalesce(d.name, channel), ', ') into shut
     from (

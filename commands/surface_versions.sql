@@ -31,7 +31,7 @@ begin
     -- This asks what would become of one message with these expectations.
     select t.notes[1], t.versions[1] into key, version
     from leat_core.take_versions(channel, '{""}', '{0}', null, null, array[expected], null, null) t
-    where t.statuses[1] = 9;
+    where t.statuses[1] = 'version_conflict';
 end
 $$;
 

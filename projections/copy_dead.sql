@@ -76,7 +76,7 @@ begin
         order by m.n);
     -- leat_core.write_copies returns a row for each copy, and one for each busy message. A message
     -- without a row has no route.
-    select coalesce(range_agg(int8range(d.parent_id, d.parent_id, '[]')) filter (where i.status = 0), '{}'),
+    select coalesce(range_agg(int8range(d.parent_id, d.parent_id, '[]')) filter (where i.status = 'stored'), '{}'),
         coalesce(range_agg(int8range(d.parent_id, d.parent_id, '[]')) filter (where i.status is null), '{}')
     into ids, unroutable
     from unnest(dead) d

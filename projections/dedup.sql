@@ -2,10 +2,10 @@
 
 -- Stores the dedup ids of new messages. If two transactions store the same id at once, the unique
 -- index makes one wait, and its message is the duplicate. A duplicate gets the id of the first
--- message, and the status 1, or 2 if their contents differ.
+-- message, and is a dedup_conflict if their contents differ.
 create function leat_core.deduplicate(
     entry leat.channels, now_ timestamptz, wait boolean, dedup_ids text[], keys text[], payloads bytea[], content_types text[],
-    headers jsonb[], answers jsonb[], inout ids bigint[], inout statuses smallint[]
+    headers jsonb[], answers jsonb[], inout ids bigint[], inout statuses leat.write_status[]
 )
 language plpgsql as $$
 #variable_conflict use_variable
@@ -38,25 +38,25 @@ begin
         delete from leat.dedup d
         where d.channel_id = entry.id and d.dedup_id = any (dedup_ids) and coalesce(d.expires_at <= now_, false) and d.message_id <> all (ids);
         perform from generate_series(1, cardinality(ids)) n
-        where dedup_ids[n] is not null and coalesce(statuses[n], 0) = 0
+        where dedup_ids[n] is not null and coalesce(statuses[n], 'stored') = 'stored'
           and not exists (select from leat.dedup d where d.channel_id = entry.id and d.dedup_id = dedup_ids[n] for key share);
         exit when not found;
     end loop;
 
     select array_agg(coalesce(d.message_id, ids[n]) order by n),
         array_agg(case
-            when d.message_id is null then coalesce(statuses[n], 0)
+            when d.message_id is null then coalesce(statuses[n], 'stored')
             -- The first message is in the log or in this call. One that was erased equals any message.
             when leat_core.content(keys[n], content_types[n], headers[n], payloads[n]) <> coalesce(
                 (select leat_core.content(e.routing_key, e.content_type, e.headers, e.payload) from leat_core.event(d.message_id) e),
                 (select leat_core.content(keys[f], content_types[f], headers[f], payloads[f]) from array_position(ids, d.message_id) f))
-            then 2
-            else 1 end order by n)
+            then 'dedup_conflict'
+            else 'duplicate' end order by n)
     into ids, statuses
     from generate_series(1, cardinality(ids)) n
     left join lateral (
         select d.message_id from leat.dedup d
-        where d.channel_id = entry.id and d.dedup_id = dedup_ids[n] and d.message_id <> ids[n] and coalesce(statuses[n], 0) = 0
+        where d.channel_id = entry.id and d.dedup_id = dedup_ids[n] and d.message_id <> ids[n] and coalesce(statuses[n], 'stored') = 'stored'
         limit 1
     ) d on true;
 end
@@ -64,12 +64,12 @@ $$;
 
 -- Returns the rows of leat.dedup for new messages: in the order of the dedup ids, so that two batches cannot
 -- deadlock. The planner inlines this function.
-create function leat_core.dedup_rows(channel integer, dedup_ids text[], ids bigint[], until timestamptz, answers jsonb[], statuses smallint[])
+create function leat_core.dedup_rows(channel integer, dedup_ids text[], ids bigint[], until timestamptz, answers jsonb[], statuses leat.write_status[])
 returns table (channel_id integer, dedup_id text, message_id bigint, expires_at timestamptz, answer jsonb)
 language sql immutable as $$
     select channel, dedup_ids[n] collate "C", ids[n], until, answers[n]
     from (select generate_series(1, cardinality(ids)) as n) m
-    where dedup_ids[n] is not null and coalesce(statuses[n], 0) = 0
+    where dedup_ids[n] is not null and coalesce(statuses[n], 'stored') = 'stored'
     order by 2, 3
 $$;
 
@@ -128,14 +128,14 @@ begin
         set answer = answers[array_position(w.ids, d.message_id)]
         where d.channel_id = channel and d.dedup_id = any (array(select dedup_ids[a.n] from unnest(w.ns, w.dead) a (n, dead) where a.dead));
     end if;
-    select array_agg(case when m.status = 1 then (
+    select array_agg(case when m.status = 'duplicate' then (
             select d.answer::text from leat.dedup d where d.channel_id = channel and d.dedup_id = m.dedup_id) else m.note end),
-        array_agg(case when m.status = 1 then (select e.stream_offset from leat_core.event(m.id) e) else m.place end)
+        array_agg(case when m.status = 'duplicate' then (select e.stream_offset from leat_core.event(m.id) e) else m.place end)
     into w.notes, w.offsets
     from unnest(w.ids, w.statuses, w.notes, w.offsets, dedup_ids) m (id, status, note, place, dedup_id);
     if w.versions is not null then
         w.versions := array(
-            select case when m.status = 1 then (
+            select case when m.status = 'duplicate' then (
                 select leat_core.version_of(channel, e.stream_offset, e.data) from leat_core.event(m.id) e) else m.version end
             from unnest(w.ids, w.statuses, w.versions) m (id, status, version));
     end if;

@@ -4,8 +4,8 @@
 -- Publishes to such a queue wait for each other, so that the limit holds exactly. All other changes only
 -- add a row to leat.queue_sizes. They need no lock of the queue.
 
--- Decides which requests fit into the targets that have a limit. Sets the status of a message to 6 if a
--- queue where it arrives is full, and to 7 if its request is larger than the limit itself. refusers names
+-- Decides which requests fit into the targets that have a limit. A message is queue_full if a
+-- queue where it arrives is full, and over_limit if its request is larger than the limit itself. refusers names
 -- that queue. The caller has taken the locks of the queues in an earlier statement.
 --
 -- With separately, a queue refuses only its own arrival, and the message is stored if it has another one.
@@ -14,7 +14,7 @@
 create function leat_core.check_limits(
     targets leat.channels[], alive boolean, wait boolean, oversized boolean, separately boolean, home integer,
     inout ns integer[], inout channels integer[], inout keys text[], requests integer[], payloads bytea[],
-    inout statuses smallint[], out refusers text[], out bounced jsonb
+    inout statuses leat.write_status[], out refusers text[], out bounced jsonb
 )
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -25,7 +25,7 @@ declare
     refused integer[]; -- messages that this queue refuses separately
     stopped text[];    -- keys of single messages that found this queue full: smaller ones must not overtake them
     request record;
-    status  smallint;
+    status  leat.write_status;
     n       integer;
     done    text;
 begin
@@ -40,7 +40,7 @@ begin
             select array_agg(a.n) as ns, count(*) as messages, sum(octet_length(payloads[a.n])) as bytes,
                 case when count(*) = 1 and queue.limit_bytes > 0 and queue.amqp is null and not separately then min(a.key) end as key
             from (select ns[i] as n, keys[i] as key from unnest(array_positions(channels, queue.id)) i) a
-            where coalesce(statuses[a.n], 0) = 0
+            where coalesce(statuses[a.n], 'stored') = 'stored'
             group by requests[a.n]
             order by requests[a.n]
         loop
@@ -56,11 +56,11 @@ begin
                 merged := true;
             end if;
             if not alive then -- the sizes are lost with the views
-                status := 3;
+                status := 'busy';
             elsif not oversized and (request.messages > nullif(queue.limit_messages, 0) or request.bytes > nullif(queue.limit_bytes, 0)) then
-                status := 7;
+                status := 'over_limit';
             elsif request.key = any (stopped) then
-                status := 6;
+                status := 'queue_full';
             elsif queue.overflow = 'reject' and 0 < greatest(
                 leat_core.excess(size.messages + request.messages - room, queue.limit_messages, queue.amqp, 'x-max-length'),
                 leat_core.excess(leat_core.bytes_beyond(room, size.messages + request.messages, size.bytes + request.bytes),
@@ -69,7 +69,7 @@ begin
                 case when room > 0 then greatest(leat_core.excess(1, queue.limit_messages, queue.amqp, 'x-max-length'),
                     leat_core.excess(request.bytes / request.messages, queue.limit_bytes, queue.amqp, 'x-max-length-bytes')) end)
             then
-                status := 6;
+                status := 'queue_full';
                 stopped := stopped || request.key;
             else
                 size.messages := size.messages + request.messages;
@@ -78,11 +78,11 @@ begin
             end if;
             if refusers is null then
                 refusers := array_fill(null::text, array[cardinality(payloads)]);
-                statuses := coalesce(statuses, array_fill(0::smallint, array[cardinality(payloads)]));
+                statuses := coalesce(statuses, leat_core.statuses(cardinality(payloads)));
             end if;
             foreach n in array request.ns loop
                 refusers[n] := queue.name;
-                if separately and status = 6 then
+                if separately and status = 'queue_full' then
                     refused := refused || n;
                 else
                     statuses[n] := status;
@@ -101,7 +101,7 @@ begin
             where a.channel <> queue.id or a.n <> all (refused);
             foreach n in array refused loop
                 if queue.id = home or (n = any (ns)) is not true then
-                    statuses[n] := 6;
+                    statuses[n] := 'queue_full';
                 end if;
             end loop;
         end if;

@@ -9,12 +9,12 @@ language sql stable as $$
 $$;
 
 -- Gives new messages their versions, request by request. A request whose expectation fails takes none. One
--- of its messages gets the status 9, with the key in notes and the key's version before the request in versions.
+-- of its messages is a version_conflict, with the key in notes and the key's version before the request in versions.
 --
 -- A key skips its spent versions (spent_versions.sql). A client cannot know that, so it may count on through a request.
 create function leat_core.take_versions(
     entry leat.channels, keys text[], ids bigint[], requests integer[], expected bigint[], unchanged jsonb[],
-    inout statuses smallint[], inout notes text[], out versions bigint[]
+    inout statuses leat.write_status[], inout notes text[], out versions bigint[]
 )
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -35,7 +35,7 @@ declare
 begin
     if not entry.versioned then
         statuses := array(
-            select case when statuses[n] <> 0 then statuses[n] when num_nonnulls(expected[n], unchanged[n]) > 0 then 10 else 0 end
+            select case when statuses[n] <> 'stored' then statuses[n] when num_nonnulls(expected[n], unchanged[n]) > 0 then 'not_versioned' else 'stored' end
             from generate_series(1, size) n);
         return;
     end if;
@@ -59,7 +59,7 @@ begin
         for n in low .. high loop
             slot := slots[n];
             wanted[slot] := coalesce(expected[n], wanted[slot])::numeric + 1;
-            continue when statuses[n] <> 0;
+            continue when statuses[n] <> 'stored';
             if wanted[slot] <> heads[slot] + 1 and failed is null
                 and (wanted[slot] + shifts[slot] = heads[slot] + 1 or (wanted[slot] = 1 and heads[slot] = blanks[slot])) is not true
             then
@@ -72,12 +72,12 @@ begin
                 shifts[slot] := heads[slot] - wanted[slot];
             end if;
         end loop;
-        if unchanged[low] is not null and failed is null and coalesce(0 = any (statuses[low:high]), true) then
+        if unchanged[low] is not null and failed is null and coalesce('stored' = any (statuses[low:high]), true) then
             select u.key, coalesce(v.version, s.version) as version into other
             from jsonb_each(unchanged[low]) u
             cross join lateral leat_core.key_state(entry.id, u.key) s
             cross join lateral (
-                select max(versions[i]) as version from unnest(array_positions(keys, u.key)) i where i < low and coalesce(statuses[i], 0) = 0
+                select max(versions[i]) as version from unnest(array_positions(keys, u.key)) i where i < low and coalesce(statuses[i], 'stored') = 'stored'
             ) v
             where coalesce(v.version, s.version) <> u.value::bigint and not (u.value::bigint = 0 and s.blank and v.version is null)
             limit 1;
@@ -85,22 +85,22 @@ begin
         end if;
         -- leat_core.refuse_requests also refuses a request that repeats a refused message.
         if failed is not null or ids[low:high] && undone then
-            statuses := coalesce(statuses, array_fill(0::smallint, array[size]));
+            statuses := coalesce(statuses, leat_core.statuses(size));
             notes := coalesce(notes, array_fill(null::text, array[size]));
             failed := case when (ids[low:high] && undone) is not true then failed end;
             for n in reverse high .. low loop
-                continue when statuses[n] <> 0;
+                continue when statuses[n] <> 'stored';
                 heads[slots[n]] := before[n];
                 versions[n] := null;
                 undone := undone || ids[n];
             end loop;
             if failed = 0 then
-                failed := array_position(statuses, 0::smallint, low);
-                statuses[failed] := 9;
+                failed := array_position(statuses, 'stored', low);
+                statuses[failed] := 'version_conflict';
                 notes[failed] := other.key;
                 versions[failed] := other.version;
             elsif failed > 0 then
-                statuses[failed] := 9;
+                statuses[failed] := 'version_conflict';
                 notes[failed] := keys[failed];
                 versions[failed] := heads[slots[failed]];
             end if;

@@ -1,5 +1,87 @@
--- What leat_core.write_messages locks and checks before it appends. These functions run under its
+-- What leat_core.write_messages finds out, locks and checks before it appends. These functions run under its
 -- settings. Their statuses are null as long as every message can be stored.
+
+-- Returns the same status for each of size messages.
+create function leat_core.statuses(size integer, status leat.write_status default 'stored') returns leat.write_status[]
+language sql immutable as $$
+    select array_fill(status, array[size])
+$$;
+
+-- Reports whether the queue views are lost. Refuses a publish while the disk is almost full.
+create function leat_core.check_views(publishing boolean, out lost boolean)
+language plpgsql as $$
+begin
+    if publishing and exists (select from leat.views_alive v where v.low_until > clock_timestamp()) then
+        raise exception 'The disk of the database is almost full, so publishes are refused. Acks and recoveries go on. leat status tells how much space is missing.' using errcode = 'LE080',
+            hint = 'Give the database more space, or set a retention of the log.';
+    end if;
+    lost := not exists (select from leat.views_alive);
+end
+$$;
+
+-- Lists where messages and their copies arrive, and what those channels need. The parameters are those of
+-- leat_core.write_messages. target is the sole target, if the caller has found the routes to be current.
+create function leat_core.find_arrivals(
+    entry leat.channels, routing_keys text[], headers jsonb[], origins bigint[], version bigint, sole integer, target leat.channels,
+    ns integer[], channels integer[], keys text[]
+) returns leat.routing
+language plpgsql as $$
+#variable_conflict use_variable
+declare
+    size      integer := cardinality(routing_keys);
+    targets   leat.channels[] := '{}';
+    fifos     integer[]; -- variables grow in place, fields of the result would not
+    streams   integer[];
+    versioned integer[];
+    limited   integer[];
+    linked    integer[];
+    names     text[];
+    stale     boolean;
+begin
+    if sole is not null then
+        ns := leat_core.series(size);
+        channels := array_fill(sole, array[size]);
+        keys := routing_keys;
+    end if;
+    if target.id = sole then
+        targets := array[target];
+    elsif entry.linked or version is not null then
+        select array(select c from leat.channels c where c.id = any (channels) order by c.id) into targets
+        from leat.route_versions v
+        where v.channel_id = entry.id and v.version = version;
+        if not found then
+            stale := true;
+            select f.ns, f.channels, f.keys, array(select c from leat.channels c where c.id = any (f.channels) order by c.id)
+            into ns, channels, keys, targets
+            from leat_core.route(entry.id, routing_keys, headers, origins) f;
+        end if;
+    end if;
+    if entry.kind <> 'exchange' then
+        ns := leat_core.series(size) || ns;
+        channels := array_fill(entry.id, array[size]) || channels;
+        keys := routing_keys || keys;
+        targets := entry || targets;
+    end if;
+    foreach target in array targets loop
+        if target.id <> entry.id then
+            linked := linked || target.id;
+            names := names || target.name;
+        end if;
+        if target.mode = 'fifo' then
+            fifos := fifos || target.id;
+        elsif target.mode = 'stream' then
+            streams := streams || target.id;
+            if target.versioned then
+                versioned := versioned || target.id;
+            end if;
+        end if;
+        if target.limit_messages + target.limit_bytes > 0 then
+            limited := limited || target.id;
+        end if;
+    end loop;
+    return row(ns, channels, keys, targets, fifos, streams, versioned, limited, linked, names, stale)::leat.routing;
+end
+$$;
 
 -- Raises a serialization failure if a channel or leat.views_alive has changed since the snapshot
 -- of the transaction. An old snapshot does not show a deletion, a channel's first link, or a
@@ -20,7 +102,7 @@ $$;
 -- whole channel in serial. A message is busy if another transaction holds a lock of any of its arrivals.
 create function leat_core.hold_keys(
     size integer, ns integer[], channels integer[], keys text[], fifos integer[], serial integer[], wait boolean, patience integer
-) returns smallint[]
+) returns leat.write_status[]
 language plpgsql as $$
 declare
     locks   integer[];
@@ -69,21 +151,32 @@ begin
             from unnest(ns, channels, keys) a (n, channel, key)
             where (a.channel = any (fifos) and leat_core.append_lock(a.channel, a.key) in (select unnest(refused)))
                or (a.channel = any (serial) and leat_core.append_lock(a.channel, '') in (select unnest(refused)))
-        ) then 3 else 0 end
+        ) then 'busy' else 'stored' end::leat.write_status
         from generate_series(1, size) m (n));
 end
 $$;
 
+-- Refuses the messages whose greatest cause is no earlier id. A lookup of each cause would cost more than its message.
+create function leat_core.check_causes(extras jsonb[], ids bigint[], inout statuses leat.write_status[])
+language plpgsql as $$
+begin
+    for n in 1 .. cardinality(ids) loop
+        if (extras[n] -> 'causedBy' -> -1)::bigint >= ids[1] then
+            statuses := coalesce(statuses, leat_core.statuses(cardinality(ids)));
+            statuses[n] := 'unknown_cause';
+        end if;
+    end loop;
+end
+$$;
+
 -- Refuses the messages of actors that are not among a channel's producers.
-create function leat_core.check_producers(producers text[], size integer, actors text[], inout statuses smallint[])
+create function leat_core.check_producers(producers text[], size integer, actors text[], inout statuses leat.write_status[])
 language plpgsql as $$
 begin
     for n in 1 .. size loop
         if split_part(coalesce(actors[n], ''), '/', 1) <> all (producers) then
-            if statuses is null then
-                statuses := array_fill(0, array[size]);
-            end if;
-            statuses[n] := 8;
+            statuses := coalesce(statuses, leat_core.statuses(size));
+            statuses[n] := 'producer_refused';
         end if;
     end loop;
 end
@@ -92,31 +185,32 @@ $$;
 -- Lets a refused message refuse its whole request, and deletes the dedup ids that such requests have
 -- stored. A duplicate of a message that is refused here has no first message any more. It becomes
 -- busy, so the broker sends it again.
-create function leat_core.refuse_requests(channel integer, requests integer[], dedup_ids text[], ids bigint[], inout statuses smallint[])
+create function leat_core.refuse_requests(channel integer, requests integer[], dedup_ids text[], ids bigint[], inout statuses leat.write_status[])
 language plpgsql as $$
 declare
     size    integer := cardinality(statuses);
     refused integer[];
     undone  bigint[];
-    before  smallint[];
+    before  leat.write_status[];
 begin
-    if (1 < any (statuses)) is not true then
+    if ('duplicate' < any (statuses)) is not true then
         return;
     end if;
     requests := coalesce(requests, array_fill(1, array[size]));
     while statuses is distinct from before loop
         before := statuses;
-        refused := array(select distinct requests[n] from generate_series(1, size) n where statuses[n] > 1);
+        refused := array(select distinct requests[n] from generate_series(1, size) n where statuses[n] > 'duplicate');
         undone := array(
             select ids[n]
             from generate_series(1, size) n
-            where statuses[n] in (0, 6, 7, 9, 10) and dedup_ids[n] is not null and (requests[n] in (select unnest(refused))) is true);
+            where statuses[n] in ('stored', 'queue_full', 'over_limit', 'version_conflict', 'not_versioned')
+              and dedup_ids[n] is not null and (requests[n] in (select unnest(refused))) is true);
         delete from leat.dedup d
         where undone <> '{}' and d.channel_id = channel and d.dedup_id = any (dedup_ids) and (d.message_id in (select unnest(undone))) is true;
         statuses := array(
             select case
-                when statuses[n] <= 1 and requests[n] in (select unnest(refused)) then 5
-                when statuses[n] = 1 and ids[n] in (select unnest(undone)) then 3
+                when statuses[n] <= 'duplicate' and requests[n] in (select unnest(refused)) then 'refused_with_request'
+                when statuses[n] = 'duplicate' and ids[n] in (select unnest(undone)) then 'busy'
                 else statuses[n] end
             from generate_series(1, size) n);
     end loop;

@@ -146,6 +146,39 @@ language sql stable as $$
     select least(expires_at, greatest(now_, due_at) + nullif(ttl, '0'))
 $$;
 
+-- Returns the expiry times and the data for the events of new messages, which have what counts in their own channel: its
+-- TTL, its bound of priorities, and the time that leat_core.hand_over has granted.
+create function leat_core.apply_policy(
+    now_ timestamptz, entry leat.channels, size integer, ids bigint[], parcels leat.parcel[], priorities smallint[], dedup_ids text[],
+    due_ats timestamptz[], inout expires_ats timestamptz[], inout data jsonb[]
+)
+language plpgsql stable as $$
+begin
+    for n in 1 .. size loop
+        expires_ats[n] := leat_core.expiry(now_, due_ats[n], expires_ats[n], entry.message_ttl);
+        data[n] := case when priorities[n] > entry.max_priority then
+            jsonb_strip_nulls(jsonb_build_object('priority', entry.max_priority, 'dedupId', dedup_ids[n])) end;
+    end loop;
+    if entry.amqp is not null and entry.kind = 'queue' and leat_core.too_soon(now_) > any (expires_ats) then
+        expires_ats := array(
+            select h.expires_at
+            from unnest(ids) with ordinality m (id, n)
+            left join (select unnest(p.ids) as id, p.expires_at from unnest(parcels) p) h on h.id = m.id
+            order by m.n);
+    end if;
+end
+$$;
+
+-- Adds further fields to the data of each new message's event.
+create function leat_core.add_extras(size integer, extras jsonb[], dedup_ids text[], inout data jsonb[])
+language plpgsql stable as $$
+begin
+    for n in 1 .. size loop
+        data[n] := coalesce(coalesce(data[n], jsonb_set('{}', '{dedupId}', to_jsonb(dedup_ids[n])), '{}') || extras[n], data[n]);
+    end loop;
+end
+$$;
+
 -- Returns the total payload size of the messages ns. Copies have their payloads in the log.
 create function leat_core.payload_bytes(ns integer[], payloads bytea[], origins bigint[], out bytes bigint)
 language plpgsql stable as $$
@@ -191,10 +224,10 @@ end
 $$;
 
 -- Returns the offset of each new message that a stream stores.
-create function leat_core.take_offsets(stream integer, payloads bytea[], statuses smallint[], out offsets bigint[])
+create function leat_core.take_offsets(stream integer, payloads bytea[], statuses leat.write_status[], out offsets bigint[])
 language plpgsql as $$
 declare
-    stored integer[] := coalesce(array_positions(statuses, 0::smallint), leat_core.series(cardinality(payloads)));
+    stored integer[] := coalesce(array_positions(statuses, 'stored'), leat_core.series(cardinality(payloads)));
     head   bigint;
 begin
     offsets := array_fill(null::bigint, array[cardinality(payloads)]);

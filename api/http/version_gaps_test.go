@@ -92,7 +92,7 @@ func TestErasedKeyNeverGetsAVersionAgain(t *testing.T) {
 
 	// In one group commit, only the request that begins the key anew may count from 0.
 	erase()
-	require.Equal(t, "{0,9,9,0}", s.sql(`select (leat_core.write_messages(c.id, true, '{ann,ann,ann,ann}', '{1,2,3,4}',
+	require.Equal(t, "{stored,version_conflict,version_conflict,stored}", s.sql(`select (leat_core.write_messages(c.id, true, '{ann,ann,ann,ann}', '{1,2,3,4}',
 		requests => '{1,2,3,4}', expected => '{0,1,0,12}')).statuses from leat.channels c where c.name = 's'`))
 
 	s.requireRestored("update leat.spent_versions set version = version + 100, highest = highest + 100")

@@ -171,7 +171,8 @@ func TestVersionsInAGroupCommit(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
 	s.declare("s", versionedStream)
-	require.Equal(t, "{0,5,9,3,5,0,9,0}", s.sql(`select (leat_core.write_messages(c.id, true, '{a,b,a,b,b,b,c,c}', '{1,2,3,2,5,6,7,8}',
+	require.Equal(t, "{stored,refused_with_request,version_conflict,busy,refused_with_request,stored,version_conflict,stored}",
+		s.sql(`select (leat_core.write_messages(c.id, true, '{a,b,a,b,b,b,c,c}', '{1,2,3,2,5,6,7,8}',
 		requests => '{1,2,2,3,3,4,5,6}', expected => '{0,0,0,0,null,0,0,0}', dedup_ids => '{null,x,null,x,null,null,null,null}',
 		unchanged => array[null, null, null, null, null, null, '{"a": 0}', '{"a": 1, "b": 1}']::jsonb[])).statuses from leat.channels c`))
 	require.Equal(t, "1..1 1=6 next 0", s.key("b"))

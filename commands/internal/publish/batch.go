@@ -19,12 +19,10 @@ import (
 )
 
 const publishSQL = `-- commands.publish
-select w.ids, w.statuses, w.offsets, w.notes, w.ns, w.channels, w.dead, w.target_ids, w.names, w.stale is true, w.versions,
-    w.copies, w.delivery, w.delivered_at, w.lease_until, w.priority, w.headers
-from leat_core.write_messages($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19,
+select record_send(leat_core.write_messages($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19,
     expected => $20, unchanged => $21, oversized => $22, separately => $23, sole => $24,
     extras => $25::text[]::jsonb[], -- pgx sends text[] in the binary format, which costs half as much
-    latest_cause => $26, drained => $27, consumer => $28, lease => $29) w`
+    latest_cause => $26, drained => $27, consumer => $28, lease => $29))`
 
 // publishJob is a submission in a batch, with the answers to its pending messages.
 type publishJob struct {
@@ -98,7 +96,7 @@ func publishAll(jobs []*publishJob, way publishWay) stmt.Statement {
 
 func (x *write) statement(way publishWay) stmt.Statement {
 	w := &x.result
-	return stmt.OneRow(publishSQL, x.reservation.AppendArgs(x.columns.args(way)), &w.ids, &w.statuses, &w.offsets, &w.notes,
+	return stmt.Record(publishSQL, x.reservation.AppendArgs(x.columns.args(way)), &w.ids, &w.statuses, &w.offsets, &w.notes,
 		&w.ns, &w.channels, &w.dead, &w.targets, &w.names, &w.stale, &w.versions,
 		&w.copies, &w.delivery, &w.deliveredAt, &w.leaseUntil, &w.priority, &w.headers).Then(func() error {
 		answers, err := w.answers(len(x.columns.keys))
@@ -115,17 +113,17 @@ func (x *write) statement(way publishWay) stmt.Statement {
 
 // written is the SQL type leat.written.
 type written struct {
-	ids          []int64
-	statuses     []int16
+	ids          pgtype.FlatArray[int64]
+	statuses     []string
 	offsets      []*eventstore.Offset
 	notes        pgtype.FlatArray[pgtype.Text]
-	ns, channels []int32
+	ns, channels pgtype.FlatArray[int32]
 	dead         []bool
-	targets      []int32 // ascending
-	names        []string
+	targets      pgtype.FlatArray[int32] // ascending
+	names        pgtype.FlatArray[string]
 	stale        bool
 	versions     pgtype.FlatArray[pgtype.Int8]
-	copies       []int64 // of each message, in the only target
+	copies       pgtype.FlatArray[int64] // of each message, in the only target
 
 	delivery                pgtype.Int8 // null: the messages were not delivered at once
 	deliveredAt, leaseUntil pgtype.Timestamptz
@@ -138,7 +136,8 @@ func (w *written) answers(messages int) ([]publishAnswer, error) {
 	answers := make([]publishAnswer, messages)
 	for i := range answers {
 		a := &answers[i]
-		a.id, a.status, a.offset = eventstore.MessageID(get(w.ids, i)), publishStatus(get(w.statuses, i)), get(w.offsets, i)
+		a.id, a.offset = eventstore.MessageID(get(w.ids, i)), get(w.offsets, i)
+		a.status = cmp.Or(publishStatus(get(w.statuses, i)), stored)
 		a.version = get(w.versions, i).Int64
 		if note := get(w.notes, i); a.status != duplicate {
 			a.refuser = note.String

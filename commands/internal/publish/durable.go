@@ -251,7 +251,7 @@ from leat_core.write_copies(array(
         null, null, nullif($5, ''), m.headers)::leat.arrival
     from leat_core.stream_messages($2, $3, $4) m
     order by m.stream_offset), 'republish', false) a
-where a.status = 0`
+where a.status = 'stored'`
 
 	// The fork has read the message that it cuts before it got the lock.
 	cutErasedSQL = `-- commands.cutErased

@@ -35,22 +35,22 @@ type submission struct {
 	stored      int          // number of messages that were stored
 }
 
-// publishStatus is the status of a message in the answer of leat_core.write_messages.
-type publishStatus int16
+// publishStatus is the SQL type leat.write_status.
+type publishStatus string
 
 const (
-	stored publishStatus = iota
-	duplicate
-	dedupConflict
-	busy
-	channelGone
-	refusedWithOthers
-	queueFull
-	overLimit
-	producerRefused
-	versionConflict
-	notVersioned
-	causeUnknown
+	stored            publishStatus = "stored"
+	duplicate         publishStatus = "duplicate"
+	dedupConflict     publishStatus = "dedup_conflict"
+	busy              publishStatus = "busy"
+	channelGone       publishStatus = "no_channel"
+	refusedWithOthers publishStatus = "refused_with_request"
+	queueFull         publishStatus = "queue_full"
+	overLimit         publishStatus = "over_limit"
+	producerRefused   publishStatus = "producer_refused"
+	versionConflict   publishStatus = "version_conflict"
+	notVersioned      publishStatus = "not_versioned"
+	causeUnknown      publishStatus = "unknown_cause"
 )
 
 // publishAnswer is what one transaction did with a message.

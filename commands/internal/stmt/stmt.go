@@ -3,8 +3,11 @@ package stmt
 
 import (
 	"context"
+	"errors"
+	"fmt"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
 )
@@ -35,6 +38,38 @@ func OneRow(sql string, args []any, targets ...any) Statement {
 		})
 		return err
 	}}
+}
+
+// Record is a statement that selects record_send(…) of one composite value. Its fields go to the targets, in order, and a
+// null field leaves its target alone. PostgreSQL and pgx both prepare every column of a result anew, even a null one, so
+// this is cheaper than OneRow for a wide result that is mostly null.
+func Record(sql string, args []any, targets ...any) Statement {
+	return Statement{SQL: sql, Args: args, Read: func(rows pgx.Rows) error {
+		_, err := pgx.CollectExactlyOneRow(rows, func(row pgx.CollectableRow) (none struct{}, err error) {
+			var record pgtype.DriverBytes
+			if err := row.Scan(&record); err != nil {
+				return none, err
+			}
+			return none, scanFields(rows.Conn().TypeMap(), record, targets)
+		})
+		return err
+	}}
+}
+
+func scanFields(types *pgtype.Map, record []byte, targets []any) error {
+	fields := pgtype.NewCompositeBinaryScanner(types, record)
+	for i, target := range targets {
+		if !fields.Next() {
+			return errors.Join(fmt.Errorf("a record has only %d of %d fields", i, len(targets)), fields.Err())
+		}
+		if fields.Bytes() == nil {
+			continue
+		}
+		if err := types.Scan(fields.OID(), pgtype.BinaryFormatCode, fields.Bytes(), target); err != nil {
+			return fmt.Errorf("read field %d of a record: %w", i+1, err)
+		}
+	}
+	return nil
 }
 
 // NoRow is a statement whose answer does not matter.
