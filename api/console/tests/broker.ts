@@ -179,7 +179,7 @@ export const phone = { width: 360, height: 740 }
 /** Checks that nothing of the page has to be scrolled sideways, apart from the menu. */
 export async function expectFits(page: Page): Promise<void> {
   const wide = await page
-    .locator('html, .table, dialog[open]')
+    .locator('html, .table, .chart, dialog[open]')
     .evaluateAll((all) => all.filter((box) => box.scrollWidth > box.clientWidth).map((box) => box.outerHTML.slice(0, 150)))
   expect(wide).toEqual([])
 }

@@ -160,3 +160,17 @@ test('the broker goes away in the middle of a recovery', async ({ page, broker }
   expect(await left()).toBe(0)
   expect((await broker.api('GET', '/v1/channels/basin')).counts.ready).toBe(all)
 })
+
+test('a list shows the error of a stack trace, and the history all of it', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/traced', {})
+  const [id] = await broker.publish('traced', { payload: 1 })
+  const reason = `Traceback (most recent call last):\n${'  File "jobs.py", line 7, in run\n'.repeat(5)}KeyError: 'customer'\n`
+  await broker.fail('traced', 1, { action: 'deadLetter', reason })
+
+  await page.goto('/dead-letters')
+  await expect(page.getByRole('row', { name: /traced/ }).locator('.why > span')).toHaveText("… KeyError: 'customer'")
+  await page.goto(`/messages/${id}`)
+  const whole = page.locator('.life .why > span')
+  await expect(whole).toHaveText(reason)
+  expect(await whole.evaluate((text) => text.scrollHeight - text.clientHeight)).toBe(0)
+})

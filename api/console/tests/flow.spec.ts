@@ -55,3 +55,47 @@ test('the failed and the slow step stand out in a flow, which the graph of the c
   await expect(steps).toHaveCount(4)
   await expectFits(page)
 })
+
+test('a part of a large flow has the message of the page, and names no slowest step', async ({ page, broker }) => {
+  await broker.api('POST', '/v1/config/apply', { channels: { 'flow-wide': {} } })
+  const [first] = await broker.publish('flow-wide', { payload: 1 })
+  const effects = await broker.publish('flow-wide', ...Array.from({ length: 210 }, () => ({ payload: 1, causedBy: [first] })))
+  await page.clock.setFixedTime(Date.now() + 60_000) // long enough for a step to be slow
+
+  await page.goto(`/messages/${effects.at(-1)}`)
+  const flow = page.getByRole('region', { name: 'Flow', exact: true })
+  await expect(flow).toContainText('These are 201 messages of a larger flow')
+  await expect(flow.locator('.node[aria-current]')).toBeInViewport()
+  await expect(flow).not.toContainText('slowest')
+  const timeline = flow.getByRole('list', { name: 'Timeline' })
+  await timeline.evaluate((list) => list.scrollIntoView())
+  await expect(timeline.getByText(String(effects.at(-1)), { exact: true })).toBeInViewport()
+})
+
+test('no arrow passes behind a node, where it would seem to begin', async ({ page, broker }) => {
+  const [a, b, c, d] = ['lane-a', 'lane-b', 'lane-c', 'lane-d'] as const
+  await broker.api('POST', '/v1/config/apply', {
+    channels: { [a]: {}, [b]: {}, [c]: {}, [d]: { policy: { deadLetterTo: a } } },
+    links: [
+      [a, b],
+      [b, c],
+      [c, d],
+      [a, d],
+      [a, c],
+    ].map(([source, target]) => ({ source, target })),
+  })
+  await page.goto(`/channels?view=graph&around=${a}`)
+  const graph = page.getByRole('region', { name: 'Channels and their links' })
+  await expect(graph.locator('g path')).toHaveCount(6)
+  const hidden = await graph.evaluate((picture) => {
+    const boxes = [...picture.querySelectorAll('foreignObject')].map((node) => node.getBBox())
+    const covered = ({ x, y }: DOMPoint) =>
+      boxes.some((b) => x > b.x + 1 && x < b.x + b.width - 1 && y > b.y && y < b.y + b.height)
+    return [...picture.querySelectorAll<SVGPathElement>('g path')]
+      .filter((path) =>
+        Array.from({ length: 100 }, (_, i) => path.getPointAtLength((path.getTotalLength() * i) / 100)).some(covered),
+      )
+      .map((path) => path.parentElement?.textContent)
+  })
+  expect(hidden).toEqual([])
+})

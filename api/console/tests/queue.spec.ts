@@ -224,3 +224,15 @@ test('a channel is deleted after a look at what is lost', async ({ page, broker 
   await page.getByRole('button', { name: 'Event before' }).click()
   await expect(page.getByText('The past: gone as it was')).toBeVisible()
 })
+
+test('charts fit a phone, and follow a change of the theme', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/charted', {})
+  await broker.publish('charted', { payload: 1 })
+  await page.setViewportSize(phone)
+  await page.goto('/channels/charted')
+  const colour = () => page.locator('.u-marker').last().getAttribute('style')
+  const light = await colour()
+  await expectFits(page)
+  await page.emulateMedia({ colorScheme: 'dark' })
+  await expect.poll(colour).not.toBe(light)
+})

@@ -1,12 +1,13 @@
 import { useQuery } from '@tanstack/preact-query'
 import { lazy, Suspense } from 'preact/compat'
-import { useEffect, useState } from 'preact/hooks'
+import { useEffect, useRef, useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { call, type Refusal, type Schemas } from '../api'
 import { count, many, moment, span } from '../format'
 import { write } from '../json'
 import { Note, Refused, Section } from '../ui/page'
 import { MessageLink, State, Why } from '../ui/value'
+import { beginOf, endOf, type Step, stepsOf, unfinished } from './message_flow_steps'
 
 const FlowGraph = lazy(() => import('./message_flow_graph'))
 
@@ -24,39 +25,12 @@ async function readFlow(id: number, scope: Scope, signal: AbortSignal): Promise<
     flow.truncated ||= page.truncated
     flow.nextCursor = page.nextCursor
   } while (flow.nextCursor && flow.messages.length < most)
-  return flow
-}
-
-/** A message of a flow with its times, in milliseconds. It waits from begin to taken, and is handled from then to end. */
-export interface Step {
-  message: Schemas['FlowMessage']
-  begin: number
-  taken: number
-  end: number
-  mark?: 'failed' | 'slow'
-}
-
-const unfinished = ['ready', 'delayed', 'inFlight']
-const failures = ['dead', 'discarded', 'expired', 'unroutable']
-
-const lengthOf = ({ begin, end }: Step) => end - begin
-const endOf = (steps: Step[]) => Math.max(...steps.map((s) => s.end))
-const beginOf = (steps: Step[]) => Math.min(...steps.map((s) => s.begin))
-
-/** Marks the failed steps, and the longest one if it takes a second and at least half the time of the whole flow. */
-function stepsOf(messages: Schemas['FlowMessage'][], now: number): Step[] {
-  const steps = messages.map((message): Step => {
-    const { state = '', publishedAt, deliveredAt, settledAt } = message
-    const begin = Date.parse(publishedAt)
-    const end = Math.max(begin, unfinished.includes(state) ? now : Date.parse(settledAt ?? publishedAt))
-    const taken = deliveredAt ? Math.min(Date.parse(deliveredAt), end) : end
-    return { message, begin, taken, end, mark: failures.includes(state) ? 'failed' : undefined }
-  })
-  const [longest] = steps.toSorted((a, b) => lengthOf(b) - lengthOf(a))
-  if (longest && lengthOf(longest) >= Math.max(1000, (endOf(steps) - beginOf(steps)) / 2)) {
-    longest.mark ??= 'slow'
+  if (scope === 'all' && !flow.messages.some((m) => m.messageId === id)) {
+    // The first messages of a large flow may not reach the one that the page is about.
+    const { messages } = await readFlow(id, 'ancestors', signal)
+    flow.messages.push(...messages.filter((m) => !flow.messages.some((known) => known.messageId === m.messageId)))
   }
-  return steps
+  return flow
 }
 
 /** What led to a message and what followed from it. Without causes there is nothing here, because the lineage says all. */
@@ -79,7 +53,8 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
   if (scope === 'all' && !messages.some((m) => m.causedBy)) {
     return null
   }
-  const steps = stepsOf(messages, flow.dataUpdatedAt || Date.now())
+  const partial = !!nextCursor || truncated
+  const steps = stepsOf(messages, flow.dataUpdatedAt || Date.now(), partial)
   const scopes = (
     <select aria-label="Part of the flow" value={scope} onChange={(e) => setScope(e.currentTarget.value as Scope)}>
       <option value="all">The whole flow</option>
@@ -89,18 +64,19 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
   )
   return (
     <Section title="Flow" actions={scopes}>
-      {(nextCursor || truncated) && (
+      {partial && (
         <Note>
-          These are the first {count(messages.length)} messages of a larger flow. Choose a part of it, or run{' '}
+          These are {count(messages.length)} messages of a larger flow. Choose a part of it, or run{' '}
           <code>leat trace {id} --flow</code>.
         </Note>
       )}
       {steps.length > 0 && (
         <>
-          <Summary of={steps} />
+          <Summary of={steps} partial={partial} />
           <Suspense fallback={<p class="loading">Loading…</p>}>
             <FlowGraph of={steps} here={id} />
           </Suspense>
+          <small>Solid arrows lead to copies, dotted ones from a cause to its effect.</small>
           <Timeline of={steps} here={id} />
         </>
       )}
@@ -108,14 +84,14 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
   )
 }
 
-function Summary({ of: steps }: { of: Step[] }) {
+function Summary({ of: steps, partial }: { of: Step[]; partial: boolean }) {
   const [failed, ...others] = steps.filter((s) => s.mark === 'failed').map((s) => s.message)
   const slow = steps.find((s) => s.mark === 'slow')
   const open = steps.some((s) => unfinished.includes(s.message.state ?? ''))
   return (
     <p>
-      {many(steps.length, 'message')} in {span((endOf(steps) - beginOf(steps)) / 1000)}
-      {open && ' so far'}.{' '}
+      {!partial &&
+        `${many(steps.length, 'message')} in ${span((endOf(steps) - beginOf(steps)) / 1000)}${open ? ' so far' : ''}. `}
       {failed && (
         <>
           Message <MessageLink id={failed.messageId} /> failed in <span class="name">{failed.channel}</span>
@@ -144,9 +120,14 @@ function Timeline({ of: steps, here }: { of: Step[]; here: number }) {
   const first = beginOf(steps)
   const whole = Math.max(1, endOf(steps) - first)
   const share = (ms: number) => `${(100 * ms) / whole}%`
+  const list = useRef<HTMLOListElement>(null)
+  useEffect(() => {
+    const row = list.current?.querySelector('[aria-current]')?.closest('li')
+    list.current?.scrollTo(0, (row?.offsetTop ?? 0) - list.current.clientHeight / 2)
+  }, [here, steps.length])
   return (
     <div class="timeline">
-      <ol aria-label="Timeline">
+      <ol ref={list} aria-label="Timeline">
         {steps.map((step) => {
           const { messageId, channel, state, reason, publishedAt } = step.message
           return (
@@ -155,7 +136,7 @@ function Timeline({ of: steps, here }: { of: Step[]; here: number }) {
                 <Link href={`/messages/${messageId}`} class="name" aria-current={messageId === here ? 'page' : undefined}>
                   {channel}
                 </Link>{' '}
-                {state && <State of={state} />}
+                {state && <State of={state} />} <small>{messageId}</small>
               </span>
               <span class="track" title={`Message ${messageId}, from ${moment(publishedAt)}`}>
                 <span style={{ width: share(step.begin - first) }} />

@@ -1,8 +1,8 @@
 import { useEffect, useMemo, useRef } from 'preact/hooks'
 import { Link } from 'wouter-preact'
-import { arrange, curve, height } from '../ui/graph'
+import { Arrowhead, arrange, height } from '../ui/graph'
 import { State } from '../ui/value'
-import type { Step } from './message_flow'
+import type { Step } from './message_flow_steps'
 
 const width = 156
 
@@ -28,24 +28,11 @@ export default function FlowGraph({ of: steps, here }: { of: Step[]; here: numbe
     <section ref={box} class="graph flow" aria-label="Messages and their causes" tabIndex={0}>
       <svg width={places.width} height={places.height}>
         <title>Messages and their causes</title>
-        <defs>
-          <marker
-            id="tip"
-            viewBox="0 0 8 8"
-            refX="7"
-            refY="4"
-            markerWidth="10"
-            markerHeight="10"
-            markerUnits="userSpaceOnUse"
-            orient="auto"
-          >
-            <path d="M0 0 8 4 0 8z" />
-          </marker>
-        </defs>
+        <Arrowhead />
         {edges.map(({ from, to, caused, text }) => (
           <g key={`${from} ${to} ${text}`} class={caused ? 'observed' : undefined}>
             <title>{`${from} ${text} ${to}`}</title>
-            <path d={curve(at(from), at(to), width)} markerEnd="url(#tip)" />
+            <path {...places.arrow(String(from), String(to))} />
           </g>
         ))}
         {steps.map(({ message: { messageId: id, channel, state }, mark }) => (

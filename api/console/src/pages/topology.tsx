@@ -3,7 +3,7 @@ import { Link } from 'wouter-preact'
 import { address, type Schemas } from '../api'
 import { brief, count, many } from '../format'
 import { useGet } from '../live'
-import { arrange, curve, height, width } from '../ui/graph'
+import { Arrowhead, arrange, height, width } from '../ui/graph'
 import { Answer, Note } from '../ui/page'
 import { ChannelLink, channelPath } from '../ui/value'
 import { type Observed, ObservedFlows, selectFlows } from './topology_flows'
@@ -150,27 +150,14 @@ function Picture({ of: graph, flows, wanted, around }: PictureProps) {
       <section ref={box} class="graph" aria-label="Channels and their links" tabIndex={0}>
         <svg width={places.width * zoom} height={places.height * zoom} viewBox={`0 0 ${places.width} ${places.height}`}>
           <title>Channels and their links</title>
-          <defs>
-            <marker
-              id="tip"
-              viewBox="0 0 8 8"
-              refX="7"
-              refY="4"
-              markerWidth="10"
-              markerHeight="10"
-              markerUnits="userSpaceOnUse"
-              orient="auto"
-            >
-              <path d="M0 0 8 4 0 8z" />
-            </marker>
-          </defs>
+          <Arrowhead />
           {edges.map((edge) => (
             <g
               key={`${edge.from} ${edge.to} ${edge.text}`}
               class={edge.observed ? 'observed' : edge.dead ? 'dead' : edge.off ? 'off' : undefined}
             >
               <title>{`${edge.from} → ${edge.to}: ${edge.observed ? `caused ${many(edge.observed.messages, 'message')}` : edge.text}${edge.off ? ', disabled' : ''}`}</title>
-              <path d={curve(places.at(edge.from), places.at(edge.to))} markerEnd="url(#tip)" />
+              <path {...places.arrow(edge.from, edge.to)} />
             </g>
           ))}
           {[...nodes].map(([name, group]) => {

@@ -1,4 +1,4 @@
-import { useEffect, useRef } from 'preact/hooks'
+import { useEffect, useRef, useState } from 'preact/hooks'
 import uPlot from 'uplot'
 import 'uplot/dist/uPlot.min.css'
 import type { Schemas } from '../api'
@@ -29,6 +29,7 @@ export function Chart({
   const plot = useRef<uPlot>()
   const data: uPlot.AlignedData = [times, ...series.map((s) => s.values)]
   const shape = series.map((s) => `${s.name} ${s.colour}`).join()
+  const dark = useDark() // a canvas keeps the colours that it was drawn with
 
   useEffect(() => {
     const node = box.current
@@ -77,13 +78,25 @@ export function Chart({
       observer.disconnect()
       plot.current?.destroy()
     }
-  }, [shape, height])
+  }, [shape, height, dark])
 
   useEffect(() => plot.current?.setData(data))
 
   const last = series.map((s) => `${s.name} ${write(s.values.findLast((v) => v !== null) ?? 0)}`).join(', ')
   const peak = series.map((s) => `${s.name} ${write(Math.max(0, ...s.values.map((v) => v ?? 0)))}`).join(', ')
   return <div class="chart" ref={box} role="img" aria-label={`${label}. Peak: ${peak}. Now: ${last}`} />
+}
+
+/** Follows the theme of the system, which may change while a page is open. */
+function useDark(): boolean {
+  const [theme] = useState(() => matchMedia('(prefers-color-scheme: dark)'))
+  const [dark, setDark] = useState(theme.matches)
+  useEffect(() => {
+    const follow = () => setDark(theme.matches)
+    theme.addEventListener('change', follow)
+    return () => theme.removeEventListener('change', follow)
+  }, [])
+  return dark
 }
 
 /** The statistics of one channel on an axis of time. An interval that the broker leaves out had no events. */

@@ -141,11 +141,18 @@ const reasons: Record<string, string> = {
 }
 
 /** Why a message died: the text and the error class of the consumer, and the reason of the broker. */
-export function Why({ of }: { of: { reason?: string; detail?: string; errorClass?: string } }) {
-  const [first, ...more] = [of.detail, of.errorClass, reasons[of.reason ?? ''] ?? of.reason].filter(Boolean)
+export function Why({ of, whole }: { of: { reason?: string; detail?: string; errorClass?: string }; whole?: boolean }) {
+  const [first = '', ...more] = [of.detail, of.errorClass, reasons[of.reason ?? ''] ?? of.reason].filter(Boolean)
   return (
     <span class="why" title={[first, ...more].join('\n')}>
-      <span>{first}</span> <small>{more.join(', ')}</small>
+      <span class={whole ? 'whole' : undefined}>{whole ? first : gist(first)}</span> <small>{more.join(', ')}</small>
     </span>
   )
+}
+
+/** Of a long stack trace, keeps the last line that is not indented, which names the error. */
+function gist(reason: string): string {
+  const lines = reason.split('\n')
+  const last = lines.findLastIndex((line) => /^\S/.test(line))
+  return last > 0 && reason.length > 80 ? `… ${lines[last]}` : reason
 }
