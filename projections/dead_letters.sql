@@ -201,9 +201,10 @@ $$;
 -- apostrophe within a word is no quote, and the keys of a JSON object are no values.
 create function leat_core.without_values(detail text) returns text
 language sql immutable parallel safe as $$
-    select leat_core.without_ids(case when detail collate "C" !~ '["''`@]' then detail else
+    select leat_core.without_ids(case when detail collate "C" !~ '["''`@“„‘«»]' then detail else
         regexp_replace(
-            regexp_replace(detail collate "C",
+            regexp_replace(
+                regexp_replace(detail collate "C", '([“„‘«»])[^“”„‘’«»]*([“”‘’«»])', '\1*\2', 'g'),
                 '(?<!\w)(?:(")(?:[^"\\]|\\.)*"|('')[^'']*''|(`)[^`]*`)(?!\w|: ?["''{[]|: ?[\w.-]+[,}])', '\1\2\3*\1\2\3', 'g'),
             '[^][\s@<>()"'',;:=]+@[^][\s@<>()"'',;:=]+\.[A-Za-z0-9-]+', '*', 'g')
         end)

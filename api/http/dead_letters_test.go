@@ -176,6 +176,7 @@ func TestDeadLetterGroupsIgnoreValues(t *testing.T) {
 		`no mailbox <*>.`:                    {`no mailbox <ann.lee+x@example.org>.`, `no mailbox <jörg@mail.example.com>.`},
 		`can't parse "*": row * isn't '*'`:   {`can't parse "a \"b\"": row 1 isn't 'x y'`, `can't parse "": row 22 isn't 'z'`},
 		"no column `*`":                      {"no column `name`", "no column `age`"},
+		`“*” is no UUID, nor is »*«`:         {`“abc” is no UUID, nor is »x y«`, `“” is no UUID, nor is »z«`},
 		`{"error":"*", "code": *}`:           {`{"error":"timeout", "code": 4}`, `{"error":"denied", "code": 5}`},
 		`the user's card isn't valid`:        {`the user's card isn't valid`},
 		`the user's address isn't valid`:     {`the user's address isn't valid`},
