@@ -61,7 +61,7 @@ func TestLocations(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, store.String())
 	}
-	for _, location := range []string{"s3://", "s3:///a", "s3://k:hidden@logs/a", "s3://logs/a?secret=hidden", "s3://logs/../a", "gs://logs", "https://k:hidden@example/logs"} {
+	for _, location := range []string{"s3:/logs", "s3://", "s3:///a", "s3://k:hidden@logs/a", "s3://logs/a?secret=hidden", "s3://logs/../a", "gs://logs", "https://k:hidden@example/logs"} {
 		_, err := At(t.Context(), location)
 		require.Error(t, err, location)
 		require.NotContains(t, err.Error(), "hidden")

@@ -69,6 +69,8 @@ var schemePattern = regexp.MustCompile(`^([A-Za-z][A-Za-z0-9+.-]*)://(.*)$`)
 func At(ctx context.Context, location string) (Store, error) {
 	parts := schemePattern.FindStringSubmatch(location)
 	switch {
+	case parts == nil && strings.HasPrefix(strings.ToLower(location), "s3:"): // it would become a local directory
+		return nil, errors.New("a bucket is written s3://bucket/prefix, with two slashes; begin the path of a directory with ./")
 	case parts == nil:
 		return directory(location), nil
 	case strings.EqualFold(parts[1], "s3"):
