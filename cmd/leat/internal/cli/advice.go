@@ -24,17 +24,18 @@ import (
 var fieldFlags = map[string]string{
 	"routingKey": "key", "routingKeys": "key", "channel": "to", "target": "to", "rights": "allow", "channels": "allow", "claims": "claim",
 	"match.type": "match", "match.pattern": "pattern", "match.headers": "headers", "match.mode": "headers-mode",
+	"filter.routingKey": "key", "filter.diedAfter": "after", "filter.diedBefore": "before", "messageIds": "id", "ids": "id",
 }
 
 // flagFor returns the flag of cmd that sets a field of the API, or nil.
 func flagFor(cmd *cobra.Command, field string) (found *pflag.Flag) {
 	for _, f := range spec.PolicyFields() {
-		if field == "policy."+f.Path {
+		if field == "policy."+f.Path || field == f.Path && strings.HasPrefix(field, "retry.") { // a point has a backoff, too
 			return cmd.Flags().Lookup(f.Flag)
 		}
 	}
 	cmd.LocalFlags().VisitAll(func(flag *pflag.Flag) {
-		if literal.Keyword(field, flag.Name) == flag.Name {
+		if literal.Keyword(strings.TrimPrefix(field, "filter."), flag.Name) == flag.Name {
 			found = flag
 		}
 	})
@@ -56,7 +57,7 @@ func inFlags(cmd *cobra.Command, p *api.Problem) string {
 		detail = strings.TrimPrefix(detail, "Item 0: ")
 	}
 	if rest, ok := strings.CutPrefix(detail, item.Field+" "); ok && flag != nil {
-		return "--" + flag.Name + " " + rest
+		return "--" + flag.Name + " " + strings.Replace(rest, "the nextCursor", "the cursor at the end", 1)
 	}
 	return detail
 }
@@ -78,6 +79,7 @@ var nextSteps = map[eventstore.Code]string{
 	eventstore.TokenNotFound:      "see leat token list",
 	eventstore.MessageNotFound:    "leat peek and leat find show the ids of messages",
 	eventstore.MessageNotWaiting:  "leat trace shows what has happened to it",
+	eventstore.MessageNotDead:     "leat dead-letters list shows the dead letters of a queue, and leat trace what has happened to a message",
 	eventstore.QueueFull:          "consume or purge its messages, or raise its limit with leat channel alter",
 	eventstore.ProducerRefused:    "leat channel show lists its producers, and leat channel alter --producers changes them",
 	eventstore.DedupConflict:      "give each new message its own dedup id",
@@ -95,11 +97,17 @@ func (c *cli) nextStep(cmd *cobra.Command, p *api.Problem) string {
 	switch flag := flagFor(cmd, field); {
 	case p.Code == eventstore.ChannelNotFound && strings.Contains(p.Detail, ": it is a"):
 		return "" // the channel is of another kind, and the detail says what to do with that
+	case p.Code == eventstore.ChannelNotFound && strings.HasPrefix(p.Detail, "The archive "):
+		return "leat log --archive with --kind channel.declared lists its channels"
+	case p.Code == eventstore.MessageNotFound && command == "trace" && cmd.Flags().Changed("archive"):
+		return "leat find --archive shows the ids of its messages; without --archive, the broker has the newer ones"
+	case p.Code == eventstore.NotFound && strings.HasPrefix(p.Detail, "No consumer "):
+		return suggest("leat consumers", first) + " lists their names"
 	case p.Code == eventstore.ChannelConflict && flag != nil && strings.HasPrefix(field, "policy."):
 		return "to change it, run " + suggest("leat channel alter", first, asGiven(flag)...)
 	case command == "find" && (p.Code == eventstore.ChannelNotFound || p.Code == eventstore.InvalidRequest):
 		return "the argument is a pattern of channels; say what to find with --text, --key, --dedup-id, --header or --payload"
-	case command == "publish" && p.Code == eventstore.UnknownField:
+	case command == "publish" && p.Code == eventstore.UnknownField && cmd.Flags().Changed("ndjson"):
 		return "with --ndjson, a line has the fields of a message; if each line is a payload, give --lines instead"
 	case command == "link declare" && field == "match.pattern" && !cmd.Flags().Changed("match") && flag.Changed:
 		return "add --match topic, or --match exact"

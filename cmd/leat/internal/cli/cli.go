@@ -115,6 +115,6 @@ func (c *cli) remote(do func(c *call) error) func(*cobra.Command, []string) erro
 		if err := call.countBack(); err != nil {
 			return err
 		}
-		return do(call)
+		return call.blameOldBroker(do(call))
 	}
 }

@@ -43,6 +43,7 @@ func flagValues() map[string][]string {
 		"action":                words("retry deadLetter discard"),
 		"peek --state":          words("ready delayed inFlight dead"),
 		"circuit list --state":  words("open halfOpen closing"),
+		"scope":                 words("all ancestors descendants"),
 		"from":                  words("earliest latest"),
 		"format":                words("ndjson parquet"),
 		"role":                  words("admin operator auditor application"),

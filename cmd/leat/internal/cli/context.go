@@ -179,6 +179,9 @@ func (s *savedContext) set(cmd *cobra.Command, token string) (err error) {
 	if (s.ClientCert == "") != (s.ClientKey == "") {
 		return wrongUsage(cmd, "give --client-cert and --client-key together")
 	}
+	if s.URL == "" {
+		return wrongUsage(cmd, "a context needs --url, such as --url http://127.0.0.1:8080")
+	}
 	broker, err := client.New(s.URL, client.Options{})
 	if err != nil {
 		return &usageError{cmd, errNoURL}

@@ -80,7 +80,7 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 				if g.RoutingKey != nil {
 					key = plain(*g.RoutingKey)
 				}
-				t.row(g.Channel, g.Messages, key, g.LastAt, g.LastMessageID, beginning(reasonText(g.Reason, g.Detail, g.ErrorClass)))
+				t.row(g.Channel, g.Messages, key, g.LastAt, g.LastMessageID, briefReason(g.Reason, g.Detail, g.ErrorClass))
 			}
 			if !found.Complete {
 				t.row(fmt.Sprintf("there are more: only %d dead letters were counted", found.Messages))
@@ -112,7 +112,7 @@ func deadLettersListCommand(c *cli) *cobra.Command {
 		return c.show(found, func(t *table) {
 			t.row("MESSAGE", "KEY", "ATTEMPTS", "DIED AT", "REASON", "PAYLOAD")
 			for _, m := range found.DeadLetters {
-				t.row(m.MessageID, plain(m.RoutingKey), m.Attempts, m.DiedAt, beginning(reasonText(m.Reason, m.Detail, m.ErrorClass)), preview(m.Content))
+				t.row(m.MessageID, plain(m.RoutingKey), m.Attempts, m.DiedAt, briefReason(m.Reason, m.Detail, m.ErrorClass), preview(m.Content))
 			}
 			more(t, found.NextCursor)
 		})
@@ -245,6 +245,9 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 			if others := result.Remaining - result.CircuitOpen; others > 0 {
 				text += fmt.Sprintf(", %d left", others)
 			}
+			if result.Recovered+result.Remaining+result.CircuitOpen == 0 && len(ids) == 0 {
+				text += ": " + c.whyNoDeadLetter()
+			}
 			t.row(text)
 			if result.CircuitOpen > 0 {
 				t.row(circuitAdvice(c.args[0], given(cmd, "key", &choice.key), *to == ""))
@@ -302,7 +305,11 @@ func deadLettersPurgeCommand(c *cli) *cobra.Command {
 			return soFar(err, shown, "removed")
 		}
 		err = c.show(result, func(t *table) {
-			t.row(fmt.Sprintf("%d removed", result.Purged))
+			text := fmt.Sprintf("%d removed", result.Purged)
+			if result.Purged == 0 && len(ids) == 0 {
+				text += ": " + c.whyNoDeadLetter()
+			}
+			t.row(text)
 			failedMessages(t, result.Failed)
 		})
 		return refused(err, result.Failed)

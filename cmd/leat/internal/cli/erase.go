@@ -54,7 +54,7 @@ func eraseCommand(c *cli) *cobra.Command {
 			return &usageError{cmd, err}
 		}
 		others := request.RoutingKey != nil || request.WithoutKey || request.Headers != nil
-		if *dir != "" && !others && request.MessageIDs == nil && request.Channel == "" {
+		if *dir != "" && !others && request.MessageIDs == nil && request.Channel == "" && !request.WithEffects {
 			return c.eraseAgain(request, *dir, *yes)
 		}
 		if (request.MessageIDs == nil) != others || (request.MessageIDs != nil && request.Channel != "") {
@@ -110,7 +110,7 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) (err error)
 	if err != nil {
 		return err
 	}
-	return c.showErasure(result, request)
+	return c.showErasure(result, request, "No message matches, or those that did were erased before. leat find searches the log.")
 }
 
 // eraseAgain repeats the erasures that an archive records.
@@ -119,8 +119,9 @@ func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error 
 	if err != nil {
 		return err
 	}
+	const nothing = "The log has none of the messages that the archive records as erased. To erase others, select them by --id, --key or --header."
 	if request.DryRun {
-		return c.showErasure(eraseResult{Erasure: api.Erasure{Messages: found.intact, Finished: true}}, request)
+		return c.showErasure(eraseResult{Erasure: api.Erasure{Messages: found.intact, Finished: true}}, request, nothing)
 	}
 	if !yes && found.intact > 0 {
 		if err := c.onTerminal(); err != nil {
@@ -134,10 +135,11 @@ func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error 
 	if err != nil {
 		return err
 	}
-	return c.showErasure(eraseResult{Erasure: erasure}, request)
+	return c.showErasure(eraseResult{Erasure: erasure}, request, nothing)
 }
 
-func (c *call) showErasure(result eraseResult, request api.EraseRequest) error {
+// showErasure prints the result. nothing explains one without messages.
+func (c *call) showErasure(result eraseResult, request api.EraseRequest, nothing string) error {
 	return c.show(result, func(t *table) {
 		if request.DryRun {
 			t.row(quantity(result.Messages, "message") + " would be erased")
@@ -145,7 +147,7 @@ func (c *call) showErasure(result eraseResult, request api.EraseRequest) error {
 			t.row(fmt.Sprintf("%s erased, %d removed from queues", quantity(result.Messages, "message"), result.Purged))
 		}
 		if result.Messages == 0 && result.Archived == 0 {
-			t.row("No message matches, or those that did were erased before. leat find searches the log.")
+			t.row(nothing)
 		}
 		if result.Archived > 0 {
 			t.row(fmt.Sprintf("%d more were only in the archive", result.Archived))

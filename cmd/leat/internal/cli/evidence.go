@@ -78,6 +78,14 @@ func (t trust) since() int64 {
 // refuted gives a failed verification its exit code.
 func refuted(err error) error { return &exitError{exitDifferent, plain(err.Error())} }
 
+// notAProof words an error of parsing a proof without Go's types.
+func notAProof(text []byte, err error) error {
+	if fault := jsonFault(text, err); !errors.Is(fault, err) {
+		err = fmt.Errorf("this is not a proof of leat trace --proof: %w", fault)
+	}
+	return refuted(err)
+}
+
 // writeProof prints the proof of a message, or writes it to a file.
 func (c *call) writeProof(id eventstore.MessageID, checkpoint string) error {
 	t, err := c.proofTrust(checkpoint)
@@ -144,7 +152,7 @@ func verifyProof(cmd *cobra.Command, p printer, file string, t trust) error {
 	}
 	proof, err := evidence.ParseProof(text)
 	if err != nil {
-		return refuted(err)
+		return notAProof(text, err)
 	}
 	v, err := proof.Verify(t.keys, t.older)
 	if err != nil {

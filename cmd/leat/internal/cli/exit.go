@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -66,6 +67,9 @@ func exitCode(err error) int {
 	if _, ok := errors.AsType[*usageError](err); ok {
 		return exitUsage
 	}
+	if _, ok := errors.AsType[*oldBrokerError](err); ok {
+		return exitFailed
+	}
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Status == http.StatusNotFound {
 		return exitNothing
 	}
@@ -86,6 +90,16 @@ func (c *cli) complain(w io.Writer, cmd *cobra.Command, err error) {
 			return
 		}
 	}
+	old, tooOld := errors.AsType[*oldBrokerError](err)
+	if tooOld && old.what != "" {
+		fmt.Fprintf(w, "leat: the broker is too old for %s: %s\n", old.what, old.versions())
+		fmt.Fprintln(w, "  upgrade the broker; docs/operations/upgrade.md says how")
+		return
+	}
+	if next := archiveStep(cmd, err); next != "" {
+		fmt.Fprintf(w, "leat: %s\n  %s\n", maskPasswords(err.Error()), next)
+		return
+	}
 	if dial, ok := unanswered(err); ok {
 		fmt.Fprintf(w, "leat: no broker responds at %s (%v)\n", withoutPassword(c.url), dial.Err)
 		if c.context != "" {
@@ -103,6 +117,9 @@ func (c *cli) complain(w io.Writer, cmd *cobra.Command, err error) {
 		return
 	}
 	text := err.Error()
+	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
+		text = strings.Replace(text, syntax.Error(), "it is not JSON", 1)
+	}
 	if refused {
 		text = strings.Replace(text, problem.Detail, inFlags(cmd, problem), 1)
 	}
@@ -110,6 +127,9 @@ func (c *cli) complain(w io.Writer, cmd *cobra.Command, err error) {
 	if refused {
 		_, lines := errors.AsType[*linesError](err)
 		explain(w, problem, lines, maskPasswords(c.nextStep(cmd, problem)))
+	}
+	if tooOld {
+		fmt.Fprintf(w, "  the broker may be too old for this: %s\n", old.versions())
 	}
 	if usage, ok := errors.AsType[*usageError](err); ok {
 		usage.hint(w)

@@ -38,6 +38,7 @@ func TestCompletion(t *testing.T) {
 		require.Equal(t, want, completions(t, words), words)
 	}
 	require.Contains(t, completions(t, "log --kind"), "\nmessage.acked\n")
+	require.Contains(t, completions(t, "trace 1 --scope"), "\nancestors\n")
 	require.Contains(t, completions(t, "dlq list q --reason"), "retries_exhausted\n")
 	require.Contains(t, completions(t, "poll q --field"), "\nreceipt\n")
 }

@@ -70,6 +70,14 @@ func (c *call) whyNotPurged() string {
 	return "none was ready or delayed"
 }
 
+// whyNoDeadLetter says why a command has selected no dead letter.
+func (c *call) whyNoDeadLetter() string {
+	if channel, ok := c.lookAtChannel(); ok && countsOf(channel).Dead == 0 {
+		return "the queue has no dead letters"
+	}
+	return "no dead letter matches; see " + suggest("leat dead-letters count", c.args[0])
+}
+
 // staysOnlyInQueue reports whether a published message is lost, unless its channel is a queue.
 func staysOnlyInQueue(m api.Published) bool {
 	return m.Error == nil && !m.Duplicate && m.Offset == nil && len(m.RoutedTo) == 0

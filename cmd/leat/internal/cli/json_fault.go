@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"encoding"
 	"encoding/json"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	jsonv2 "github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -16,17 +18,18 @@ import (
 
 // jsonFault describes an error of a JSON decoder by the line or the field of the input, without Go's types.
 func jsonFault(data []byte, err error) error {
-	notJSON := func(offset int64, cause string) error {
-		return fmt.Errorf("line %d is not JSON: %s", 1+strings.Count(string(data[:min(offset, int64(len(data)))]), "\n"), cause)
-	}
 	wrongType := func(field string, want reflect.Type) error {
 		return fmt.Errorf("%s must be %s", orElse(field, "the input"), jsonKind(want))
 	}
-	if e, ok := errors.AsType[*json.SyntaxError](err); ok {
-		return notJSON(e.Offset, e.Error())
+	if fault := syntaxFault(data); fault != nil {
+		return fault
 	}
 	if e, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
-		return notJSON(e.ByteOffset, strings.Replace(e.Err.Error(), "unexpected EOF", "it ends too early", 1))
+		field := strings.Join(slices.Collect(e.JSONPointer.Tokens()), ".")
+		if errors.Is(e, jsontext.ErrDuplicateName) {
+			return fmt.Errorf("%s is given twice", field)
+		}
+		return fmt.Errorf("%s is not valid Unicode", orElse(field, "the input"))
 	}
 	if e, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		return wrongType(e.Field, e.Type)
@@ -45,6 +48,27 @@ func jsonFault(data []byte, err error) error {
 		return fmt.Errorf("%s is not valid: %w", field, e.Err)
 	}
 	return wrongType(field, e.GoType)
+}
+
+// syntaxFault says where data stops being JSON, or returns nil.
+func syntaxFault(data []byte) error {
+	// The added space tells a wrong last character from a missing one.
+	e, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(append(slices.Clip(data), ' '), new(json.RawMessage)))
+	switch {
+	case !ok:
+		return nil
+	case len(bytes.TrimSpace(data)) == 0:
+		return errors.New("the input is empty")
+	case e.Offset > int64(len(data)):
+		return fmt.Errorf("line %d is not JSON: it ends too early", 1+bytes.Count(bytes.TrimSpace(data), []byte("\n")))
+	}
+	before := data[:max(e.Offset-1, 0)]
+	line, column := 1+bytes.Count(before, []byte("\n")), 1+utf8.RuneCount(before[bytes.LastIndexByte(before, '\n')+1:])
+	found, _ := utf8.DecodeRune(data[len(before):])
+	if (found == '}' || found == ']') && bytes.HasSuffix(bytes.TrimSpace(before), []byte(",")) {
+		return fmt.Errorf("line %d is not JSON: remove the comma before the %c in column %d", line, found, column)
+	}
+	return fmt.Errorf("line %d is not JSON: unexpected %q in column %d", line, string(found), column)
 }
 
 func jsonKind(t reflect.Type) string {

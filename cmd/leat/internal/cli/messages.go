@@ -3,6 +3,9 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -135,4 +138,20 @@ func reasonText(reason, detail, class string) string {
 		return none
 	}
 	return text
+}
+
+// briefReason is reasonText for a list. Of a long stack trace it keeps the last line that is not indented, which names the error.
+func briefReason(reason, detail, class string) string {
+	if whole := reasonText(reason, detail, class); utf8.RuneCountInString(whole) <= previewRunes {
+		return whole
+	}
+	for i, line := range slices.Backward(strings.Split(detail, "\n")) {
+		if line = strings.TrimRight(line, " \t\r"); line != "" && line == strings.TrimSpace(line) {
+			if detail = line; i > 0 {
+				detail = "… " + line
+			}
+			break
+		}
+	}
+	return beginning(reasonText(reason, detail, class))
 }

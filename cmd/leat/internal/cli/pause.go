@@ -42,10 +42,11 @@ func (c *call) pause(reason string) error {
 	if err := c.field.check(api.Channel{}); err != nil {
 		return err
 	}
-	if reason == "" {
-		if before, _ := c.lookAtChannel(); before.Kind == "queue" && pausedFor(before) == "" {
-			c.note("%s was not paused", before.Name)
-		}
+	switch before, _ := c.lookAtChannel(); {
+	case reason == "" && before.Kind == "queue" && pausedFor(before) == "":
+		c.note("%s was not paused", before.Name)
+	case reason != "" && before.Kind == "queue" && pausedFor(before) != "":
+		c.note("%s was paused already (%s)", before.Name, plain(pausedFor(before)))
 	}
 	channel, err := c.broker.AlterChannel(c.ctx(), c.args[0], api.ChannelPatch{Policy: api.PolicyPatch{Paused: &reason}})
 	if err != nil {

@@ -260,7 +260,7 @@ func (f *publishFlags) headersJSON() (json.RawMessage, error) {
 			return nil, errors.New("give --header or --headers, not both")
 		}
 		if !json.Valid([]byte(f.headers)) {
-			return nil, errors.New(`--headers is not JSON, such as {"a":1}; --header a=1 sets one header`)
+			return nil, errors.New(`--headers is not JSON: write an object in quotes, such as '{"a":1}'`)
 		}
 		return json.RawMessage(f.headers), nil
 	}

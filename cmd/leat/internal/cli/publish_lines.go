@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -69,8 +70,8 @@ func publishLines(c *call, in io.Reader, partial bool, format lineFormat) error 
 		c.note("the input has no lines")
 	}
 	if !c.json {
-		err := c.say(nil, "published %d messages in %s, %d of them duplicates, up to position %d",
-			sum.published, time.Since(began).Round(time.Millisecond), sum.duplicates, sum.position)
+		err := c.say(nil, "published %s in %s, %d of them duplicates, up to position %d",
+			quantity(sum.published, "message"), time.Since(began).Round(time.Millisecond), sum.duplicates, sum.position)
 		if err != nil {
 			return err
 		}
@@ -188,8 +189,12 @@ func publishBatch(c *call, b batch, partial bool, sum *total) error {
 func (b batch) reword(item *api.ProblemItem, index int) {
 	if item != nil && b.notJSON[index] {
 		item.Field, item.Code, item.Detail = "", eventstore.InvalidRequest, "This is not JSON."
+	} else if item != nil {
+		item.Detail = parserText.ReplaceAllString(item.Detail, "$1, from byte $2.")
 	}
 }
+
+var parserText = regexp.MustCompile(`^(This is not JSON): .*, at byte (\d+)\.$`)
 
 func (t *total) add(result api.PublishResult) {
 	for _, m := range result.Messages {

@@ -112,7 +112,8 @@ func logKeyCommand(c *cli) *cobra.Command {
 			}
 			keys := keysNamed(&last, origin)
 			if len(keys) == 0 {
-				return &exitError{exitNothing, "the broker has signed no checkpoint under the name of its log yet"}
+				return &exitError{exitNothing, "the broker has signed no checkpoint under the name of its log yet: " +
+					"run leat log seal; a broker before 1.3.0 is too old for --origin"}
 			}
 			return c.publicKeys(keys)
 		}),

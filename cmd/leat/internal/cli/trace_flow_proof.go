@@ -57,7 +57,7 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 func verifyFlowProof(p printer, text []byte, t trust) error {
 	proof, err := evidence.ParseFlowProof(text)
 	if err != nil {
-		return refuted(err)
+		return notAProof(text, err)
 	}
 	v, err := proof.Verify(t.keys, t.older)
 	if err != nil {

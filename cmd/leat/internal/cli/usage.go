@@ -79,7 +79,13 @@ var otherWords = map[string]string{
 }
 
 // otherFlags are the flags that users may mean by the name of a field, or by a value.
-var otherFlags = map[string]string{"channel": "to", "target": "to", "queue": "to", "topic": "pattern", "fifo": "mode", "stream": "kind", "jsonl": "lines"}
+var otherFlags = map[string]string{
+	"channel": "to", "target": "to", "queue": "to", "archive": "to", "topic": "pattern", "fifo": "mode", "stream": "kind", "jsonl": "lines",
+	"dead-letter": "action", "discard": "action", "requeue": "action",
+}
+
+// argumentFlags are the flags whose value users may give as an argument, by command.
+var argumentFlags = map[string]string{"archive": "to", "restore": "archive", "erase": "id", "dead-letters recover": "id", "dead-letters purge": "id"}
 
 // flagFault words an error of package pflag, and adds what the user may have meant.
 func flagFault(cmd *cobra.Command, err error) error {
@@ -152,6 +158,9 @@ func positional(cmd *cobra.Command, args []string) error {
 		}
 		if len(names) > 0 && names[len(names)-1] == "[payload|-]" {
 			return wrongUsage(cmd, "%s does not take %q: put a payload with spaces in quotes", cmd.CommandPath(), args[len(names)])
+		}
+		if flag := argumentFlags[currentName(cmd)]; flag != "" {
+			return wrongUsage(cmd, "%s does not take %q as an argument: do you mean --%s?", cmd.CommandPath(), args[len(names)], flag)
 		}
 		return wrongUsage(cmd, "%s does not take %q", cmd.CommandPath(), args[len(names)])
 	}

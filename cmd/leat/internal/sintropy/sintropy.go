@@ -2,41 +2,50 @@
 package sintropy
 
 import (
-	"bytes"
-	"encoding/json"
 	"fmt"
 	"strings"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 
 	"leat/eventstore/spec"
 )
 
 type file struct {
 	Channels []struct {
-		Name, ChannelType, ConsumptionType string
-		RoutingKeys                        json.RawMessage // a list, or one string
-	}
-	Producers    []struct{ Name, ChannelName string }
+		Name            string         `json:"name"`
+		ChannelType     string         `json:"channelType"`
+		ConsumptionType string         `json:"consumptionType"`
+		RoutingKeys     jsontext.Value `json:"routingKeys"` // a list, or one string
+	} `json:"channels"`
+	Producers []struct {
+		Name        string `json:"name"`
+		ChannelName string `json:"channelName"`
+	} `json:"producers"`
 	ChannelLinks []struct {
-		SourceChannelName, TargetChannelName string
-		SourceRoutingKey, TargetRoutingKey   *string
-		Enabled                              *bool
-	}
+		SourceChannelName string  `json:"sourceChannelName"`
+		TargetChannelName string  `json:"targetChannelName"`
+		SourceRoutingKey  *string `json:"sourceRoutingKey"`
+		TargetRoutingKey  *string `json:"targetRoutingKey"`
+		Enabled           *bool   `json:"enabled"`
+	} `json:"channelLinks"`
 }
+
+// lenient accepts what encoding/json does. Unlike its errors, those of this decoder have the path of the field.
+var lenient = json.JoinOptions(json.MatchCaseInsensitiveNames(true), jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 
 // Is reports whether data is an init.json.
 func Is(data []byte) bool {
 	var f struct {
 		Channels []struct{ ChannelType string }
 	}
-	return json.Unmarshal(data, &f) == nil && len(f.Channels) > 0 && f.Channels[0].ChannelType != ""
+	return json.Unmarshal(data, &f, lenient) == nil && len(f.Channels) > 0 && f.Channels[0].ChannelType != ""
 }
 
 // Convert returns the configuration, and notes on what has no equivalent.
 func Convert(data []byte) (c spec.Configuration, notes []string, err error) {
 	var f file
-	decoder := json.NewDecoder(bytes.NewReader(data))
-	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&f); err != nil {
+	if err := json.Unmarshal(data, &f, lenient, json.RejectUnknownMembers(true)); err != nil {
 		return c, nil, fmt.Errorf("read the init file: %w", err)
 	}
 	c.Channels = map[string]spec.ChannelSpec{}

@@ -1,0 +1,46 @@
+package cli
+
+import (
+	"crypto/tls"
+	"errors"
+	"net"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"leat/eventstore/archive"
+)
+
+const checkCredentials = "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or the profile in AWS_PROFILE"
+
+// bucketSteps says what to do about the error codes of S3.
+var bucketSteps = map[string]string{
+	"NoSuchBucket":          "create the bucket, or check its name and AWS_ENDPOINT_URL",
+	"AccessDenied":          "reading needs s3:GetObject and s3:ListBucket; writing also needs s3:PutObject and s3:DeleteObject",
+	"InvalidAccessKeyId":    checkCredentials,
+	"SignatureDoesNotMatch": checkCredentials,
+	"ExpiredToken":          checkCredentials,
+}
+
+// archiveStep returns what to do if the storage of an archive has failed, and "" for other errors.
+func archiveStep(cmd *cobra.Command, err error) string {
+	if errors.Is(err, syscall.ENOTDIR) && (cmd.Flags().Changed("archive") || currentName(cmd) == "archive") {
+		return "an archive is a whole directory, not one of its files"
+	}
+	if !errors.Is(err, archive.ErrUnavailable) {
+		return ""
+	}
+	for code, next := range bucketSteps {
+		if strings.Contains(err.Error(), ": "+code+": ") {
+			return next
+		}
+	}
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		return "name the CA of the object store in AWS_CA_BUNDLE"
+	}
+	if _, ok := errors.AsType[*net.OpError](err); ok {
+		return "the object store does not respond: check AWS_ENDPOINT_URL and the network"
+	}
+	return "docs/operations/archives.md lists the settings of object storage"
+}

@@ -1,0 +1,81 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+	"golang.org/x/mod/semver"
+
+	"leat/api"
+	"leat/eventstore"
+)
+
+// oldBrokerError says that the broker lacks what a command has asked for.
+type oldBrokerError struct {
+	what    string // the command or flag; "" if the request was the user's own text, which may also be misspelt
+	version string // of the broker; "" if the user may not read it
+	err     error
+}
+
+func (e *oldBrokerError) Unwrap() error { return e.err }
+
+func (e *oldBrokerError) Error() string { return e.err.Error() }
+
+func (e *oldBrokerError) versions() string {
+	if e.version == "" {
+		return "this program is " + version
+	}
+	return fmt.Sprintf("it runs %s, and this program is %s", plain(e.version), version)
+}
+
+// blameOldBroker returns an *oldBrokerError if a broker of an earlier release did not know a route or a field, and otherwise err.
+func (c *call) blameOldBroker(err error) error {
+	p, ok := errors.AsType[*api.Problem](err)
+	if !ok {
+		return err
+	}
+	// A broker checks the query of an unknown route, too, and then blames its first parameter.
+	noRoute := p.Code == eventstore.MethodNotAllowed ||
+		p.Code == eventstore.NotFound && strings.HasPrefix(p.Detail, "There is nothing at ") ||
+		p.Code == eventstore.UnknownField && strings.HasSuffix(p.Detail, "it takes none")
+	if !noRoute && p.Code != eventstore.UnknownField {
+		return err
+	}
+	old := &oldBrokerError{what: c.invocation(), err: err}
+	if !noRoute && len(p.Errors) > 0 {
+		if flag := flagFor(c.cmd, p.Errors[0].Field); flag != nil && flag.Changed {
+			old.what = "--" + flag.Name
+		} else if c.cmd.Flags().Changed("ndjson") || slices.Contains([]string{"config plan", "config apply"}, currentName(c.cmd)) {
+			old.what = ""
+		}
+	}
+	status, statusErr := c.broker.Status(c.ctx())
+	if refusal, ok := errors.AsType[*api.Problem](statusErr); ok && refusal.Status == http.StatusForbidden && old.what != "" {
+		return old // this program has written the request, so no broker of its own release would refuse it
+	}
+	if statusErr != nil || !isOlder(status.Version, version) {
+		return err
+	}
+	old.version = status.Version
+	return old
+}
+
+// invocation returns the command with the names of the flags that it was given, apart from the global ones.
+func (c *call) invocation() string {
+	words := []string{c.cmd.CommandPath()}
+	c.cmd.LocalFlags().VisitAll(func(flag *pflag.Flag) {
+		if flag.Changed {
+			words = append(words, "--"+flag.Name)
+		}
+	})
+	return strings.Join(words, " ")
+}
+
+// isOlder compares two versions. Releases before 1.3.0 report a commit instead of a number.
+func isOlder(theirs, ours string) bool {
+	return theirs != ours && (!semver.IsValid("v"+theirs) || semver.Compare("v"+theirs, "v"+ours) < 0)
+}

@@ -1,0 +1,75 @@
+package cli
+
+import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/eventstore"
+)
+
+// refusingBroker reports a version, or forbids that if it is "". It responds to all other requests with the problem.
+func refusingBroker(t *testing.T, reported string, problem *api.Problem) string {
+	t.Helper()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		refusal := problem
+		if r.URL.Path == "/v1/status" {
+			if refusal = api.NewProblem(api.Forbidden, "You need the right read."); reported != "" {
+				w.Header().Set("Content-Type", "application/json")
+				assert.NoError(t, json.NewEncoder(w).Encode(map[string]string{"version": reported}))
+				return
+			}
+		}
+		w.Header().Set("Content-Type", "application/problem+json")
+		w.WriteHeader(refusal.Status)
+		assert.NoError(t, json.NewEncoder(w).Encode(refusal))
+	}))
+	t.Cleanup(server.Close)
+	return server.URL
+}
+
+// The problems are those of release 1.2.0.
+func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
+	t.Parallel()
+	unknown := func(field, detail string) *api.Problem {
+		p := api.NewProblem(eventstore.UnknownField, field+" "+detail)
+		p.Errors = []api.ProblemItem{{Field: field, Code: p.Code, Detail: detail}}
+		return p
+	}
+	noRoute := api.NewProblem(eventstore.NotFound, "There is nothing at /v1/queues/q/consumers/disconnect. GET /openapi.json lists all addresses.")
+	noQuery := unknown("scope", "is not a query parameter here; it takes none")
+	const old, noField = "f2ec3a7688b6", "is not a field here; the fields are a, b"
+	for _, c := range []struct {
+		args, reported string
+		problem        *api.Problem
+		code           int
+		want           string
+	}{
+		{"trace 1 --flow", old, noQuery, exitFailed, `^leat: the broker is too old for leat trace --flow: it runs f2ec3a7688b6, .*\n  upgrade`},
+		{"disconnect q bob", old, noRoute, exitFailed, `too old for leat disconnect:`},
+		{"disconnect q bob", "", noRoute, exitFailed, `too old for leat disconnect: this program is`},
+		{"publish q 1 --key a --caused-by 1", old, unknown("causedBy", noField), exitFailed, `too old for --caused-by:`},
+		{"dead-letters recover q --without-key", old, unknown("filter.withoutKey", noField), exitFailed, `too old for --without-key:`},
+		{"config plan -", old, unknown("points", noField), exitFailed, `points is not a field.*\n  the broker may be too old`},
+		{"config plan -", "", unknown("points", noField), exitFailed, `points is not a field.*\n$`},
+		{"disconnect q bob", version, noRoute, exitNothing, `^leat: not_found: There is nothing at`},
+		{"disconnect q bob", old, api.NewProblem(eventstore.NotFound, `No consumer "bob" is connected.`), exitNothing, `^leat: not_found: No consumer`},
+	} {
+		got := command(t.Context(), "points: []", append(strings.Fields(c.args), "--url", refusingBroker(t, c.reported, c.problem))...)
+		require.Regexp(t, c.want, got.Errs, c.args)
+		require.Equal(t, c.code, got.Code, c.args)
+	}
+}
+
+func TestVersionsCompareByNumber(t *testing.T) {
+	t.Parallel()
+	for theirs, older := range map[string]bool{"1.2.0": true, "1.9.0": true, "f2ec3a76": true, "1.10.0": false, "1.10.1": false} {
+		require.Equal(t, older, isOlder(theirs, "1.10.0"), theirs)
+	}
+}
