@@ -161,7 +161,7 @@ test('the broker goes away in the middle of a recovery', async ({ page, broker }
   expect((await broker.api('GET', '/v1/channels/basin')).counts.ready).toBe(all)
 })
 
-test('a list shows the error of a stack trace, and the history all of it', async ({ page, broker }) => {
+test('a list shows the error of a stack trace, and the page of the message all of it', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/traced', {})
   const [id] = await broker.publish('traced', { payload: 1 })
   const reason = `Traceback (most recent call last):\n${'  File "jobs.py", line 7, in run\n'.repeat(5)}KeyError: 'customer'\n`
@@ -170,7 +170,6 @@ test('a list shows the error of a stack trace, and the history all of it', async
   await page.goto('/dead-letters')
   await expect(page.getByRole('row', { name: /traced/ }).locator('.why > span')).toHaveText("… KeyError: 'customer'")
   await page.goto(`/messages/${id}`)
-  const whole = page.locator('.life .why > span')
-  await expect(whole).toHaveText(reason)
-  expect(await whole.evaluate((text) => text.scrollHeight - text.clientHeight)).toBe(0)
+  await expect(page.getByText(/^Dead letter:/)).toContainText("with “… KeyError: 'customer'”")
+  await expect(page.locator('pre', { hasText: 'Traceback' })).toHaveText(reason)
 })

@@ -69,7 +69,7 @@ test('a part of a large flow has the message of the page, and names no slowest s
   await expect(flow).not.toContainText('slowest')
   const timeline = flow.getByRole('list', { name: 'Timeline' })
   await timeline.evaluate((list) => list.scrollIntoView())
-  await expect(timeline.getByText(String(effects.at(-1)), { exact: true })).toBeInViewport()
+  await expect(timeline.getByText(`#${effects.at(-1)}`, { exact: true })).toBeInViewport()
 })
 
 test('no arrow passes behind a node, where it would seem to begin', async ({ page, broker }) => {

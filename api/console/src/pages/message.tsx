@@ -9,7 +9,7 @@ import { dataOf, type Event } from '../ui/event'
 import { Answer, Note, Page, Refused, Section } from '../ui/page'
 import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
-import { Ago, ChannelLink, MessageLink, State, Trace } from '../ui/value'
+import { Ago, ChannelLink, gist, MessageLink, State, Trace } from '../ui/value'
 import { Commands } from './message_commands'
 import { MessageFlow } from './message_flow'
 import { Life, useHistory } from './message_history'
@@ -186,6 +186,7 @@ const nth = (n: number) => `${n}${n % 100 > 10 && n % 100 < 14 ? 'th' : (['th', 
 function Death({ of, cause }: { of: Message; cause?: Event }) {
   const timedOut = cause?.actor === 'leat'
   const { channel, routingKey, reason = '', detail = '', errorClass = '' } = of
+  const said = gist(detail)
   const ago = of.diedAt && <Ago at={of.diedAt} />
   const reasons: Record<string, ComponentChildren> = {
     expired: <>nobody took it in time, and it expired {ago}.</>,
@@ -205,7 +206,7 @@ function Death({ of, cause }: { of: Message; cause?: Event }) {
           {reason === 'retries_exhausted' && `all ${of.attempts} attempts failed, and `}
           {timedOut ? 'its consumer did not settle it in time,' : cause?.actor ? `${cause.actor} gave it back` : 'it failed'}{' '}
           {ago}
-          {detail && <> with “{detail.length > 100 ? `${detail.slice(0, 100)}…` : detail}”</>}
+          {detail && <> with “{said.length > 100 ? `${said.slice(0, 100)}…` : said}”</>}
           {errorClass && ` (${errorClass})`}.
         </>
       )}{' '}

@@ -136,7 +136,7 @@ function Timeline({ of: steps, here }: { of: Step[]; here: number }) {
                 <Link href={`/messages/${messageId}`} class="name" aria-current={messageId === here ? 'page' : undefined}>
                   {channel}
                 </Link>{' '}
-                {state && <State of={state} />} <small>{messageId}</small>
+                {state && <State of={state} />} <small>#{messageId}</small>
               </span>
               <span class="track" title={`Message ${messageId}, from ${moment(publishedAt)}`}>
                 <span style={{ width: share(step.begin - first) }} />

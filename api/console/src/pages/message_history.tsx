@@ -101,7 +101,7 @@ export function Life({ of, parent }: { of: Event[]; parent?: number }) {
           {sameDay ? at.slice(11) : at}
         </time>
         <span>
-          <Happened of={event} times={times} took={secondsHeld(steps, i)} whole />
+          <Happened of={event} times={times} took={secondsHeld(steps, i)} />
           {event.kind === 'message.copied' && parent && (
             <>
               {' '}

@@ -70,17 +70,7 @@ const times: Record<string, string> = {
 }
 
 /** Says what happened, who did it, and why. took is how long a consumer had the message, in seconds. */
-export function Happened({
-  of: event,
-  took,
-  times: repeats = 1,
-  whole,
-}: {
-  of: Event
-  took?: number
-  times?: number
-  whole?: boolean
-}) {
+export function Happened({ of: event, took, times: repeats = 1 }: { of: Event; took?: number; times?: number }) {
   const [what, by] = kindOf(event)
   const { detail, errorClass, reason, paused, to, corrects, correction } = dataOf(event)
   const near = (at: string) => moment(at).replace(`${moment(event.at).slice(0, 10)} `, '')
@@ -117,7 +107,7 @@ export function Happened({
       {(detail || errorClass || reason) && (
         <>
           {': '}
-          <Why of={{ detail, errorClass, reason }} whole={whole} />
+          <Why of={{ detail, errorClass, reason }} />
         </>
       )}
     </>

@@ -123,7 +123,7 @@ export function Level({ of, full }: { of: Schemas['Counts']; full: number }) {
 
 /** The whole text of a consumer, where a sentence has only its beginning. */
 export function Trace({ of = '' }: { of?: string }) {
-  return of.length <= 100 ? null : (
+  return of.length <= 100 && gist(of) === of ? null : (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard can scroll only what has the focus
     <pre class="note" tabIndex={0}>
       {of}
@@ -141,18 +141,17 @@ const reasons: Record<string, string> = {
 }
 
 /** Why a message died: the text and the error class of the consumer, and the reason of the broker. */
-export function Why({ of, whole }: { of: { reason?: string; detail?: string; errorClass?: string }; whole?: boolean }) {
+export function Why({ of }: { of: { reason?: string; detail?: string; errorClass?: string } }) {
   const [first = '', ...more] = [of.detail, of.errorClass, reasons[of.reason ?? ''] ?? of.reason].filter(Boolean)
   return (
     <span class="why" title={[first, ...more].join('\n')}>
-      <span class={whole ? 'whole' : undefined}>{whole ? first : gist(first)}</span> <small>{more.join(', ')}</small>
+      <span>{gist(first)}</span> <small>{more.join(', ')}</small>
     </span>
   )
 }
 
-/** Of a long stack trace, keeps the last line that is not indented, which names the error. */
-function gist(reason: string): string {
-  const lines = reason.split('\n')
-  const last = lines.findLastIndex((line) => /^\S/.test(line))
-  return last > 0 && reason.length > 80 ? `… ${lines[last]}` : reason
+/** Keeps the last line of a reason that ends with its error: the stderr of leat consume --exec, or a traceback of Python. */
+export function gist(reason: string): string {
+  const last = /(?:^exit status |Traceback \(most recent call last\)).*\n(\S[^\n]*)\s*$/s.exec(reason)?.[1]
+  return last ? `…\u00a0${last}` : reason
 }

@@ -3,9 +3,8 @@ package cli
 import (
 	"errors"
 	"fmt"
-	"slices"
+	"regexp"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -140,18 +139,14 @@ func reasonText(reason, detail, class string) string {
 	return text
 }
 
-// briefReason is reasonText for a list. Of a long stack trace it keeps the last line that is not indented, which names the error.
+// errorComesLast matches the reasons that end with the line that names the error: the stderr of consume --exec, and Python's
+// tracebacks. Other stack traces begin with it.
+var errorComesLast = regexp.MustCompile(`(?s)(?:^exit status |Traceback \(most recent call last\)).*\n(\S[^\n]*)\s*$`)
+
+// briefReason is reasonText for a list.
 func briefReason(reason, detail, class string) string {
-	if whole := reasonText(reason, detail, class); utf8.RuneCountInString(whole) <= previewRunes {
-		return whole
-	}
-	for i, line := range slices.Backward(strings.Split(detail, "\n")) {
-		if line = strings.TrimRight(line, " \t\r"); line != "" && line == strings.TrimSpace(line) {
-			if detail = line; i > 0 {
-				detail = "… " + line
-			}
-			break
-		}
+	if last := errorComesLast.FindStringSubmatch(detail); last != nil {
+		detail = "… " + strings.TrimSpace(last[1])
 	}
 	return beginning(reasonText(reason, detail, class))
 }
