@@ -44,14 +44,14 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 	}
 	noRoute := api.NewProblem(eventstore.NotFound, "There is nothing at /v1/queues/q/consumers/disconnect. GET /openapi.json lists all addresses.")
 	noQuery := unknown("scope", "is not a query parameter here; it takes none")
-	const old, noField = "f2ec3a7688b6", "is not a field here; the fields are a, b"
+	const old, noField = "a1b2c3d4e5f6", "is not a field here; the fields are a, b"
 	for _, c := range []struct {
 		args, reported string
 		problem        *api.Problem
 		code           int
 		want           string
 	}{
-		{"trace 1 --flow", old, noQuery, exitFailed, `^leat: the broker is too old for leat trace --flow: it runs f2ec3a7688b6, .*\n  upgrade`},
+		{"trace 1 --flow", old, noQuery, exitFailed, `^leat: the broker is too old for leat trace --flow: it runs a1b2c3d4e5f6, .*\n  upgrade`},
 		{"disconnect q bob", old, noRoute, exitFailed, `too old for leat disconnect:`},
 		{"disconnect q bob", "", noRoute, exitFailed, `too old for leat disconnect: this program is`},
 		{"publish q 1 --key a --caused-by 1", old, unknown("causedBy", noField), exitFailed, `too old for --caused-by:`},
@@ -69,7 +69,7 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 
 func TestVersionsCompareByNumber(t *testing.T) {
 	t.Parallel()
-	for theirs, older := range map[string]bool{"1.2.0": true, "1.9.0": true, "f2ec3a76": true, "1.10.0": false, "1.10.1": false} {
+	for theirs, older := range map[string]bool{"1.2.0": true, "1.9.0": true, "a1b2c3d4": true, "1.10.0": false, "1.10.1": false} {
 		require.Equal(t, older, isOlder(theirs, "1.10.0"), theirs)
 	}
 }
