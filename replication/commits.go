@@ -23,6 +23,7 @@ const (
 	// flushWithin bounds one attempt.
 	flushWithin = 10 * time.Second
 	gatherFor   = 10 * time.Millisecond // after a flush for several callers, so that fewer flushes slow publishers down
+	gatherFirst = 2 * time.Millisecond  // when the next commit comes after that pause: the other callers follow soon
 	flushAgain  = 20 * time.Millisecond // after a failure; doubles up to flushRarely
 	flushRarely = time.Second
 	busyAgain   = 5 * time.Millisecond // while another transaction has locked the cursor; doubles up to busyRarely
@@ -41,6 +42,8 @@ type committer struct {
 	mu      sync.Mutex
 	queue   []*commit
 	running bool
+
+	shared bool // the last flush had several callers; only flushAll uses it
 }
 
 // commit is the progress of one caller in one partition, or in all partitions.
@@ -94,6 +97,9 @@ func (c *committer) flushAll() {
 	var batch []*commit
 	task := supervise.Task{Name: "commit points", Logger: c.logger, Backoff: supervise.Backoff{Min: flushAgain, Max: flushRarely}}
 	delay := flushAgain
+	if c.shared {
+		<-time.After(gatherFirst)
+	}
 	for {
 		if batch = c.fill(batch); len(batch) == 0 {
 			return
@@ -101,7 +107,7 @@ func (c *committer) flushAll() {
 		err := c.flush(batch)
 		switch {
 		case err == nil:
-			if len(batch) > 1 {
+			if c.shared = len(batch) > 1; c.shared {
 				<-time.After(gatherFor)
 			}
 			task.Report(nil)
