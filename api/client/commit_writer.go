@@ -15,6 +15,9 @@ const (
 	// commitAgain is the pause before the client repeats a commit that the server could not
 	// make.
 	commitAgain = 500 * time.Millisecond
+	// A busy subscription commits when the wall clock passes a multiple of commitTick. So the commits of many
+	// subscriptions reach the server together, and share a transaction.
+	commitTick = 25 * time.Millisecond
 	// longTime is the value of a timer that is not needed.
 	longTime = time.Hour
 )
@@ -37,6 +40,7 @@ type commitWriter struct {
 	acked      offsets   // the last acks
 	settled    int       // number of handled messages at the last commit
 	at         time.Time // time of the last commit
+	busy       bool      // the last commit covered several messages
 	again      bool      // repeat a refused commit,
 	notBefore  time.Time // but not before this time
 }
@@ -134,6 +138,7 @@ func (p *commitWriter) commit(last bool) (wait time.Duration) {
 		p.frames = append(p.frames, api.CommitFrame{Type: api.FrameCommit, Lease: by, Offset: next - 1, Epoch: p.s.epoch})
 	}
 	if len(p.unanswered) > 0 {
+		p.busy = p.s.handled-p.settled > 1
 		p.settled, p.s.told, p.at, p.again = p.s.handled, p.s.handled, time.Now(), false
 	}
 	return longTime
@@ -159,14 +164,17 @@ func (p *commitWriter) due(last bool) time.Duration {
 	config := &p.s.config
 	refused := time.Until(p.notBefore)
 	switch {
-	case last, p.again,
-		config.CommitEvery == 0 && config.CommitInterval == 0,
-		config.CommitEvery > 0 && p.s.handled-p.settled >= config.CommitEvery:
+	case last, p.again, config.CommitEvery > 0 && p.s.handled-p.settled >= config.CommitEvery:
 		return refused
-	case config.CommitInterval == 0:
-		return longTime
-	default:
+	case config.CommitInterval != 0:
 		return max(refused, time.Until(p.at.Add(config.CommitInterval)))
+	case config.CommitEvery != 0:
+		return longTime
+	case p.busy:
+		untilTick := commitTick - p.at.Sub(p.at.Truncate(commitTick))
+		return max(refused, time.Until(p.at.Add(untilTick))) // Add keeps the monotonic clock
+	default:
+		return refused
 	}
 }
 

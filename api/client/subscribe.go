@@ -35,11 +35,12 @@ type SubscribeConfig struct {
 	// same name replaces the old one. Default: a random name.
 	Member string
 	// NoCommit leaves commits to the caller of Client.Commit. By default, the client commits
-	// handled messages as soon as the previous commit is done.
+	// handled messages as soon as the previous commit is done, but only every 25 ms while
+	// each commit covers several messages.
 	NoCommit bool
 	// With CommitEvery, the client commits after this number of messages. With
 	// CommitInterval, it commits after this time. It always commits at the end. Default: 0,
-	// no delay.
+	// which leaves the timing to the client.
 	CommitEvery    int
 	CommitInterval time.Duration
 

@@ -415,6 +415,29 @@ func TestSubscribeCommitsRarely(t *testing.T) {
 	require.EqualValues(t, 110, r.stream.Committed("p"))
 }
 
+// A busy subscription commits at most every 25 ms, and its last commit needs no further message.
+func TestBusySubscriptionMergesCommits(t *testing.T) {
+	t.Parallel()
+	r := newRiver(t)
+	r.publish(0, 200)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	work := time.NewTicker(time.Millisecond)
+	defer work.Stop()
+	began, ended := time.Now(), make(chan error, 1)
+	go func() {
+		config := client.SubscribeConfig{From: "earliest", Point: "p", MaxBatch: 2}
+		ended <- r.SubscribeBatches(ctx, "s", config, func(context.Context, []client.Message) error {
+			<-work.C
+			return nil
+		})
+	}()
+	require.Eventually(t, func() bool { return r.stream.Committed("p") == 200 }, patience, time.Millisecond)
+	require.LessOrEqual(t, r.stream.Commits(), int(time.Since(began)/(25*time.Millisecond))+3)
+	cancel()
+	require.NoError(t, <-ended)
+}
+
 // Handlers may finish, but only within Grace.
 func TestSubscribeGrace(t *testing.T) {
 	t.Parallel()

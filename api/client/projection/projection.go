@@ -71,6 +71,7 @@ func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle 
 	}
 	subscription := client.SubscribeConfig{
 		Point: config.Point, From: "earliest", Partitions: config.Partitions, MaxBatch: config.MaxBatch, ReportFailures: true,
+		CommitInterval: time.Millisecond, // readers wait for the point to see their own writes
 	}
 	err := leat.SubscribeBatches(running, config.Stream, subscription, func(working context.Context, batch []client.Message) error {
 		return r.apply(running, working, batch)

@@ -24,6 +24,7 @@ type Stream struct {
 	subs     map[*Subscription]struct{}
 	changed  chan struct{}
 	failing  error // error of all commits; nil if they succeed
+	commits  int
 }
 
 // New makes a stream.
@@ -80,6 +81,13 @@ func (s *Stream) Subscribers() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.subs)
+}
+
+// Commits returns the number of successful commits.
+func (s *Stream) Commits() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.commits
 }
 
 // Committed returns the next offset of a point.
@@ -240,6 +248,7 @@ func (u *Subscription) Commit(_ context.Context, by eventstore.Lease, last event
 	u.s.mu.Lock()
 	defer u.s.mu.Unlock()
 	u.s.points[u.r.Point] = last.Offset + 1
+	u.s.commits++
 	return nil
 }
 
