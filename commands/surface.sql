@@ -47,8 +47,8 @@ language plpgsql security definer set search_path = '' as $$
 declare
     actor   text := leat_core.sql_actor(consumer, 'consumer');
     entry   leat.channels := leat_core.live_channel(queue, kind => 'queue');
-    claimed record;
-    causes  jsonb;
+    source  integer;
+    named   integer := entry.id; -- the channel whose name is in published_to
 begin
     if max is null or max not between 1 and 1000 then
         raise exception 'max must be from 1 to 1000' using errcode = 'LE003', column = 'max';
@@ -58,23 +58,23 @@ begin
     if entry.delete_after > '0' then
         perform leat_core.touch(entry.id, '0');
     end if;
-    for claimed in
-        select c.* from leat_core.claim(entry.id, array[max], array[lease],
-            array[actor], routing_keys, null, 1, true) c
+    published_to := queue;
+    for receipt, message_id, origin_message_id, routing_key, payload, content_type, headers, priority, attempt, published_at, lease_until, source, caused_by in
+        select c.delivery || ':' || c.message_id, c.message_id, c.origin_id, c.key, c.payload, coalesce(c.content_type, 'application/json'),
+            c.headers::jsonb, c.priority, c.attempt, c.published_at, c.lease_until, c.published_to, leat_core.cause_ids(c.causes)
+        from leat_core.claim(entry.id, array[max], array[lease], array[actor], routing_keys, null, 1, true) c
     loop
-        causes := claimed.causes;
-        -- Large payloads need a separate statement. The claim may have found messages that were
-        -- committed after its own statement began. Only a later statement sees these messages.
-        return query
-        select claimed.delivery || ':' || m.id, m.id, coalesce(m.origin, m.id), m.key, coalesce(m.payload, e.payload), coalesce(m.content_type, 'application/json'),
-            coalesce(m.headers::jsonb, e.headers, '{}'), m.priority, m.attempt, m.at, claimed.lease_until,
-            case when m.source is null then queue else (select c.name from leat.channels c where c.id = m.source) end,
-            leat_core.cause_ids(causes -> coalesce(m.origin, m.id)::text)
-        from unnest(claimed.message_ids, claimed.origin_ids, claimed.keys, claimed.priorities, claimed.attempts, claimed.headers,
-            claimed.published_to, claimed.published_ats, claimed.content_types, claimed.payloads)
-            with ordinality m (id, origin, key, priority, attempt, headers, source, at, content_type, payload, n)
-        left join lateral (select l.headers, l.payload from leat_core.event(coalesce(m.origin, m.id)) l where m.payload is null offset 0) e on true
-        order by m.n;
+        -- The claim may have found messages that were committed after its own statement began. Only a later
+        -- statement sees their large payloads, and their channels.
+        if payload is null then
+            select e.payload, coalesce(poll.headers, e.headers) into payload, headers from leat_core.event(origin_message_id) e;
+        end if;
+        if source <> named then
+            named := source;
+            published_to := (select c.name from leat.channels c where c.id = source);
+        end if;
+        headers := coalesce(headers, '{}');
+        return next;
     end loop;
 end
 $$;

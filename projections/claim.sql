@@ -18,24 +18,23 @@ language sql stable as $$
     offset 0
 $$;
 
--- Returns the messages of deliveries in their order. n is the index of the delivery.
+-- Returns the messages of deliveries, which are ascending, in their order. n is the index of the delivery.
 create function leat_core.delivered(deliveries bigint[])
-returns table (n integer, id bigint, origin bigint, headers jsonb, routing_key text, priority smallint, attempt integer)
+returns table (n integer, id bigint, origin bigint, extra jsonb, routing_key text, rank smallint, attempt integer)
 language sql stable as $$
-    select d.n::integer, i.id, i.origin, r.headers, coalesce(r.routing_key, i.key), (9 - r.rank)::smallint, r.deliveries
-    from unnest(delivered.deliveries) with ordinality d (delivery, n)
-    join leat.queue_runs r on r.delivery = d.delivery
+    select width_bucket(r.delivery, delivered.deliveries), i.id, coalesce(i.origin, i.id), r.headers, coalesce(r.routing_key, i.key), r.rank, r.deliveries
+    from leat.queue_runs r
     cross join lateral (select unnest(r.ids) as id, unnest(r.origins) as origin, unnest(r.keys) as key) i
     where r.delivery = any (delivered.deliveries) and r.state = 2
     order by 1, r.rank, i.id
 $$;
 
 -- Delivers messages of one queue to several callers. Request i wants wants[i] messages, at least
--- one, under a lease of leases[i] (null: the lease of the queue). Returns a row for each request
--- that gets messages. The arrays of the row are in the order of the queue.
+-- one, under a lease of leases[i] (null: the lease of the queue). Returns a row for each message,
+-- by request and then in the order of the queue.
 --
 -- A message of more than 8 KiB comes without headers and payload, which commands.contents reads.
--- An array of large payloads could need too much memory. Only a copy with headers of its own has
+-- Many large payloads could need too much memory. Only a copy with headers of its own has
 -- its headers here in any case.
 --
 -- If the queue has fewer messages than the requests want, the requests get even shares. But the
@@ -58,20 +57,20 @@ create function leat_core.claim(
     grain        integer,
     may_stay_open boolean
 ) returns table (
-    request       integer,
-    delivery      bigint,
-    lease_until   timestamptz,
-    message_ids   bigint[],
-    origin_ids    bigint[], -- null: the message is its own origin
-    keys          text[],
-    priorities    smallint[],
-    attempts      integer[],
-    published_ats timestamptz[],
-    content_types text[],
-    headers       text[],
-    payloads      bytea[],
-    published_to  integer[], -- null: to this queue
-    causes        json       -- the causedBy of the origins that have one, by their ids
+    request      integer,
+    delivery     bigint,
+    lease_until  timestamptz,
+    message_id   bigint,
+    origin_id    bigint,
+    key          text,
+    priority     smallint,
+    attempt      integer,
+    published_at timestamptz,
+    content_type text,
+    headers      text,
+    payload      bytea,
+    published_to integer, -- the channel of the origin
+    causes       jsonb    -- the causedBy of the origin
 )
 language plpgsql
 set search_path = ''
@@ -86,10 +85,12 @@ declare
     channel leat.channels;
     picks   leat.pick[];
     now_    timestamptz := clock_timestamp();
-    drawn   bigint[];
+    drawn   bigint[];      -- the delivery of each request that gets messages, which is the position of its event
+    ends    timestamptz[]; -- of their leases
     pick    leat.pick;
+    parts   integer := 0;  -- picks that end before their runs do
+    rests   leat.pick[];   -- the last picks of runs that keep messages
     run     leat.queue_runs;
-    until_  timestamptz;
     last    text; -- of a queue with key_concurrency: the last routing key that this claim serves
     floor   record;
     before  bigint; -- leat_core.claim_waste, if the claim begins at the floor
@@ -97,7 +98,7 @@ declare
 begin
     select c as channel, exists (select from leat.views_alive) as alive into known
     from leat.channels c
-    where c.id = queue and c.deleted_at is null and c.kind = 'queue';
+    where c.id = queue and (c.deleted_at is null and c.kind = 'queue') is true;
     if not found then
         raise exception 'The queue with the id % was deleted.', queue using errcode = 'LE002';
     elsif not known.alive then
@@ -143,21 +144,34 @@ begin
             join leat.queue_runs r on r.ctid = p.tid
             cross join lateral unnest((coalesce(r.origins, r.ids))[p.start:p.upto]) o (id)));
     end if;
-    pick := picks[1];
+    -- The picks of a run are neighbours, and begin at its first message. The requests get their first picks in order.
+    foreach pick in array picks loop
+        if drawn[pick.request] is null then
+            drawn[pick.request] := nextval('leat.position_seq');
+            ends[pick.request] := now_ + coalesce(leases[pick.request], channel.lease);
+        end if;
+        if pick.start > 1 then
+            rests := trim_array(rests, 1);
+        end if;
+        if pick.upto < pick.size then
+            parts := parts + 1;
+            rests := rests || pick;
+        end if;
+    end loop;
+
+    -- The row of a run goes to the pick that has its last message, or keeps the rest. Each other pick gets a new row.
     if cardinality(picks) = 1 then
         -- If all messages come from one run, simple statements are enough.
-        drawn[1] := nextval('leat.position_seq');
-        until_ := now_ + coalesce(leases[pick.request], channel.lease);
-        if pick.upto = pick.size then
+        if parts = 0 then
             update leat.queue_runs r
-            set state = 2, delivery = drawn[1], deliveries = r.deliveries + 1, due_at = until_, owner = consumers[pick.request], returned = null
+            set state = 2, delivery = drawn[1], deliveries = r.deliveries + 1, due_at = ends[1], owner = consumers[1], returned = null
             where r.ctid = pick.tid
             returning r.* into run;
         else
             insert into leat.queue_runs as n (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins, headers,
                 delivery, due_at, owner, deliveries, keys)
             select r.channel_id, r.fifo, r.first_id, 2, r.rank, r.routing_key, r.expires_at, r.ids[:pick.upto], r.origins[:pick.upto],
-                r.headers, drawn[1], until_, consumers[pick.request], r.deliveries + 1, r.keys[:pick.upto]
+                r.headers, drawn[1], ends[1], consumers[1], r.deliveries + 1, r.keys[:pick.upto]
             from leat.queue_runs r
             where r.ctid = pick.tid
             returning n.* into run;
@@ -166,106 +180,61 @@ begin
             where r.ctid = pick.tid;
         end if;
         insert into leat.events (position, at, kind, channel_id, routing_key, actor, delivery, due_at, message_ids)
-        values (drawn[1], now_, 'message.delivered', queue, last, run.owner, drawn[1], until_, run.ids);
+        values (drawn[1], now_, 'message.delivered', queue, last, run.owner, drawn[1], ends[1], run.ids);
         return query
-        select pick.request, drawn[1], until_, run.ids, coalesce(run.origins, array_fill(null::bigint, array[pick.upto])),
-            coalesce(run.keys, array_fill(run.routing_key, array[pick.upto])), array_fill((9 - run.rank)::smallint, array[pick.upto]),
-            array_fill(run.deliveries, array[pick.upto]), array_agg(e.at), array_agg(e.content_type), array_agg(e.headers), array_agg(e.payload),
-            array_agg(nullif(e.channel_id, queue)), json_object_agg(m.id, e.causes) filter (where e.causes is not null)
-        from (select unnest(coalesce(run.origins, run.ids)) as id) m
-        cross join lateral leat_core.contents(m.id, run.headers) e
-        having count(*) = pick.upto; -- otherwise some origins are in closed partitions
-        if found then
-            return;
-        end if;
+        select 1, drawn[1], ends[1], m.id, m.origin, coalesce(m.key, run.routing_key), (9 - run.rank)::smallint, run.deliveries,
+            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes
+        from (select unnest(run.ids) as id, unnest(coalesce(run.origins, run.ids)) as origin, unnest(run.keys) as key) m
+        cross join lateral leat_core.contents(m.origin, run.headers) e
+        where leat_core.active_from() = 1 or leat_core.active_from() <= all (coalesce(run.origins, run.ids));
     else
-        -- A delivery has the position of its event as its number. The requests that get messages
-        -- are the first ones, so only these need a number.
-        drawn := array(
-            select nextval('leat.position_seq')
-            from generate_series(1, case when cardinality(wants) = 1 then 1 else (select max(p.request) from unnest(picks) p) end));
-
-        if exists (select from unnest(picks) p where p.upto - p.start + 1 < p.size) then
-            -- Some runs are not taken whole by one request. Each part that a request takes
-            -- becomes a run.
+        if parts > 0 then
             insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins, headers,
                 delivery, due_at, owner, deliveries, keys)
-            select r.channel_id, r.fifo, r.ids[p.start], 2, r.rank, r.routing_key, r.expires_at, r.ids[p.start:p.upto],
-                r.origins[p.start:p.upto], r.headers, drawn[p.request], now_ + coalesce(leases[p.request], channel.lease), consumers[p.request], r.deliveries + 1,
-                r.keys[p.start:p.upto]
+            select r.channel_id, r.fifo, r.ids[p.start], 2, r.rank, r.routing_key, r.expires_at, r.ids[p.start:p.upto], r.origins[p.start:p.upto],
+                r.headers, drawn[p.request], ends[p.request], consumers[p.request], r.deliveries + 1, r.keys[p.start:p.upto]
             from unnest(picks) p
             join leat.queue_runs r on r.ctid = p.tid
-            where p.start > 1 or p.upto < p.size;
-            -- The messages that no request takes stay in the old run. If there are none, the old
-            -- run is deleted.
+            where p.upto < p.size;
+        end if;
+        if parts < cardinality(picks) then
+            update leat.queue_runs r
+            set ids = r.ids[p.start:], origins = r.origins[p.start:], keys = r.keys[p.start:], first_id = r.ids[p.start], state = 2,
+                delivery = drawn[p.request], deliveries = r.deliveries + 1, due_at = ends[p.request], owner = consumers[p.request], returned = null
+            from unnest(picks) p
+            where r.ctid = p.tid and p.upto = p.size;
+        end if;
+        if cardinality(rests) > 0 then
             update leat.queue_runs r
             set ids = r.ids[p.upto + 1:], origins = r.origins[p.upto + 1:], keys = r.keys[p.upto + 1:], first_id = r.ids[p.upto + 1]
-            from (
-                select p.tid, max(p.upto) as upto
-                from unnest(picks) p
-                group by p.tid
-                having max(p.upto) < max(p.size)
-            ) p
-            where r.ctid = p.tid;
-            delete from leat.queue_runs r
-            using (
-                select p.tid from unnest(picks) p
-                group by p.tid
-                having count(*) > 1 and max(p.upto) = max(p.size)
-            ) p
+            from unnest(rests) p
             where r.ctid = p.tid;
         end if;
-        -- A run that one request takes whole only changes its state.
-        update leat.queue_runs r
-        set state = 2, delivery = drawn[p.request], deliveries = r.deliveries + 1,
-            due_at = now_ + coalesce(leases[p.request], channel.lease), owner = consumers[p.request], returned = null
-        from unnest(picks) p
-        where r.ctid = p.tid and p.start = 1 and p.upto = p.size;
 
-        insert into leat.events (position, at, kind, channel_id, routing_key, actor, delivery, due_at, message_ids)
-        select d.delivery, now_, 'message.delivered', queue, last, consumers[d.n], d.delivery,
-            now_ + coalesce(leases[d.n], channel.lease),
-            array(
-                select i.id
-                from leat.queue_runs r
-                cross join lateral unnest(r.ids) i (id)
-                where r.delivery = d.delivery and r.state = 2
-                order by r.rank, i.id)
-        from unnest(drawn) with ordinality d (delivery, n);
+        -- The messages are sorted before the payloads are read, so that payloads are copied only once.
+        return query
+        with messages as materialized (
+            select * from leat_core.delivered(drawn)
+        ), logged as (
+            insert into leat.events (position, at, kind, channel_id, routing_key, actor, delivery, due_at, message_ids)
+            select drawn[m.n], now_, 'message.delivered', queue, last, consumers[m.n], drawn[m.n], ends[m.n], array_agg(m.id order by m.rank, m.id)
+            from messages m
+            group by m.n
+        )
+        select m.n, drawn[m.n], ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
+            e.at, e.content_type, e.headers, e.payload, e.channel_id, e.causes
+        from messages m
+        cross join lateral leat_core.contents(m.origin, m.extra) e
+        where leat_core.active_from() = 1 or not exists (select from messages o where o.origin < leat_core.active_from());
     end if;
 
-    -- The messages are sorted before the payloads are read, so that payloads are copied only once.
-    return query
-    select m.n, drawn[m.n], now_ + coalesce(leases[m.n], channel.lease), array_agg(m.id), array_agg(m.origin), array_agg(m.routing_key),
-        array_agg(m.priority), array_agg(m.attempt), array_agg(e.at), array_agg(e.content_type), array_agg(e.headers), array_agg(e.payload),
-        array_agg(nullif(e.channel_id, queue)), json_object_agg(coalesce(m.origin, m.id), e.causes) filter (where e.causes is not null)
-    from leat_core.delivered(drawn) m
-    cross join lateral leat_core.contents(coalesce(m.origin, m.id), m.headers) e
-    where leat_core.active_from() = 1 or not exists (
-        select from leat.queue_runs r where r.delivery = any (drawn) and r.state = 2 and leat_core.active_from() > any (coalesce(r.origins, r.ids)))
-    group by m.n;
-    if found then
-        return;
-    end if;
-
-    -- Some origins are in closed partitions.
-    return query
-    select a.n, drawn[a.n], now_ + coalesce(leases[a.n], channel.lease), c.*
-    from (
-        select m.n, array_agg(m.id), array_agg(m.origin), array_agg(coalesce(m.origin, m.id)), array_agg(m.routing_key), array_agg(m.priority),
-            array_agg(m.attempt), array_agg(m.headers)
-        from leat_core.delivered(drawn) m
-        group by m.n
-    ) a (n, ids, origins, places, keys, priorities, attempts, extras)
-    cross join lateral (
-        select array_agg(m.id), array_agg(m.origin), array_agg(m.key), array_agg(m.priority), array_agg(m.attempt), array_agg(m.at),
-            array_agg(m.content_type), array_agg(e.headers), array_agg(e.payload), array_agg(nullif(m.channel_id, queue)),
-            json_object_agg(coalesce(m.origin, m.id), m.causes) filter (where m.causes is not null)
-        from rows from (unnest(a.ids), unnest(a.origins), unnest(a.keys), unnest(a.priorities), unnest(a.attempts), unnest(a.extras),
-            leat_core.contents_at(a.places)) m (id, origin, key, priority, attempt, extra)
+    if not found then -- some origins are in closed partitions
+        return query
+        select m.n, drawn[m.n], ends[m.n], m.id, m.origin, m.routing_key, (9 - m.rank)::smallint, m.attempt,
+            m.at, m.content_type, e.headers, e.payload, m.channel_id, m.causes
+        from rows from (leat_core.delivered(drawn), leat_core.contents_at(array(select o.origin from leat_core.delivered(drawn) o))) m
         cross join lateral leat_core.carried(m.headers, m.payload, m.extra) e
-        where m.at is not null
-        having count(*) > 0
-    ) c;
+        where m.at is not null;
+    end if;
 end
 $$;

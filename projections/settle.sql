@@ -1,3 +1,14 @@
+-- Returns the groups of leat_core.ack_many, each with its slice of message_ids. The planner inlines this function.
+create function leat_core.ack_groups(channels integer[], deliveries bigint[], starts integer[], message_ids bigint[])
+returns table (channel integer, delivery bigint, start integer, upto integer, ids bigint[])
+language sql immutable as $$
+    select u.*, message_ids[u.start:u.upto]
+    from (
+        select unnest(channels), unnest(deliveries), unnest(starts), unnest(starts[2:] || (cardinality(message_ids) + 1)) - 1
+    ) u (channel, delivery, start, upto)
+    offset 0
+$$;
+
 -- Acks messages for many callers and queues. A group has the messages of one delivery that one
 -- caller acks. Its ids are in message_ids from its start to the start of the next group, in
 -- ascending order. Groups with the same channel and actor are neighbours. fifo says that some of
@@ -26,6 +37,7 @@ set enable_bitmapscan = off
 set enable_mergejoin = off as $$
 declare
     whole    record;
+    cut      record;
     rest     record;
     acked    bigint[] := message_ids;
     done     text;
@@ -54,66 +66,61 @@ begin
         perform leat_core.lock_lanes(deliveries, message_ids);
     end if;
 
-    -- Consumers mostly ack in the order of the delivery: whole runs, which this statement deletes, and
-    -- the beginning of one more, which it cuts off. If there are no other acks, it also appends the
-    -- events, because each further statement would cost time.
+    -- Consumers mostly ack in the order of the delivery: whole runs, which this statement deletes, and perhaps
+    -- the beginning of one more, which the next one cuts off.
     with known as materialized ( -- comes first, so that leat.views_alive is locked first
         select exists (select from leat.views_alive) as alive
-    ), asked as materialized (
-        select u.*, message_ids[u.start:u.upto] as ids
-        from (
-            select unnest(channels) as channel, unnest(actors) as actor, unnest(deliveries) as delivery,
-                unnest(starts) as start, unnest(starts[2:] || (cardinality(message_ids) + 1)) - 1 as upto
-        ) u
     ), deleted as (
         delete from leat.queue_runs r
-        using asked a
+        using leat_core.ack_groups(channels, ack_many.deliveries, starts, message_ids) a
         where r.delivery = any (ack_many.deliveries) and r.state = 2 and coalesce(r.due_at > clock_timestamp(), false)
           and r.delivery = a.delivery and r.channel_id = a.channel
           -- The runs of FIFO keys interleave. For the others, comparing a slice is cheaper.
-          and case when r.fifo then r.ids <@ a.ids
-              else r.ids = a.ids[width_bucket(r.first_id, a.ids):width_bucket(r.first_id, a.ids) + cardinality(r.ids) - 1] end
-        returning a.start, r.ids, cardinality(r.ids) as size, r.fifo, r.channel_id, r.routing_key
-    ), cut as (
-        update leat.queue_runs r
-        set first_id = r.ids[p.size + 1], ids = r.ids[p.size + 1:], origins = r.origins[p.size + 1:], keys = r.keys[p.size + 1:]
-        from asked a
-        cross join lateral (
-            select o.ctid as tid, cardinality(a.ids) + 1 - width_bucket(o.first_id, a.ids) as size, a.ids[width_bucket(o.first_id, a.ids):] as ids
-            from leat.queue_runs o
-            where o.delivery = a.delivery and o.state = 2 and o.channel_id = a.channel and coalesce(o.due_at > clock_timestamp(), false)
-              and o.first_id <= message_ids[a.upto] and o.ids[cardinality(o.ids)] > message_ids[a.upto]
-            offset 0
-        ) p
-        -- After a wait for its lock, the run may have changed.
-        where r.ctid = p.tid and r.ids[:p.size] = p.ids and cardinality(r.ids) > p.size and coalesce(r.state = 2 and r.delivery = a.delivery, false)
-        returning a.start, p.ids, p.size, r.fifo, r.channel_id, r.routing_key
-    ), gone as (
-        select * from deleted union all select * from cut
-    ), total as materialized (
-        select coalesce(sum(g.size), 0) = cardinality(message_ids) as all_gone,
-            array_agg(g.channel_id) filter (where g.fifo) as channels,
-            array_agg(g.routing_key) filter (where g.fifo) as keys,
-            array_agg(g.size) filter (where g.fifo) as counts
-        from gone g
-    ), fenced as materialized (
-        select leat_core.fence() from total t where t.all_gone
-    ), logged as (
-        insert into leat.events (kind, channel_id, actor, delivery, message_ids)
-        select 'message.acked', g.channel, g.actor, g.delivery, message_ids[g.start:g.upto]
-        from fenced f
-        cross join (
-            select a.channel, a.actor, case when count(*) = 1 then min(a.delivery) end as delivery, min(a.start) as start,
-                max(a.upto) as upto
-            from asked a
-            group by a.channel, a.actor
-        ) g
+          and (r.ids = a.ids[width_bucket(r.first_id, a.ids):width_bucket(r.first_id, a.ids) + cardinality(r.ids) - 1] or r.fifo and r.ids <@ a.ids)
+        returning a.start, a.upto, r.ids, r.fifo, r.channel_id, r.routing_key
     )
-    select t.*, k.alive, case when not t.all_gone then array(select array_position(message_ids, unnest(g.ids), g.start) from gone g) end as places
+    select (select k.alive from known k) as alive, cardinality(message_ids) - coalesce(sum(cardinality(d.ids)), 0) as missing,
+        array_agg(d.channel_id) filter (where d.fifo) as channels,
+        array_agg(d.routing_key) filter (where d.fifo) as keys,
+        array_agg(cardinality(d.ids)) filter (where d.fifo) as counts,
+        case when sum(cardinality(d.ids)) < cardinality(message_ids) then
+            array(select p.start + width_bucket(unnest(p.ids) - 1, message_ids[p.start:p.upto]) from deleted p) end as places
     into whole
-    from total t, known k;
+    from deleted d;
 
-    if not whole.all_gone then
+    if whole.missing > 0 then
+        for cut in
+            update leat.queue_runs r
+            set first_id = r.ids[p.size + 1], ids = r.ids[p.size + 1:], origins = r.origins[p.size + 1:], keys = r.keys[p.size + 1:]
+            from leat_core.ack_groups(channels, ack_many.deliveries, starts, message_ids) a
+            cross join lateral (
+                select o.ctid as tid, cardinality(a.ids) + 1 - width_bucket(o.first_id, a.ids) as size, a.ids[width_bucket(o.first_id, a.ids):] as ids
+                from leat.queue_runs o
+                where o.delivery = a.delivery and o.state = 2 and o.channel_id = a.channel and coalesce(o.due_at > clock_timestamp(), false)
+                  and o.first_id <= message_ids[a.upto] and o.ids[cardinality(o.ids)] > message_ids[a.upto]
+                offset 0
+            ) p
+            -- After a wait for its lock, the run may have changed.
+            where r.ctid = p.tid and r.ids[:p.size] = p.ids and cardinality(r.ids) > p.size and coalesce(r.state = 2 and r.delivery = a.delivery, false)
+            returning p.size, array(select generate_series(a.upto - p.size + 1, a.upto)) as places, r.fifo, r.channel_id, r.routing_key
+        loop
+            whole.missing := whole.missing - cut.size;
+            whole.places := whole.places || cut.places;
+            if cut.fifo then
+                whole.channels := whole.channels || cut.channel_id;
+                whole.keys := whole.keys || cut.routing_key;
+                whole.counts := whole.counts || cut.size;
+            end if;
+        end loop;
+    end if;
+
+    if whole.missing = 0 then
+        done := leat_core.fence();
+        insert into leat.events (kind, channel_id, actor, delivery, message_ids)
+        select 'message.acked', channels[g.low], actors[g.low], case when g.low = g.high then deliveries[g.low] end,
+            message_ids[starts[g.low]:coalesce(starts[g.high + 1] - 1, cardinality(message_ids))]
+        from (select min(n), max(n) from (select generate_subscripts(starts, 1) as n) u group by channels[n], actors[n]) g (low, high);
+    else
         if not whole.alive then
             perform leat_core.need_views();
         end if;

@@ -102,9 +102,9 @@ func ackAll(jobs []*ackJob, wait bool) stmt.Statement {
 	order := ackOrder(jobs)
 	c := newAckColumns(jobs, order)
 	var (
-		statuses []status
+		statuses pgtype.FlatArray[int16] // pgx reads these types without reflection
 		freed    bool
-		position eventstore.Position
+		position int64
 	)
 	ack := stmt.OneRow(ackSQL, []any{c.channels, c.actors, c.deliveries, c.starts, c.messages, c.fifo, wait}, &statuses, &freed, &position)
 	return ack.Then(func() error {
@@ -112,10 +112,10 @@ func ackAll(jobs []*ackJob, wait bool) stmt.Statement {
 			return fmt.Errorf("ack %d receipts: got %d statuses", len(order), len(statuses))
 		}
 		for _, job := range jobs {
-			job.statuses, job.freed, job.position = make([]status, len(job.receipts)), freed, position
+			job.statuses, job.freed, job.position = make([]status, len(job.receipts)), freed, eventstore.Position(position)
 		}
-		for i, status := range statuses {
-			jobs[order[i].settlement].statuses[order[i].receipt] = status
+		for i, s := range statuses {
+			jobs[order[i].settlement].statuses[order[i].receipt] = status(s)
 		}
 		return nil
 	})

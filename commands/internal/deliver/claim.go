@@ -25,6 +25,7 @@ type claimJob struct {
 	waiters []*waiter
 	from    *bounds              // where the scan begins; nil: a full scan
 	grain   int                  // the first waiters get at least so many messages each, the last ones perhaps none
+	likely  int                  // how many messages the claim will probably find
 	settled *eventstore.Position // gets the settled position before the claim; nil: it is not read
 	commit  *commitWatch         // nil: the claim has not begun, or the caller commits it
 }
@@ -32,8 +33,8 @@ type claimJob struct {
 func (c *claimJob) full() bool { return c.from == nil }
 
 const claimSQL = `-- commands.claim
-select c.request, c.delivery, c.lease_until, c.message_ids, c.origin_ids, c.keys, c.priorities, c.attempts, c.published_ats,
-    c.content_types, c.headers, c.payloads, c.published_to, c.causes, extract(epoch from c.lease_until - clock_timestamp())::float8,
+select c.request, c.delivery, c.lease_until, c.message_id, c.origin_id, c.key, c.priority, c.attempt, c.published_at,
+    c.content_type, c.headers, c.payload, c.published_to, c.causes, clock_timestamp(),
     coalesce((select greatest(h.restored, h.unrecorded) from leat.home h), 0)
 from leat_core.claim($1, $2, $3, $4, $5, $6, $7, $8) c`
 
@@ -119,82 +120,75 @@ func (c *claimJob) nameSources(ctx context.Context, dl *Deliverer) (err error) {
 // noHeaders are the headers of a message that has none.
 var noHeaders = json.RawMessage(`{}`)
 
-// claimed is a row of leat_core.claim: the messages of one delivery.
+// claimed is a row of claimSQL: one message.
 type claimed struct {
-	delivery     eventstore.Position
-	leaseUntil   time.Time
-	ids          []eventstore.MessageID
-	origins      []*int64 // nil: the message is its own origin
-	keys         []string
-	priorities   []int16
-	attempts     []int32
-	publishedAts []time.Time
-	contentTypes pgtype.FlatArray[pgtype.Text]
-	headers      [][]byte                                        // nil: the message has no headers, or they come with its payload
-	payloads     [][]byte                                        // nil: the payload is too large for this row
-	sources      []*int32                                        // nil: the messages were published to this queue
-	causes       map[eventstore.MessageID][]eventstore.MessageID // by origin
-	restored     int64                                           // a restore may have lost deliveries of the messages up to this id
+	request, source               int32
+	delivery, id, origin          int64
+	leaseUntil, publishedAt, read time.Time // read is the database's time
+	key                           string
+	priority                      int16
+	attempt                       int32
+	contentType                   pgtype.Text
+	headers                       []byte // nil: the message has no headers, or they come with its payload
+	payload                       []byte // nil: the payload is too large for this row
+	causes                        []byte
+	restored                      int64 // a restore may have lost deliveries of the messages up to this id
 }
 
 func (c *claimJob) scan(rows pgx.Rows) error {
-	var (
-		request int
-		left    float64 // seconds until the lease ends
-		row     claimed
-	)
+	var row claimed
 	targets := []any{
-		&request, &row.delivery, &row.leaseUntil, &row.ids, &row.origins, &row.keys, &row.priorities, &row.attempts, &row.publishedAts,
-		&row.contentTypes, &row.headers, &row.payloads, &row.sources, &row.causes, &left, &row.restored,
+		&row.request, &row.delivery, &row.leaseUntil, &row.id, &row.origin, &row.key, &row.priority, &row.attempt, &row.publishedAt,
+		&row.contentType, &row.headers, &row.payload, &row.source, &row.causes, &row.read, &row.restored,
 	}
 	_, err := pgx.ForEachRow(rows, targets, func() error {
-		if request < 1 || request > len(c.waiters) {
-			return fmt.Errorf("claim from %s: request %d of %d", c.channel.Name, request, len(c.waiters))
+		if row.request < 1 || int(row.request) > len(c.waiters) {
+			return fmt.Errorf("claim from %s: request %d of %d", c.channel.Name, row.request, len(c.waiters))
 		}
-		w := c.waiters[request-1]
-		w.deliveries = row.deliveries(c.channel)
-		w.ends = time.Now().Add(time.Duration(left * float64(time.Second)))
-		return nil
+		w := c.waiters[row.request-1]
+		if w.deliveries == nil {
+			w.deliveries = make([]Delivery, 0, min(w.want, c.likely+1))
+			w.ends = time.Now().Add(row.leaseUntil.Sub(row.read))
+		}
+		d, err := row.convert(c.channel)
+		w.deliveries = append(w.deliveries, d)
+		return err
 	})
 	return err
 }
 
-// deliveries converts the messages of a row.
-func (c *claimed) deliveries(ch core.Channel) []Delivery {
-	deliveries := make([]Delivery, len(c.ids))
-	for i, id := range c.ids {
-		d := &deliveries[i]
-		*d = Delivery{
-			Receipt:         eventstore.Receipt{Delivery: c.delivery, Message: id},
-			MessageID:       id,
-			OriginMessageID: id,
-			Channel:         ch.Name,
-			PublishedTo:     ch.Name,
-			RoutingKey:      c.keys[i],
-			Payload:         c.payloads[i],
-			ContentType:     spec.ContentJSON,
-			Headers:         noHeaders,
-			Priority:        int(c.priorities[i]),
-			Attempt:         int(c.attempts[i]),
-			Redelivered:     c.attempts[i] > 1 || int64(id) <= c.restored,
-			PublishedAt:     c.publishedAts[i],
-			LeaseUntil:      c.leaseUntil,
-		}
-		if o := c.origins[i]; o != nil {
-			d.OriginMessageID = eventstore.MessageID(*o)
-		}
-		if c.sources != nil && c.sources[i] != nil {
-			d.source = eventstore.ChannelID(*c.sources[i])
-		}
-		if t := c.contentTypes[i]; t.Valid {
-			d.ContentType = t.String
-		}
-		if h := c.headers[i]; h != nil {
-			d.Headers = h
-		}
-		d.CausedBy = c.causes[d.OriginMessageID]
+func (c *claimed) convert(ch core.Channel) (d Delivery, err error) {
+	d = Delivery{
+		Receipt:         eventstore.Receipt{Delivery: eventstore.Position(c.delivery), Message: eventstore.MessageID(c.id)},
+		MessageID:       eventstore.MessageID(c.id),
+		OriginMessageID: eventstore.MessageID(c.origin),
+		Channel:         ch.Name,
+		PublishedTo:     ch.Name,
+		RoutingKey:      c.key,
+		Payload:         c.payload,
+		ContentType:     spec.ContentJSON,
+		Headers:         noHeaders,
+		Priority:        int(c.priority),
+		Attempt:         int(c.attempt),
+		Redelivered:     c.attempt > 1 || c.id <= c.restored,
+		PublishedAt:     c.publishedAt,
+		LeaseUntil:      c.leaseUntil,
 	}
-	return deliveries
+	if source := eventstore.ChannelID(c.source); source != ch.ID {
+		d.source = source
+	}
+	if c.contentType.Valid {
+		d.ContentType = c.contentType.String
+	}
+	if c.headers != nil {
+		d.Headers = c.headers
+	}
+	if c.causes != nil {
+		var causes []eventstore.MessageID // d stays on the stack
+		err = json.Unmarshal(c.causes, &causes)
+		d.CausedBy = causes
+	}
+	return d, err
 }
 
 // claimBytes bounds the large payloads that a claim reads. The first message of each waiter

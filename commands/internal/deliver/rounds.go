@@ -38,7 +38,6 @@ func (dl *Deliverer) newRounds() *batch.Coalescer[batch.Job] {
 type roundClaim struct {
 	*claimJob
 	acks        []*ackJob
-	likely      int           // how many messages the claim will probably find
 	keysBounded bool          // the queue has keyConcurrency
 	took        time.Duration // of a full scan: the transaction, without the full scans of other queues
 	evicted     bool          // the claim failed or took too long, so the round went on without it and its acks

@@ -23,7 +23,7 @@ func (d *dispatcher) shares(full bool) bool {
 // scan runs one claim for waiters that take any message.
 func (d *dispatcher) scan(group []*waiter, full bool) error {
 	d.releases.Wait()
-	job := &claimJob{channel: d.channel, waiters: group, grain: d.flow.grain(time.Now(), len(group))}
+	job := &claimJob{channel: d.channel, waiters: group, likely: d.likely, grain: d.flow.grain(time.Now(), len(group))}
 	if d.claims%settledEvery == 0 {
 		job.settled = &d.settled
 	}
@@ -56,7 +56,7 @@ func (d *dispatcher) scan(group []*waiter, full bool) error {
 // it has waited for other queues.
 func (d *dispatcher) claimInRound(job *claimJob) (start time.Time, err error) {
 	dl := d.deliverer
-	c := &roundClaim{claimJob: job, acks: d.carried(job.waiters), likely: d.likely, keysBounded: d.keysBounded}
+	c := &roundClaim{claimJob: job, acks: d.carried(job.waiters), keysBounded: d.keysBounded}
 	if d.claims == 0 {
 		for _, w := range job.waiters {
 			c.likely += w.want
