@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,7 +21,7 @@ import (
 )
 
 // The benchmarks run on a server of their own that syncs to disk. Each reports
-// messages per second, WAL bytes and microseconds of server CPU per message.
+// messages per second, and WAL bytes, commits and microseconds of server CPU per message.
 
 const benchPayload = 256
 
@@ -36,6 +37,7 @@ type costs struct {
 	at  time.Time
 	cpu time.Duration
 	wal int64
+	xid int64 // grows with each transaction that writes
 }
 
 func newBench(b *testing.B) *bench {
@@ -66,6 +68,7 @@ func (x *bench) report(b *testing.B, messages int) {
 	end, n := x.costs(b), float64(messages)
 	b.ReportMetric(n/end.at.Sub(x.start.at).Seconds(), "msgs/s")
 	b.ReportMetric(float64(end.wal-x.start.wal)/n, "WAL-B/msg")
+	b.ReportMetric(float64(end.xid-x.start.xid)/n, "commits/msg")
 	if end.cpu > 0 {
 		b.ReportMetric(float64((end.cpu-x.start.cpu).Microseconds())/n, "server-us/msg")
 	}
@@ -75,7 +78,7 @@ func (x *bench) report(b *testing.B, messages int) {
 func (x *bench) costs(b *testing.B) costs {
 	b.Helper()
 	c := costs{at: time.Now(), cpu: serverCPU(x.server.PID())}
-	require.NoError(b, x.pool.QueryRow(ctx, `select pg_current_wal_insert_lsn() - '0/0'`).Scan(&c.wal))
+	require.NoError(b, x.pool.QueryRow(ctx, `select pg_current_wal_insert_lsn() - '0/0', pg_snapshot_xmax(pg_current_snapshot())::text::bigint`).Scan(&c.wal, &c.xid))
 	return c
 }
 
@@ -218,6 +221,30 @@ func BenchmarkAck(b *testing.B) {
 				require.Equal(b, batch, x.broker.ack("q", deliveries...).Settled)
 			}
 			x.report(b, b.N*batch)
+		})
+	}
+}
+
+// BenchmarkManyQueues polls and acks single messages, in separate calls. Consumers of different queues should share
+// commits as those of one queue do.
+func BenchmarkManyQueues(b *testing.B) {
+	for _, c := range []struct{ queues, workers int }{{1, 8}, {1000, 8}, {1, 64}, {1000, 64}} {
+		b.Run(fmt.Sprintf("queues=%d/workers=%d", c.queues, c.workers), func(b *testing.B) {
+			x := newBench(b)
+			queues := numbered(min(c.queues, b.N))
+			for _, queue := range queues {
+				x.declare(queue, commands.Standard, commands.PolicyPatch{})
+				for batch := range slices.Chunk(benchMessages(b.N/len(queues)+1, 1), 1000) {
+					x.broker.publish(queue, batch...)
+				}
+			}
+			var next atomic.Int64
+			x.begin(b)
+			each(c.workers, b.N, func(int) {
+				queue := queues[next.Add(1)%int64(len(queues))]
+				x.broker.ack(queue, x.broker.poll(commands.PollRequest{Queue: queue, Max: 1})...)
+			})
+			x.report(b, b.N)
 		})
 	}
 }
