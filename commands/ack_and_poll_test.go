@@ -57,6 +57,44 @@ func TestG4AckAndPollInOneTransaction(t *testing.T) {
 	b.verify()
 }
 
+// G4: while the claims of a FIFO queue are large, acks run beside them instead of in them.
+func TestG4AckAndPollInLargeBatches(t *testing.T) {
+	t.Parallel()
+	const keys, perKey = 200, 5
+	b := setup(t)
+	b.declare("q", commands.FIFO, commands.PolicyPatch{})
+	for range perKey {
+		b.publish("q", benchMessages(keys, keys)...)
+	}
+	var (
+		mu      sync.Mutex
+		ids     = map[string][]eventstore.MessageID{}
+		settled int
+	)
+	each(3, 3, func(int) {
+		var held []commands.Delivery
+		for first := true; first || len(held) > 0; first = false {
+			result, err := b.AckAndPoll(ctx, receipts(held), commands.PollRequest{Queue: "q", Max: 103})
+			assert.NoError(t, err)
+			mu.Lock()
+			if result.Acked != nil {
+				settled += result.Acked.Settled
+			}
+			for _, d := range result.Deliveries {
+				ids[d.RoutingKey] = append(ids[d.RoutingKey], d.MessageID)
+			}
+			mu.Unlock()
+			held = result.Deliveries
+		}
+	})
+	require.Equal(t, keys*perKey, settled)
+	for key, got := range ids {
+		require.Len(t, got, perKey, key)
+		require.IsIncreasing(t, got, key)
+	}
+	b.verify()
+}
+
 func TestAcksDoNotWaitWithTheirPoll(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 )
 
@@ -77,7 +78,7 @@ func (dl *Deliverer) carry(ctx context.Context, s settlement, req PollRequest, b
 	w := newWaiter(req, began.Add(req.Wait))
 	w.ack = &ackJob{settlement: s}
 	// A claim by key may wait for a lock that comes before those of an ack.
-	if usable := !w.filters() && dl.tracker.Touch(ctx, s.channel, 0) == nil; !usable {
+	if usable := !w.filters() && !dl.crowded(s.channel) && dl.tracker.Touch(ctx, s.channel, 0) == nil; !usable {
 		return attempt{}, nil
 	}
 	_, hasDeadline := ctx.Deadline()
@@ -97,6 +98,15 @@ func (dl *Deliverer) carry(ctx context.Context, s settlement, req PollRequest, b
 			return attempt{}, ctx.Err()
 		}
 	}
+}
+
+// crowded reports whether the dispatcher of a FIFO queue is busy with large claims, which it runs one after the other. Acks
+// of such a queue cost almost as much as claims. In a round of their own, they run beside a claim instead of before it.
+func (dl *Deliverer) crowded(ch core.Channel) bool {
+	dl.mu.Lock()
+	defer dl.mu.Unlock()
+	d := dl.dispatchers[ch.ID]
+	return ch.FIFO && d != nil && d.running && d.large
 }
 
 // attemptOf returns what an answered waiter has got. If its caller has gone, it releases the messages.

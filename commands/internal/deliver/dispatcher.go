@@ -37,6 +37,7 @@ type dispatcher struct {
 	running    bool
 	resting    bool      // until a wake-up; the fallback check looks for messages meanwhile
 	checked    bool      // the fallback check has covered the queue during this rest
+	large      bool      // the last claim has found enough messages to be worth a commit of its own
 	most       int       // how many messages a waiter may want; fewer if messages are large
 	returned   int64     // the first message that was released since the last claim
 	emptySince time.Time // when the last claim found too few messages; zero after a wake-up
@@ -277,7 +278,7 @@ func (d *dispatcher) serve(line []*waiter) error {
 			return err
 		}
 		served, unserved, enough := split(group)
-		d.claimed(len(served), len(unserved), time.Since(start), enough)
+		d.claimed(served, len(unserved), time.Since(start), enough)
 		d.conclude(served, nil)
 		line = slices.Concat(unserved, rest)
 		switch {
@@ -294,14 +295,20 @@ func (d *dispatcher) serve(line []*waiter) error {
 }
 
 // claimed notes a claim. If it found too few messages, the queue has none until a wake-up.
-func (d *dispatcher) claimed(served, unserved int, took time.Duration, enough bool) {
+func (d *dispatcher) claimed(served []*waiter, unserved int, took time.Duration, enough bool) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	if d.spare = 0; unserved > 0 {
-		d.spare = d.flow.grain(time.Now(), served+unserved)
+		d.spare = d.flow.grain(time.Now(), len(served)+unserved)
 	}
-	if served > 0 {
-		d.gatherer.Done(served, took)
+	switch d.large = d.likely >= batch.MinItems; {
+	case len(served) == 0:
+	case enough && !d.large && served[0].ack != nil:
+		// These polls come straight back, and a small claim costs little more for twice as many. So the polls that
+		// have come meanwhile wait for them, and twice as long as usual. Otherwise both groups would take turns for ever.
+		d.gatherer.Done(len(d.waiters), 2*took)
+	default:
+		d.gatherer.Done(len(served), took)
 	}
 	if !enough && len(d.woken) == 0 {
 		d.emptySince = time.Now()
