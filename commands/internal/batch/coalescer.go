@@ -227,6 +227,9 @@ func (c *Coalescer[J]) runOnce(calls []*call[J]) error {
 	if err := c.Run(jobs); err != nil {
 		return err
 	}
+	c.mu.Lock()
+	c.gatherer.Merge(len(c.queue))
+	c.mu.Unlock()
 	for _, one := range calls {
 		close(one.done)
 	}

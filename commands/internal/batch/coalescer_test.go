@@ -239,6 +239,38 @@ func TestCoalescerGathers(t *testing.T) {
 	})
 }
 
+// Callers that ask again at once end up in one batch, even if they began in two. Slower ones are rarely waited for.
+func TestCoalescerMerges(t *testing.T) {
+	t.Parallel()
+	for away, want := range map[time.Duration]struct {
+		batches int
+		idle    time.Duration
+	}{
+		time.Millisecond:      {batches: 11, idle: 12 * time.Millisecond},
+		10 * time.Millisecond: {batches: 20, idle: 2 * time.Millisecond},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			b := batches{minItems: 100}
+			c, began := b.coalescer(1, 100), time.Now()
+			var wg sync.WaitGroup
+			for n := range number(2) {
+				wg.Go(func() {
+					for i := range 10 {
+						if i > 0 {
+							time.Sleep(away) //nolint:forbidigo // fake time
+						}
+						assert.NoError(t, c.Submit(t.Context(), n))
+					}
+				})
+				synctest.Wait()
+			}
+			wg.Wait()
+			require.Len(t, b.ran, want.batches)
+			require.LessOrEqual(t, time.Since(began)%time.Second, want.idle)
+		})
+	}
+}
+
 // number is a job of one item.
 type number int
 
