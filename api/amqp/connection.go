@@ -155,6 +155,9 @@ func (c *connection) read() error {
 // next reads a frame. Before it waits for the client, it does all that was put off. While the broker works for the client,
 // the client need not show signs of life.
 func (c *connection) next() (codec.Frame, error) {
+	if len(c.pending.published) > 0 && c.reader.CutShort() && c.hasUnread() {
+		c.reader.ReadOnce() // the first messages of a burst would otherwise get a transaction of their own
+	}
 	if waiting := c.reader.Waiting(); waiting || c.pending.isLarge() {
 		c.flush()
 		if waiting {

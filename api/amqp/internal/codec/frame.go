@@ -74,6 +74,18 @@ func (r *Reader) Waiting() bool {
 	return err == nil && (size == 0 || r.end-r.begin < size)
 }
 
+// CutShort reports whether Next has to read, and the last read has ended only because the small buffer was full.
+func (r *Reader) CutShort() bool {
+	return r.end == len(r.small) && len(r.buffer) == len(r.small) && r.Waiting()
+}
+
+// ReadOnce reads from the source once, whether or not that completes a frame. Next reports any error.
+func (r *Reader) ReadOnce() {
+	if size, err := r.size(); err == nil {
+		_ = r.fill(size) // a broken connection fails the next read too
+	}
+}
+
 // size returns the size of the next frame, or 0 if its head is not there yet.
 func (r *Reader) size() (int, error) {
 	have := r.buffer[r.begin:r.end]

@@ -1,0 +1,5 @@
+//go:build !unix
+
+package amqp
+
+func (*connection) hasUnread() bool { return false }
