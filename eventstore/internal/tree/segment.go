@@ -113,7 +113,20 @@ func Next(previous *Segment, from domain.Position) (*Segment, error) {
 func (s *Segment) Append(e *wire.Event) tlog.Hash {
 	s.addMember(e.Position, s.Size-s.First)
 	s.Size++
-	return s.hashAt(s.Size-1, e)
+	hash := s.hashAt(s.Size-1, e)
+	if s.Size%(1<<groupLevel) == 0 {
+		s.storeGroup()
+	}
+	return hash
+}
+
+// storeGroup replaces the leaves that Append has added to the last group by the hashes of their subtrees.
+func (s *Segment) storeGroup() {
+	rest := s.leaves
+	for level, n := range subtrees(s.Size-int64(len(rest)), s.Size, groupLevel) {
+		s.nodes[tlog.StoredHashIndex(level, n)], rest = fullSubtree(rest[:1<<level]), rest[1<<level:]
+	}
+	s.leaves = s.leaves[:0]
 }
 
 func (s *Segment) addMember(position domain.Position, offset int64) {
@@ -127,14 +140,7 @@ func (s *Segment) addMember(position domain.Position, offset int64) {
 // Close ends a new segment at a position, and fills Stored.
 func (s *Segment) Close(to domain.Position) error {
 	s.To = to
-	for level, n := range subtrees(s.First, s.Size, groupLevel) {
-		hash, err := s.node(level, n, s.leaves)
-		if err != nil {
-			return err
-		}
-		s.nodes[tlog.StoredHashIndex(level, n)] = hash
-	}
-	s.Forget()
+	s.storeGroup()
 	if err := s.summarize(); err != nil {
 		return err
 	}
