@@ -18,12 +18,15 @@ import (
 )
 
 // testSettings keep test servers small. JIT is off, as in a broker's sessions: compiling the tests' own queries would
-// take far longer than running them.
+// take far longer than running them. ANALYZE takes PostgreSQL's usual sample, which for most tables of tests is all rows,
+// so that plans do not depend on chance.
 var testSettings = map[string]string{
 	"shared_buffers":  "64MB",
 	"max_connections": "200",
 	"max_wal_size":    "1GB",
 	"jit":             "off",
+
+	"default_statistics_target": "100",
 }
 
 // sharedSettings are for the shared server, which never crashes.

@@ -58,6 +58,9 @@ max_slot_wal_keep_size = %dMB
 autovacuum_naptime = 10s
 autovacuum_vacuum_cost_delay = 1ms
 
+# Busy tables are then also analyzed that often. This samples 3,000 rows instead of 30,000.
+default_statistics_target = 10
+
 # Most disks are SSDs. Queries are short, so parallel workers would only slow them down.
 random_page_cost = 1.1
 max_parallel_workers_per_gather = 0
