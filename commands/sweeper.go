@@ -69,11 +69,12 @@ func (s *Sweeper) trim(ctx context.Context) (pause time.Duration, err error) {
 }
 
 // The server computes the pause until the next due time, because only its clock counts. The last column has
-// those of the channels $3 whose messages can expire between two sweeps.
+// those of the channels $3 whose messages can expire between two sweeps. The subquery hides their number from the
+// planner, which would otherwise prefer a new plan for each call.
 const sweepSQL = `-- commands.sweep
 select s.channels, coalesce(s.next_due - clock_timestamp(), interval '1 hour'), s.more, s.wasted, clock_timestamp(),
     array(
-        select u.id from unnest($3::integer[]) u (id)
+        select u.id from unnest((select $3::integer[])) u (id)
         where (select c.message_ttl > '0' and c.message_ttl < $2 from leat.channels c where c.id = u.id))
 from leat_core.sweep($1, $2) s`
 

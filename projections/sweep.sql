@@ -25,7 +25,6 @@ declare
     high    timestamptz := coalesce(now_ + ahead, 'infinity');
     before  bigint := leat_core.sweep_waste();
     n       integer;
-    changed integer[];
 begin
     perform leat_core.need_read_committed('leat.sweep');
     perform leat_core.need_views();
@@ -35,6 +34,66 @@ begin
         channels := array(select c.id from leat.channels c where c.deleted_at is null);
     end if;
 
+    -- Most sweeps find nothing due, and one lookup costs less than starting all the steps.
+    next_due := leat_core.next_due(low, high, now_);
+    if next_due <= now_ then
+        select sweep.channels || w.channels, w.more into channels, more from leat_core.sweep_due(now_, low, page) w;
+    end if;
+
+    n := leat_core.sweep_dead(now_, low, page);
+    more := more or n >= page;
+    if next_due <= now_ or n > 0 then
+        next_due := leat_core.next_due(low, high, now_ + interval '100 ms');
+    end if;
+
+    delete from leat.dedup d
+    where d.ctid = any (array(
+        select x.ctid from leat.dedup x where x.expires_at between low and now_ order by x.expires_at limit 10 * page for update skip locked));
+    get diagnostics n = row_count;
+    more := more or n >= 10 * page;
+
+    channels := array(select distinct c from unnest(channels) c order by 1);
+    -- The end of a delay has no event. A broker that misses the wake-up searches its queues only when the log has moved.
+    if channels <> '{}' then
+        perform leat_core.fence();
+        perform nextval('leat.position_seq');
+    end if;
+    wasted := leat_core.sweep_waste() - before;
+end
+$$;
+
+create function leat.sweep(since timestamptz, out channels integer[], out next_due timestamptz, out more boolean)
+language sql security definer set search_path = '' as $$
+    select s.channels, s.next_due, s.more from leat_core.sweep(since, null) s
+$$;
+comment on function leat.sweep is 'Does what is due: delayed messages become ready, leases end, messages expire. Brokers do this all the time.';
+
+-- Returns the first time from low to high at which leat_core.sweep_due has work, or null. That is retry_at for
+-- work without a time of its own. A sweep skips whatever this function does not report.
+create function leat_core.next_due(low timestamptz, high timestamptz, retry_at timestamptz) returns timestamptz
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    return least(
+        (select r.due_at from leat.queue_runs r
+         where (r.state = 2 or (r.state = 1 and not r.fifo)) and r.due_at between low and high order by r.due_at limit 1),
+        (select l.due_at from leat.lanes l where l.due_at between low and high order by l.due_at limit 1),
+        (select r.expires_at from leat.queue_runs r
+         where r.expires_at is not null and r.state <= 1 and r.expires_at between low and high order by r.expires_at limit 1),
+        (select c.probe_at from leat.circuits c where c.state = 'open' and c.probe_at is not null order by c.probe_at limit 1),
+        -- A circuit has work left, which may have to wait for its lane or its append lock.
+        (select retry_at from leat.circuits c where c.state = 'closing' or c.late_arrivals limit 1));
+end
+$$;
+
+-- Handles a page each of the delays, lanes, leases, times to live and circuits that are due.
+create function leat_core.sweep_due(now_ timestamptz, low timestamptz, page integer, out channels integer[], out more boolean)
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    n       integer;
+    changed integer[];
+begin
+    channels := '{}';
+    more := false;
     with due as (
         select r.ctid as tid from leat.queue_runs r
         where (r.state = 2 or (r.state = 1 and not r.fifo)) and r.state = 1 and r.due_at >= low and r.due_at <= now_
@@ -81,40 +140,8 @@ begin
     channels := channels || coalesce(changed, '{}');
     -- A changed circuit may need another step, and a large one may have ended the page early.
     more := more or n > 0;
-
-    n := leat_core.sweep_dead(now_, low, page);
-    more := more or n >= page;
-
-    delete from leat.dedup d
-    where d.ctid = any (array(
-        select x.ctid from leat.dedup x where x.expires_at between low and now_ order by x.expires_at limit 10 * page for update skip locked));
-    get diagnostics n = row_count;
-    more := more or n >= 10 * page;
-
-    channels := array(select distinct c from unnest(channels) c order by 1);
-    -- The end of a delay has no event. A broker that misses the wake-up searches its queues only when the log has moved.
-    if channels <> '{}' then
-        perform leat_core.fence();
-        perform nextval('leat.position_seq');
-    end if;
-    next_due := least(
-        (select r.due_at from leat.queue_runs r
-         where (r.state = 2 or (r.state = 1 and not r.fifo)) and r.due_at between low and high order by r.due_at limit 1),
-        (select l.due_at from leat.lanes l where l.due_at between low and high order by l.due_at limit 1),
-        (select r.expires_at from leat.queue_runs r
-         where r.expires_at is not null and r.state <= 1 and r.expires_at between low and high order by r.expires_at limit 1),
-        (select c.probe_at from leat.circuits c where c.state = 'open' and c.probe_at is not null order by c.probe_at limit 1),
-        -- A circuit has work left, because another transaction holds its lane or its append lock.
-        (select now_ + interval '100 ms' from leat.circuits c where c.state = 'closing' or c.late_arrivals limit 1));
-    wasted := leat_core.sweep_waste() - before;
 end
 $$;
-
-create function leat.sweep(since timestamptz, out channels integer[], out next_due timestamptz, out more boolean)
-language sql security definer set search_path = '' as $$
-    select s.channels, s.next_due, s.more from leat_core.sweep(since, null) s
-$$;
-comment on function leat.sweep is 'Does what is due: delayed messages become ready, leases end, messages expire. Brokers do this all the time.';
 
 -- Ends leases that are over, which counts as a failed attempt. Removes waiting messages after
 -- their time to live. fifo chooses between FIFO queues and standard queues. If one page had both,
