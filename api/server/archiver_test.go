@@ -112,3 +112,47 @@ func TestArchiver(t *testing.T) {
 	start("OFF")
 	require.Nil(t, state())
 }
+
+// Only its message.erased event keeps a broker from serving what the archive still has. So retention waits for the erasure.
+func TestRetentionWaitsForAFailingErasure(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.NewYoung(t)
+	dbtest.Partitions(t, pool, 1000)
+	ctx, dir, logger := t.Context(), t.TempDir(), slog.New(slog.DiscardHandler)
+	b := &broker{pool: pool, logger: logger, store: eventstore.New(pool), commands: commands.New(commands.Config{Pool: pool, Logger: logger})}
+	require.NoError(t, b.prepareArchive(ctx, Config{Archive: dir, ArchiveInterval: time.Microsecond}))
+	reader, err := archive.NewReader(ctx, dir)
+	require.NoError(t, err)
+	history := queries.New(pool)
+	history.ContinueInto(reader)
+
+	var id eventstore.MessageID
+	execute(t, pool, `select leat_core.declare_channel('q', 'queue', 'fifo', '{}', 'test'); select leat.publish('q', '"Ada"', routing_key => 'k')`)
+	require.NoError(t, pool.QueryRow(ctx, `select position from leat.events where kind = 'message.published'`).Scan(&id))
+	require.NoError(t, b.archiver.follower.Run(ctx))
+	_, err = b.commands.Erase(ctx, commands.EraseRequest{IDs: []eventstore.MessageID{id}})
+	require.NoError(t, err)
+	execute(t, pool, `select setval('leat.position_seq', 1500); select leat_core.make_partitions(1000); select leat.publish('q', '"Bob"')`)
+
+	// With a damaged first file, a run adds its new file, and then fails to erase.
+	manifest, err := archive.Open(dir)
+	require.NoError(t, err)
+	first := filepath.Join(dir, manifest.Files[0].Name)
+	whole, err := os.ReadFile(first)
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(first, make([]byte, len(whole)), 0o600))
+	require.ErrorContains(t, b.archiver.follower.Run(ctx), "erase messages in")
+	require.NoError(t, os.WriteFile(first, whole, 0o600))
+
+	dropAndRead := func() eventstore.Position {
+		dropped, err := (&eventstore.Retention{Store: b.store, Age: 1}).Drop(ctx)
+		require.NoError(t, err)
+		m, err := history.Message(ctx, id)
+		require.NoError(t, err)
+		require.Empty(t, string(m.Payload))
+		return dropped
+	}
+	require.Zero(t, dropAndRead())
+	require.NoError(t, b.archiver.follower.Run(ctx))
+	require.Positive(t, dropAndRead())
+}

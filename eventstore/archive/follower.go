@@ -95,8 +95,13 @@ from leat.archiver earlier
 where a.location = $1
 returning a.archived_to, a.erased_to, earlier.unfinished`
 
+// advanceSQL stops before the first erasure that the files lack, which follows $4. Retention must keep that event: only it
+// stops brokers from serving the erased content from the archive.
 const advanceSQL = `-- archive.advance
-update leat.archiver set archived_to = greatest(archived_to, $2), files = $3 where location = $1`
+update leat.archiver
+set archived_to = greatest(archived_to, least($2, (select min(e.position) - 1 from leat_core.rare_log('{message.erased}', $4) e where e.position > $4))),
+    files = $3
+where location = $1`
 
 const finishRunSQL = `-- archive.finishRun
 with done as (delete from leat.archive_erasures where id = any ($5))
@@ -133,7 +138,7 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 		return err
 	}
 	_, err = m.write(ctx, f.source, dir, "", func(to, _ eventstore.Position) {
-		_, _ = f.pool.Exec(ctx, advanceSQL, dir.String(), to, len(m.Files)) // lets retention go on during a long run
+		_, _ = f.pool.Exec(ctx, advanceSQL, dir.String(), to, len(m.Files), m.Erased) // lets retention go on during a long run
 	})
 	if err != nil {
 		return err
