@@ -26,7 +26,7 @@ func typeOf(frame []byte) (string, error) {
 	case noString:
 		return "", invalid("type", "must be a string")
 	case err != nil:
-		return "", eventstore.NewError(eventstore.InvalidRequest, "This is not JSON: %v.", err)
+		return "", strict.NotJSON(frame)
 	case head.Type == nil:
 		return "", invalid("type", "is missing")
 	default:

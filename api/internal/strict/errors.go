@@ -13,6 +13,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"leat/eventstore"
+	"leat/eventstore/literal"
 )
 
 // fault makes an error. The pointer gives it the path of the field, and the index in a list.
@@ -39,8 +40,20 @@ func malformed(data []byte, syntax *jsontext.SyntacticError) error {
 	case Valid(data):
 		return fault(eventstore.InvalidField, syntax.JSONPointer, `has an escape of half a character: \uD800 to \uDFFF come in pairs`)
 	default:
-		return eventstore.NewError(eventstore.InvalidRequest, "This is not JSON: %v, at byte %d.", syntax.Err, syntax.ByteOffset)
+		return NotJSON(data)
 	}
+}
+
+// NotJSON makes the error for text that the parser has refused. It says where the fault is, and what belongs there.
+func NotJSON(data []byte) error {
+	line, fault := literal.JSONFault(data)
+	if fault == "" {
+		fault = "it is not valid Unicode"
+	}
+	if line > 0 && bytes.ContainsRune(bytes.TrimRight(data, " \t\r\n"), '\n') {
+		return eventstore.NewError(eventstore.InvalidRequest, "This is not JSON (line %d): %s.", line, fault)
+	}
+	return eventstore.NewError(eventstore.InvalidRequest, "This is not JSON: %s.", fault)
 }
 
 // refused makes the error for JSON that does not fit the Go type.

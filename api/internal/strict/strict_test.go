@@ -143,3 +143,16 @@ func TestNestedListsAreLimitedTogether(t *testing.T) {
 	require.ErrorIs(t, err, &eventstore.Error{Code: eventstore.BatchTooLarge})
 	require.Less(t, len(request.Lists), 30, "the rest is not read")
 }
+
+func TestNotJSONSaysWhereAndWhat(t *testing.T) {
+	t.Parallel()
+	for body, want := range map[string]string{
+		"{\"payload\" 1}\n":    `This is not JSON: unexpected "1" in column 12; expected a colon.`,
+		"{\n\"payload\":[1,]}": "This is not JSON (line 2): remove the comma before the ] in column 14.",
+	} {
+		fault, ok := errors.AsType[*eventstore.Error](strict.Decode([]byte(body), new(api.Message)))
+		require.True(t, ok)
+		require.Equal(t, eventstore.InvalidRequest, fault.Code)
+		require.Equal(t, want, fault.Message)
+	}
+}

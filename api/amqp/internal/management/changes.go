@@ -12,6 +12,7 @@ import (
 	"leat/commands"
 	"leat/commands/rabbitmq"
 	"leat/eventstore"
+	"leat/eventstore/literal"
 	"leat/eventstore/spec"
 )
 
@@ -48,6 +49,9 @@ func (c *call) decode(request any) error {
 		return err
 	}
 	if err := json.Unmarshal(body, request); err != nil {
+		if line, fault := literal.JSONFault(body); fault != "" {
+			return invalid("Line %d of the body is not JSON: %s.", line, fault)
+		}
 		return invalid("The body is invalid: %v.", err)
 	}
 	return nil

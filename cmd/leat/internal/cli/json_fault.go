@@ -10,10 +10,11 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	jsonv2 "github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
+
+	"leat/eventstore/literal"
 )
 
 // jsonFault describes an error of a JSON decoder by the line or the field of the input, without Go's types.
@@ -52,23 +53,14 @@ func jsonFault(data []byte, err error) error {
 
 // syntaxFault says where data stops being JSON, or returns nil.
 func syntaxFault(data []byte) error {
-	// The added space tells a wrong last character from a missing one.
-	e, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(append(slices.Clip(data), ' '), new(json.RawMessage)))
-	switch {
-	case !ok:
+	switch line, fault := literal.JSONFault(data); {
+	case fault == "":
 		return nil
 	case len(bytes.TrimSpace(data)) == 0:
 		return errors.New("the input is empty")
-	case e.Offset > int64(len(data)):
-		return fmt.Errorf("line %d is not JSON: it ends too early", 1+bytes.Count(bytes.TrimSpace(data), []byte("\n")))
+	default:
+		return fmt.Errorf("line %d is not JSON: %s", line, fault)
 	}
-	before := data[:max(e.Offset-1, 0)]
-	line, column := 1+bytes.Count(before, []byte("\n")), 1+utf8.RuneCount(before[bytes.LastIndexByte(before, '\n')+1:])
-	found, _ := utf8.DecodeRune(data[len(before):])
-	if (found == '}' || found == ']') && bytes.HasSuffix(bytes.TrimSpace(before), []byte(",")) {
-		return fmt.Errorf("line %d is not JSON: remove the comma before the %c in column %d", line, found, column)
-	}
-	return fmt.Errorf("line %d is not JSON: unexpected %q in column %d", line, string(found), column)
 }
 
 func jsonKind(t reflect.Type) string {

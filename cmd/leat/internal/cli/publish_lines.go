@@ -194,6 +194,7 @@ func (b batch) reword(item *api.ProblemItem, index int) {
 	}
 }
 
+// parserText matches the error of a broker of 1.2.0 or earlier, which quotes its parser.
 var parserText = regexp.MustCompile(`^(This is not JSON): .*, at byte (\d+)\.$`)
 
 func (t *total) add(result api.PublishResult) {
