@@ -62,7 +62,7 @@ type RecoverResult struct {
 type CorrectRequest struct {
 	Payload       json.RawMessage `json:"payload,omitempty" doc:"any JSON value, kept byte for byte"`
 	PayloadBase64 []byte          `json:"payloadBase64,omitzero" doc:"any bytes, in base64; instead of payload"`
-	ContentType   string          `json:"contentType,omitempty"`
+	ContentType   string          `json:"contentType,omitempty" doc:"default: that of the dead letter; application/octet-stream if that is JSON and the new payload is not"`
 	Headers       json.RawMessage `json:"headers,omitempty" doc:"a JSON object that replaces all headers"`
 	RoutingKey    *string         `json:"routingKey,omitempty" maxLength:"255"`
 	To            *string         `json:"to,omitempty" doc:"channel that gets the correction, and copies it along its links; default: the dead letter's queue, without its links"`

@@ -170,3 +170,21 @@ func TestErasureReachesCorrections(t *testing.T) {
 	}
 	s.viewsAgree()
 }
+
+// Bytes that are not JSON do not inherit a JSON content type. Every other type stays, and a named one counts, as in a publish.
+func TestContentTypeOfACorrection(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{}`)
+	s.publish("q", `{"payload":1,"contentType":"application/x+json"}`)
+	for _, step := range [][2]string{
+		{`{"payloadBase64":"Mg=="}`, "application/x+json"},
+		{`{"payloadBase64":"ew=="}`, "application/octet-stream"},
+		{`{"contentType":"text/csv"}`, "text/csv"},
+		{`{"payloadBase64":"ew=="}`, "text/csv"},
+		{`{"payloadBase64":"ew==","contentType":"application/json"}`, "application/json"},
+	} {
+		require.Equal(t, step[1], s.stored(s.correct("q", s.reject("q"), step[0]).MessageID).ContentType, step[0])
+	}
+	require.Equal(t, eventstore.MessageNotDead, s.call(http.MethodPost, correctPath("q", 1<<40), `{"payloadBase64":"ew=="}`).problem().Code)
+}

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -9,6 +10,7 @@ import (
 
 	"leat/api"
 	"leat/api/access"
+	"leat/api/internal/strict"
 	"leat/commands"
 	"leat/eventstore"
 	"leat/eventstore/literal"
@@ -178,6 +180,9 @@ func (s *server) correctDeadLetter(c *call) error {
 	if err := s.allow(c, access.Publish, req.To); err != nil {
 		return err
 	}
+	if req.ContentType, err = s.correctedType(c, &req); err != nil {
+		return err
+	}
 	r, err := s.Commands.Correct(c.ctx(), req)
 	if err != nil {
 		return err
@@ -185,6 +190,23 @@ func (s *server) correctDeadLetter(c *call) error {
 	return c.answer(http.StatusCreated, api.CorrectResult{
 		MessageID: r.MessageID, Channel: req.To, CircuitOpen: r.CircuitOpen, DeadLettered: r.DeadLettered, Position: r.Position,
 	})
+}
+
+// correctedType keeps a payload that is not JSON from inheriting a JSON content type. It gets that of a publish instead.
+func (s *server) correctedType(c *call, req *commands.CorrectRequest) (string, error) {
+	if req.ContentType != "" || req.Payload == nil || strict.Valid(req.Payload) {
+		return req.ContentType, nil
+	}
+	dead, err := s.Queries.Message(c.ctx(), req.ID)
+	switch {
+	case errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotFound}): // the command reports that in its own terms
+		return spec.ContentBytes, nil
+	case err != nil:
+		return "", err
+	case api.IsJSON(dead.ContentType):
+		return spec.ContentBytes, nil
+	}
+	return "", nil
 }
 
 var purgeDeadLettersDoc = operation{

@@ -26,7 +26,7 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 	f := &publishFlags{}
 	flags := cmd.Flags()
 	flags.StringVarP(&f.file, "file", "f", "", "file with the new payload")
-	flags.StringVar(&f.contentType, "content-type", "", "new content type")
+	flags.StringVar(&f.contentType, "content-type", "", "new content type (default: that of the dead letter; if that is JSON and the new payload is not, as for leat publish)")
 	flags.StringVar(&f.headers, "headers", "", "JSON object that replaces all headers")
 	flags.StringVarP(&f.key, "key", "k", "", "new routing key")
 	flags.DurationVar(&f.ttl, "ttl", 0, "time from now after which the correction expires (default: what the channel says)")
@@ -43,9 +43,18 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 		if req.PayloadBase64, err = correctedPayload(c, f); err != nil {
 			return err
 		}
+		if req.ContentType == "" && req.PayloadBase64 != nil && !json.Valid(req.PayloadBase64) {
+			// A user who may not read the dead letter leaves this to the broker, which cannot tell text from bytes.
+			if dead, unread := c.broker.Message(c.ctx(), id); unread == nil && api.IsJSON(dead.ContentType) {
+				req.ContentType = typeOf(req.PayloadBase64)
+			}
+		}
 		result, err := c.broker.Correct(c.ctx(), c.args[0], id, req)
 		if err != nil {
 			return err
+		}
+		if req.ContentType != f.contentType {
+			c.note("the payload is not JSON, so the correction has the content type %s", req.ContentType)
 		}
 		return c.show(result, func(t *table) {
 			t.row(fmt.Sprintf("message %d in %s replaces dead letter %d", result.MessageID, result.Channel, id))

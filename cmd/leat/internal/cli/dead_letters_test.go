@@ -87,5 +87,9 @@ func TestCorrectADeadLetter(t *testing.T) {
 	trace := broker.Leat("trace", first)
 	require.Regexp(t, fmt.Sprintf(`replaced by correction %d .*\n  %[1]d .* published as correction of %s `, second.MessageID, first), trace)
 	require.Equal(t, trace, broker.Leat("trace", third.MessageID.String()))
+
+	broker.Leat("nack", "orders", third.Receipt, "--action", "deadLetter")
+	require.Contains(t, broker.Exits(exitOK, "", "dead-letters", "correct", "orders", third.MessageID.String(), "{price:1}").Errs, "the payload is not JSON")
+	require.Equal(t, "text/plain; charset=utf-8", broker.Take("orders").ContentType)
 	broker.Leat("verify")
 }
