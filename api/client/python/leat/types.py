@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any, Literal, NotRequired, TypedDict
 
 
@@ -268,7 +269,7 @@ class CircuitPage(TypedDict):
 
 
 class CircuitPatch(TypedDict):
-    coolDown: NotRequired[str]
+    coolDown: NotRequired[str | timedelta]
     """time after which an open circuit is half-open, and delivers one message as a probe; default 5m; 0s: never. A new value holds for circuits that open later"""
     enabled: NotRequired[bool]
     """whether dead letters open the circuit breaker of their routing key, which dead-letters all other messages of the key; default true"""
@@ -385,6 +386,7 @@ class ConsumingFrame(TypedDict):
 
 class CorrectRequest(TypedDict):
     contentType: NotRequired[str]
+    """default: that of the dead letter; application/octet-stream if that is JSON and the new payload is not"""
     headers: NotRequired[Any]
     """a JSON object that replaces all headers"""
     payload: NotRequired[Any]
@@ -1494,19 +1496,19 @@ class PolicyPatch(TypedDict):
     """whether a dead letter stays in the queue when deadLetterTo has a copy of it; default true"""
     deadLetterKey: NotRequired[str]
     """routing key of the copies in deadLetterTo; default \"\": they keep theirs"""
-    deadLetterRetention: NotRequired[str]
+    deadLetterRetention: NotRequired[str | timedelta]
     """how long the queue keeps dead letters; default 0s: forever"""
     deadLetterTo: NotRequired[str]
     """channel that gets copies of new dead letters; default \"\": no channel"""
-    dedupWindow: NotRequired[str]
+    dedupWindow: NotRequired[str | timedelta]
     """deduplication window: how long the channel remembers a dedupId; default 10m"""
-    deleteAfter: NotRequired[str]
+    deleteAfter: NotRequired[str | timedelta]
     """the queue or stream is deleted after this time without use; default 0s: never"""
     deliveryRate: NotRequired[float]
     """rate limit: messages per second that a queue delivers; default 0: no limit"""
     keyConcurrency: NotRequired[int]
     """messages of one routing key that a standard queue has in flight at once; default 0: no limit"""
-    lease: NotRequired[str]
+    lease: NotRequired[str | timedelta]
     """lease of a delivery, unless the poll names another one; default 30s"""
     limit: NotRequired[LimitPatch]
     """limits on the messages that wait in a queue"""
@@ -1514,15 +1516,15 @@ class PolicyPatch(TypedDict):
     """number of failed attempts after which a message becomes a dead letter; default 5; 0: never"""
     maxPriority: NotRequired[int]
     """maximum priority in a standard queue; higher ones are capped; default 9"""
-    messageTtl: NotRequired[str]
+    messageTtl: NotRequired[str | timedelta]
     """message TTL, counted from arrival in the queue; an earlier expiry wins; default 0s: never"""
     nonRetryable: NotRequired[list[str]]
     """error classes that dead-letter a message without a retry"""
     paused: NotRequired[str]
     """reason for pausing delivery; default \"\": not paused"""
-    priorityAgeing: NotRequired[str]
+    priorityAgeing: NotRequired[str | timedelta]
     """priority ageing: a waiting message gains one priority level per interval; default 0s: never"""
-    processingTimeout: NotRequired[str]
+    processingTimeout: NotRequired[str | timedelta]
     """time after which an attempt fails, however often its lease was extended; default 0s: never"""
     producers: NotRequired[list[str]]
     """names that may publish to the channel: users, or else names that clients give themselves; default none: everybody"""
@@ -1958,7 +1960,7 @@ class Retention(TypedDict):
 
 
 class RetentionPatch(TypedDict):
-    age: NotRequired[str]
+    age: NotRequired[str | timedelta]
     """how long a stream keeps messages; default 0s: forever"""
     bytes: NotRequired[int]
     """how many bytes of payloads a stream keeps; default 0: no limit"""
@@ -1978,11 +1980,11 @@ class Retry(TypedDict):
 
 
 class RetryPatch(TypedDict):
-    baseDelay: NotRequired[str]
+    baseDelay: NotRequired[str | timedelta]
     """backoff before the first retry; default 1s"""
     jitter: NotRequired[float]
     """fraction of the backoff that is random, from 0 to 1; default 0.2"""
-    maxDelay: NotRequired[str]
+    maxDelay: NotRequired[str | timedelta]
     """maximum backoff before a retry; default 30s"""
     strategy: NotRequired[Literal["exponential", "fixed"]]
     """retry backoff: exponential doubles the delay after each attempt, fixed keeps it; default exponential"""

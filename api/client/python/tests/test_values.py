@@ -47,7 +47,10 @@ def test_python_values_become_json(broker: Broker, name: str) -> None:
         raise leat.Stop
 
     with leat.Client(broker.url) as client:
-        policy: Any = {"lease": timedelta(seconds=90.5), "retry": {"baseDelay": "1h", "maxDelay": "1h"}}
+        policy: leat.types.PolicyPatch = {
+            "lease": timedelta(seconds=90.5),
+            "retry": {"baseDelay": timedelta(hours=1), "maxDelay": "1h"},
+        }
         assert client.declare(name, policy=policy)["policy"]["lease"] == "1m30.5s"
         client.publish(name, order, key=ID, dedup_id=ID, headers={"id": ID}, ttl="1h")
         assert client.publish(name, order, key=ID, dedup_id=ID, headers={"id": ID}, ttl="1h")["duplicate"]

@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"leat/api"
 	httpapi "leat/api/http"
 )
 
@@ -24,6 +26,8 @@ type schema struct {
 	AdditionalProperties any                `json:"additionalProperties"` // a schema or a bool
 	Required             []string           `json:"required"`
 	Description          string             `json:"description"`
+
+	timedelta bool // the client takes one here
 }
 
 // The types of the Python client are those of the OpenAPI document. To write them anew:
@@ -35,9 +39,10 @@ func TestDocsGeneratedTypes(t *testing.T) {
 		Components struct{ Schemas map[string]*schema }
 	}
 	require.NoError(t, json.Unmarshal(httpapi.Document(""), &document))
+	markDurations(document.Components.Schemas, reflect.TypeFor[api.PolicyPatch]())
 	var fresh strings.Builder
 	fresh.WriteString("\"\"\"The JSON of the HTTP API. Generated: go test ./cmd/leat/internal/repocheck -run TestDocsGenerated -update\"\"\"\n\n" +
-		"from __future__ import annotations\n\nfrom typing import Any, Literal, NotRequired, TypedDict\n")
+		"from __future__ import annotations\n\nfrom datetime import timedelta\nfrom typing import Any, Literal, NotRequired, TypedDict\n")
 	for _, name := range slices.Sorted(maps.Keys(document.Components.Schemas)) {
 		fresh.WriteString(pythonClass(t, name, document.Components.Schemas[name]))
 	}
@@ -47,6 +52,18 @@ func TestDocsGeneratedTypes(t *testing.T) {
 	old, err := os.ReadFile(file)
 	require.NoError(t, err)
 	require.Equal(t, fresh.String(), string(old), "%s: write it anew with -update", file)
+}
+
+// markDurations marks the durations of an argument of the client, and of the structs in it. The document has them as plain strings.
+func markDurations(schemas map[string]*schema, of reflect.Type) {
+	for field := range of.Fields() {
+		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		if field.Type == reflect.TypeFor[*api.Duration]() {
+			schemas[of.Name()].Properties[name].timedelta = true
+		} else if field.Type.Kind() == reflect.Struct {
+			markDurations(schemas, field.Type)
+		}
+	}
 }
 
 // pythonClass declares a TypedDict. A class cannot have the field from, because this is a keyword.
@@ -103,6 +120,9 @@ func pythonType(t *testing.T, s *schema) string {
 	case nil:
 		return "Any"
 	case "string":
+		if s.timedelta {
+			return "str | timedelta"
+		}
 		return "str"
 	case "integer":
 		return "int"
