@@ -81,13 +81,3 @@ export function write(value: unknown): string {
   const members = Object.entries(value).filter(([, item]) => item !== undefined)
   return `{${members.map(([key, item]) => `${JSON.stringify(key)}:${write(item)}`)}}`
 }
-
-/** Says why a text is not JSON; '' if it is. */
-export function faultOf(text: string, hint = ''): string {
-  try {
-    JSON.parse(text)
-    return ''
-  } catch (fault) {
-    return `This is not JSON: ${(fault as Error).message}. ${hint}`
-  }
-}

@@ -1,5 +1,5 @@
 import type { Page } from '@playwright/test'
-import { type Broker, expect, expectAccessible, test } from './broker'
+import { type Broker, expect, expectAccessible, expectFits, phone, test } from './broker'
 
 const stream = async (broker: Broker, name: string, policy = {}) => {
   await broker.api('PUT', `/v1/channels/${name}`, { kind: 'stream', policy })
@@ -236,4 +236,18 @@ test('a point shows its filter, and skips the message at which it has stopped', 
   await dialog.getByRole('button', { name: 'Close' }).click()
   await expect(page.getByRole('button', { name: 'Skip', exact: true })).toHaveCount(0)
   expect((await broker.api('GET', path)).next).toBe(1)
+})
+
+test('the tail of a stream fits a phone, also with an open message', async ({ page, broker }) => {
+  await stream(broker, 'narrow')
+  await publish(broker, 'narrow', 0, 8)
+  await broker.publish('narrow', { payload: { text: 'long'.repeat(100) }, routingKey: 'key'.repeat(60) })
+  await page.setViewportSize(phone)
+  await page.goto('/channels/narrow')
+  const last = page.getByRole('button', { name: 'longlong' })
+  await expect(last).toBeVisible()
+  await expectFits(page)
+  await last.click()
+  await expect(page.getByRole('region', { name: /^Message \d/ })).toBeVisible()
+  await expectFits(page)
 })

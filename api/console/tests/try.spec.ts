@@ -72,8 +72,15 @@ async function openTry(page: Page, channel: string) {
 test('a message is published by hand, and the lines beside it publish the same', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/try.publish', {})
   const { publish } = await openTry(page, 'try.publish')
-  await publish.getByLabel('Payload').fill('{"order":')
-  await expect(publish.getByText('This is not JSON')).toBeVisible()
+  for (const [text, fault] of [
+    ['{"order":', ': it ends too early.'],
+    ['{\n"order":[1,]}', ' (line 2): remove the comma before the ] in column 12.'],
+    ['{order:1}', ': unexpected "o" in column 2; expected a name in double quotes.'],
+    ['{"a":{},"b":"ü" "c"}', ': unexpected "\\"" in column 17; expected a comma or }.'],
+  ] as const) {
+    await publish.getByLabel('Payload').fill(text)
+    await expect(publish.getByText(`This is not JSON${fault}`)).toBeVisible()
+  }
   await publish.getByLabel('Payload').fill(`${payload}\n`)
   await publish.getByLabel('Routing key').fill(nasty)
   await publish.getByLabel('Headers').fill(JSON.stringify(headers))

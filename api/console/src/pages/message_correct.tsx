@@ -1,6 +1,7 @@
 import { useState } from 'preact/hooks'
 import { call, type Schemas } from '../api'
-import { faultOf, RawJSON, write } from '../json'
+import { RawJSON, write } from '../json'
+import { faultOf } from '../json_fault'
 import { useGet } from '../live'
 import { ChannelInput, Command, Field } from '../ui/command'
 import { Answer, Note } from '../ui/page'
@@ -58,7 +59,8 @@ function Fields({ of, edits, onChange }: { of: Schemas['StoredMessage']; edits: 
     value: now[name],
     onInput: (e: { currentTarget: { value: string } }) => onChange({ ...edits, [name]: e.currentTarget.value }),
   })
-  const badPayload = edits.payload !== undefined && isJSON(now.contentType) ? faultOf(edits.payload) : ''
+  const badPayload =
+    edits.payload !== undefined && isJSON(now.contentType) ? faultOf(edits.payload, 'For a text, change the content type.') : ''
   const badHeaders = now.headers.trim() && faultOf(now.headers)
   return (
     <>

@@ -346,6 +346,7 @@ function Lines({ channel, filter }: { channel: Channel; filter: { from: string; 
         </Note>
       )}
       <Table
+        stacked
         scroll={{ ref: box, onScroll: () => tail.scrolled(atEnd()) }}
         label={`Messages of ${channel.name}`}
         head={['#Offset', 'Routing key', 'Payload', '#Published']}
@@ -373,7 +374,7 @@ const Row = memo(({ line, open, setOpen }: RowProps) => {
   if ('gap' in line) {
     return (
       <tr>
-        <td colSpan={4}>
+        <td colSpan={4} class="whole">
           <Note kind="warn">{line.gap}</Note>
         </td>
       </tr>
@@ -383,20 +384,22 @@ const Row = memo(({ line, open, setOpen }: RowProps) => {
   return (
     <>
       <tr>
-        <td class="number">{message.offset}</td>
-        <td>
+        <td class="number" data-label="Offset">
+          {message.offset}
+        </td>
+        <td class="double" data-label="Routing key">
           <KeyName of={message.routingKey} />
         </td>
-        <td class="rest">
+        <td class="rest whole">
           <button type="button" class="fold" aria-expanded={open} onClick={() => setOpen(open ? undefined : line.n)}>
             <Beginning of={message} />
           </button>
         </td>
-        <td class="number">{moment(message.publishedAt)}</td>
+        <td class="number whole">{moment(message.publishedAt)}</td>
       </tr>
       {open && (
         <tr>
-          <td colSpan={4}>
+          <td colSpan={4} class="whole">
             <section aria-label={`Message ${message.messageId}`} ref={(e) => e?.scrollIntoView({ block: 'nearest' })}>
               <Facts of={{ Message: <MessageLink id={message.messageId} />, 'Content type': message.contentType }} />
               <Content of={message} />

@@ -27,7 +27,7 @@ export function Table({
   }
   return (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard can scroll only what has the focus
-    <div class={scroll ? 'table high' : stacked ? 'table stacked' : 'table'} tabIndex={0} {...scroll}>
+    <div class={`table${scroll ? ' high' : ''}${stacked ? ' stacked' : ''}`} tabIndex={0} {...scroll}>
       <table>
         <caption>{label}</caption>
         <thead>
