@@ -8,7 +8,12 @@ func (p *PolicyPatch) Warning() string {
 	if isSet(p.Versioned) && (isSet(r.Age) || isSet(r.Bytes) || isSet(r.Messages)) {
 		return "The stream is versioned, and its retention removes the oldest messages of keys. Their state can then no longer be rebuilt from the stream."
 	}
-	if base, most := p.Retry.BaseDelay, p.Retry.MaxDelay; base != nil && most != nil && *base > *most {
+	return p.Retry.Warning()
+}
+
+// Warning is PolicyPatch.Warning for the backoff of a queue or a point.
+func (r *RetryPatch) Warning() string {
+	if base, most := r.BaseDelay, r.MaxDelay; base != nil && most != nil && *base > *most {
 		return fmt.Sprintf("The maximum delay is shorter than the base delay, so a retry waits at most %v. Raise the maximum delay to wait %v.", *most, *base)
 	}
 	return ""

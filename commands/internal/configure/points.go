@@ -26,6 +26,7 @@ func (c *changing) point(ctx context.Context, action string, change *spec.Change
 	if action == spec.ActionDelete {
 		return points.Delete(ctx, c.db, c.actor, s.Stream, s.Point)
 	}
+	change.Warning = s.Retry.Warning()
 	patch := points.Patch{Match: s.Match}
 	if action == spec.ActionChange {
 		s.Match = nil // an existing point would refuse another filter, as it does other partitions

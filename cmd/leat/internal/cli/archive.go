@@ -82,7 +82,7 @@ func archiveFormat(cmd *cobra.Command, name string) (archive.Format, error) {
 // readArchive writes the selected events of an archive.
 func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 	left := f.Limit
-	return archive.Read(dir, f.From, f.To, func(e *api.Event, line []byte) (more bool, err error) {
+	err := archive.Read(dir, f.From, f.To, func(e *api.Event, line []byte) (more bool, err error) {
 		if !matches(&f, e) {
 			return true, nil
 		}
@@ -94,6 +94,10 @@ func readArchive(c *call, dir string, f client.EventsFilter, lines bool) error {
 		left--
 		return left != 0, err
 	})
+	if err == nil && left == f.Limit && !c.json {
+		c.foundNo("events")
+	}
+	return err
 }
 
 // matches applies the filter to an event, except for the positions. The broker does the

@@ -40,7 +40,7 @@ func channelListCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(list, func(t *table) {
-			t.row("CHANNEL", "KIND", "READY", "DELAYED", "IN FLIGHT", "DEAD", "CIRCUITS", "OLDEST", "FULL")
+			t.list("channels", "CHANNEL", "KIND", "READY", "DELAYED", "IN FLIGHT", "DEAD", "CIRCUITS", "OLDEST", "FULL")
 			for _, channel := range list.Channels {
 				if s := channel.Stream; s != nil {
 					t.row(channel.Name, kindOf(channel), s.Messages, none, none, none, none, none, none)
@@ -123,10 +123,10 @@ func channelAlterCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// warn prints the broker's warning about a channel, if there is one.
-func (c *call) warn(channel, warning string) {
+// warn prints a warning about a channel or a point, if there is one.
+func (c *call) warn(name, warning string) {
 	if warning != "" {
-		fmt.Fprintf(c.cmd.ErrOrStderr(), "warning: %s: %s\n", plain(channel), warning)
+		fmt.Fprintf(c.cmd.ErrOrStderr(), "warning: %s: %s\n", plain(name), warning)
 	}
 }
 

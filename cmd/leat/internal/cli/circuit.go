@@ -42,7 +42,7 @@ func circuitListCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.row("QUEUE", "KEY", "STATE", "MESSAGE", "REASON", "DEAD LETTERS", "SINCE", "NEXT TRY")
+			t.list("open circuits", "QUEUE", "KEY", "STATE", "MESSAGE", "REASON", "DEAD LETTERS", "SINCE", "NEXT TRY")
 			for _, k := range page.Circuits {
 				message := none
 				if k.MessageID != 0 {

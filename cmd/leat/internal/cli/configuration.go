@@ -187,7 +187,7 @@ func configHistoryCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.row("POSITION", "AT", "ACTOR", "ACTION", "KIND", "NAME", "SETTINGS")
+			t.list("changes", "POSITION", "AT", "ACTOR", "ACTION", "KIND", "NAME", "SETTINGS")
 			for _, r := range page.Revisions {
 				settings := cmp.Or(changeText(&api.Change{Action: r.Action, Settings: r.Settings}), none)
 				t.row(r.Position, r.At, orNone(r.Actor), r.Action, r.Kind, plain(r.Name), settings)

@@ -28,7 +28,7 @@ func consumersCommand(c *cli) *cobra.Command {
 }
 
 func consumerRows(t *table, list api.ConsumerList) {
-	t.row("CHANNEL", "CONSUMER", "CONNECTIONS", "LAST SEEN", "IN FLIGHT", "SINCE", "OLDEST", "DELIVERED", "ACKED", "FAILED", "RELEASED")
+	t.list("consumers", "CHANNEL", "CONSUMER", "CONNECTIONS", "LAST SEEN", "IN FLIGHT", "SINCE", "OLDEST", "DELIVERED", "ACKED", "FAILED", "RELEASED")
 	for _, a := range list.Consumers {
 		oldest := none
 		if a.OldestMessageID != 0 {
@@ -39,7 +39,7 @@ func consumerRows(t *table, list api.ConsumerList) {
 }
 
 func connectionRows(t *table, list api.ConsumerList) {
-	t.row("CHANNEL", "CONSUMER", "ADDRESS", "CONNECTED", "PREFETCH", "IN FLIGHT", "SINCE")
+	t.list("connections", "CHANNEL", "CONSUMER", "ADDRESS", "CONNECTED", "PREFETCH", "IN FLIGHT", "SINCE")
 	for _, a := range list.Consumers {
 		for _, k := range a.Connections {
 			var inFlight any = none

@@ -242,7 +242,7 @@ func contextListCommand(c *cli) *cobra.Command {
 				all.Contexts = append(all.Contexts, f.info(name))
 			}
 			return c.printer(cmd).show(all, func(t *table) {
-				t.row("CONTEXT", "CURRENT", "URL", "CREDENTIALS")
+				t.list("contexts", "CONTEXT", "CURRENT", "URL", "CREDENTIALS")
 				for _, info := range all.Contexts {
 					t.row(plain(info.Name), yes(info.Current), info.URL, info.credentials())
 				}

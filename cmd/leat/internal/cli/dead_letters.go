@@ -74,7 +74,7 @@ func deadLettersCountCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(found, func(t *table) {
-			t.row("QUEUE", "MESSAGES", "KEY", "LAST DIED AT", "LAST MESSAGE", "REASON")
+			t.list("dead letters", "QUEUE", "MESSAGES", "KEY", "LAST DIED AT", "LAST MESSAGE", "REASON")
 			for _, g := range found.Groups {
 				key := none
 				if g.RoutingKey != nil {
@@ -110,7 +110,7 @@ func deadLettersListCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(found, func(t *table) {
-			t.row("MESSAGE", "KEY", "ATTEMPTS", "DIED AT", "REASON", "PAYLOAD")
+			t.list("dead letters", "MESSAGE", "KEY", "ATTEMPTS", "DIED AT", "REASON", "PAYLOAD")
 			for _, m := range found.DeadLetters {
 				t.row(m.MessageID, plain(m.RoutingKey), m.Attempts, m.DiedAt, briefReason(m.Reason, m.Detail, m.ErrorClass), preview(m.Content))
 			}

@@ -52,6 +52,7 @@ func TestEraseReachesDroppedVersionsInAnArchive(t *testing.T) {
 
 	require.Contains(t, a.Leat("erase", "--key", "third", "--archive", dir, "--yes"), "2 more were only in the archive")
 	require.NotContains(t, a.Leat("log", "--archive", dir), "Ada ")
+	require.Equal(t, "leat: found no events\n", a.Exits(exitOK, "", "log", "--archive", dir, "--key", "third").Errs)
 	a.verify(exitOK, "", "--archive", dir)
 }
 

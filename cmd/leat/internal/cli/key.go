@@ -24,7 +24,7 @@ func keyListCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.row("KEY", "VERSION", "PUBLISHED", "PAYLOAD")
+			t.list("keys", "KEY", "VERSION", "PUBLISHED", "PAYLOAD")
 			for _, k := range page.Keys {
 				if k.Message == nil {
 					t.row(orNone(k.RoutingKey), k.Version, "-", "-")

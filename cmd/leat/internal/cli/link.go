@@ -71,7 +71,7 @@ func linkListCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.row("LINK", "SOURCE", "TARGET", "MATCH", "REWRITE KEY", "ENABLED")
+			t.list("links", "LINK", "SOURCE", "TARGET", "MATCH", "REWRITE KEY", "ENABLED")
 			for _, l := range page.Links {
 				t.row(l.ID, l.Source, l.Target, matchText(l.Match), rewriteText(l), l.Enabled)
 			}

@@ -122,6 +122,9 @@ func readLog(c *call, filter client.EventsFilter, lines bool) (err error) {
 	switch {
 	case errors.Is(err, syscall.EPIPE), errors.Is(err, io.ErrClosedPipe):
 		return nil // the reader of the output has closed it
+	case err == nil && last == 0 && !c.json && c.ctx().Err() == nil:
+		c.foundNo("events")
+		return nil
 	case err == nil, last == 0, c.ctx().Err() != nil:
 		return err
 	case filter.Backwards:

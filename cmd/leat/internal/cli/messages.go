@@ -76,7 +76,7 @@ func peekCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(found, func(t *table) {
-			t.row("MESSAGE", "KEY", "PRIORITY", "STATE", "ATTEMPTS", "WHEN", "PAYLOAD")
+			t.list("messages", "MESSAGE", "KEY", "PRIORITY", "STATE", "ATTEMPTS", "WHEN", "PAYLOAD")
 			for _, m := range found.Messages {
 				t.row(m.MessageID, plain(m.RoutingKey), m.Priority, m.State, m.Attempts, when(m), preview(m.Content))
 			}
@@ -96,7 +96,7 @@ func (c *call) peekStream(from, key string, filter client.MessagesFilter) error 
 		return err
 	}
 	return c.show(found, func(t *table) {
-		t.row("OFFSET", "MESSAGE", "KEY", "PUBLISHED", "PAYLOAD")
+		t.list("messages", "OFFSET", "MESSAGE", "KEY", "PUBLISHED", "PAYLOAD")
 		for _, m := range found.Messages {
 			t.row(m.Offset, m.MessageID, plain(m.RoutingKey), m.PublishedAt, preview(m.Content))
 		}

@@ -52,7 +52,7 @@ func mirrorListCommand(c *cli) *cobra.Command {
 				return err
 			}
 			return c.show(api.MirrorList{Mirrors: mirrors}, func(t *table) {
-				t.row("MIRROR", "SOURCE", "TARGET", "NEXT", "LAG", "FAILURE")
+				t.list("mirrors", "MIRROR", "SOURCE", "TARGET", "NEXT", "LAG", "FAILURE")
 				for i := range mirrors {
 					m := &mirrors[i]
 					t.row(m.Mirror, mirrored(m), plain(m.Target), m.Next, lagOf(m.Lag, m.Lost), orNone(m.Failure))

@@ -43,20 +43,22 @@ func (f *outputFormat) Type() string { return "table|json" }
 // printer writes the result of a command.
 type printer struct {
 	out   io.Writer
+	errs  io.Writer
 	json  bool // the output is for programs: JSON, or a field of it
 	field *selection
 }
 
 func (c *cli) printer(cmd *cobra.Command) printer {
 	if c.field != nil {
-		return printer{out: verbatim(cmd.OutOrStdout()), json: true, field: c.field}
+		return printer{out: verbatim(cmd.OutOrStdout()), errs: cmd.ErrOrStderr(), json: true, field: c.field}
 	}
-	return printer{out: cmd.OutOrStdout(), json: c.output == jsonOutput}
+	return printer{out: cmd.OutOrStdout(), errs: cmd.ErrOrStderr(), json: c.output == jsonOutput}
 }
 
 // show writes a value: as JSON in the form of the HTTP API, as one field of that, or as a table.
 func (p printer) show(value any, people func(t *table)) error {
 	var text bytes.Buffer
+	var t table
 	switch {
 	case p.field != nil:
 		lines, err := p.field.append(nil, value)
@@ -71,8 +73,8 @@ func (p printer) show(value any, people func(t *table)) error {
 		}
 		text.Write(append(line, '\n'))
 	default:
-		t := &table{tabwriter.NewWriter(&text, 0, 8, 2, ' ', 0)}
-		people(t)
+		t.w = tabwriter.NewWriter(&text, 0, 8, 2, ' ', 0)
+		people(&t)
 		if err := t.w.Flush(); err != nil {
 			return fmt.Errorf("write output: %w", err)
 		}
@@ -80,8 +82,14 @@ func (p printer) show(value any, people func(t *table)) error {
 	if _, err := p.out.Write(text.Bytes()); err != nil {
 		return fmt.Errorf("write output: %w", err)
 	}
+	if t.lacks != "" {
+		p.foundNo(t.lacks)
+	}
 	return nil
 }
+
+// foundNo says that a list is empty. It writes to stderr, because programs count the lines on stdout.
+func (p printer) foundNo(items string) { fmt.Fprintln(p.errs, "leat: found no", items) }
 
 // say is show for results that are one sentence.
 func (p printer) say(value any, format string, args ...any) error {
@@ -89,9 +97,19 @@ func (p printer) say(value any, format string, args ...any) error {
 }
 
 // table aligns rows of cells.
-type table struct{ w *tabwriter.Writer }
+type table struct {
+	w     *tabwriter.Writer
+	lacks string // what the list is of, until a row follows its header
+}
+
+// list writes the header of a list of items. If no row follows, the user is told that there are none.
+func (t *table) list(items string, header ...any) {
+	t.row(header...)
+	t.lacks = items
+}
 
 func (t *table) row(cells ...any) {
+	t.lacks = ""
 	texts := make([]string, len(cells))
 	for i, cell := range cells {
 		texts[i] = cellText(cell)

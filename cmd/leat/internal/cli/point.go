@@ -36,7 +36,7 @@ func pointListCommand(c *cli) *cobra.Command {
 				return err
 			}
 			return c.show(page, func(t *table) {
-				t.row("POINT", "NEXT", "LAG", "AGE", "PARTITIONS", "READERS", "PAUSED")
+				t.list("points", "POINT", "NEXT", "LAG", "AGE", "PARTITIONS", "READERS", "PAUSED")
 				for i := range page.Points {
 					p := &page.Points[i]
 					t.row(p.Point, p.Next, lagOf(p.Lag, p.Lost), age(p.LagSeconds), max(1, len(p.Partitions)), len(p.Members), orNone(p.Paused))

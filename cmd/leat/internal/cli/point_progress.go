@@ -40,6 +40,9 @@ func pointAlterCommand(c *cli) *cobra.Command {
 			return wrongUsage(cmd, "give --max-attempts or --park-in, a flag of the backoff, or a filter")
 		}
 		point, err := c.broker.AlterPoint(c.ctx(), c.args[0], c.args[1], patch)
+		if r := point.Retry; err == nil && r != nil {
+			c.warn(point.Point, (&api.RetryPatch{BaseDelay: &r.BaseDelay, MaxDelay: &r.MaxDelay}).Warning())
+		}
 		return c.point(&point, err)
 	})
 	return cmd

@@ -62,7 +62,7 @@ func projectionListCommand(c *cli) *cobra.Command {
 				return err
 			}
 			return c.show(list, func(t *table) {
-				t.row("PROJECTION", "GENERATION", "STATE", "POSITION", "MOVED", "LAG")
+				t.list("projections", "PROJECTION", "GENERATION", "STATE", "POSITION", "MOVED", "LAG")
 				for i := range list.Projections {
 					p := &list.Projections[i]
 					t.row(p.Name, p.Generation, p.State, p.Position, p.MovedAt, lagText(p))

@@ -53,7 +53,7 @@ func relayListCommand(c *cli) *cobra.Command {
 				return err
 			}
 			return c.show(api.RelayList{Relays: relays}, func(t *table) {
-				t.row("RELAY", "TABLE", "CHANNEL", "MOVED", "LAG", "FAILURE")
+				t.list("relays", "RELAY", "TABLE", "CHANNEL", "MOVED", "LAG", "FAILURE")
 				for i := range relays {
 					r := &relays[i]
 					t.row(r.Relay, plain(r.Table), r.Channel, r.Moved, r.Lag, failureText(r))

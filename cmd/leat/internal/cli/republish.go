@@ -174,7 +174,7 @@ func republishListCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.row("REPUBLISH", "SOURCE", "TARGET", "STARTED", "CHANGED", "MESSAGES", "DONE")
+			t.list("republishes", "REPUBLISH", "SOURCE", "TARGET", "STARTED", "CHANGED", "MESSAGES", "DONE")
 			for _, r := range page.Republishes {
 				t.row(r.ID, plain(r.Source), plain(r.Target), r.StartedAt, r.ChangedAt, r.Messages, fmt.Sprintf("%.0f %%", 100*r.Done))
 			}

@@ -76,7 +76,7 @@ func scheduleListCommand(c *cli) *cobra.Command {
 				return err
 			}
 			return c.show(api.ScheduleList{Schedules: schedules}, func(t *table) {
-				t.row("SCHEDULE", "CHANNEL", "CRON", "ZONE", "NEXT", "LAST MESSAGE", "FAILURE")
+				t.list("schedules", "SCHEDULE", "CHANNEL", "CRON", "ZONE", "NEXT", "LAST MESSAGE", "FAILURE")
 				for i := range schedules {
 					s := &schedules[i]
 					t.row(s.Schedule, s.Channel, plain(s.Cron), s.Zone, s.Next[0], lastMessage(s), orNone(s.Failure))

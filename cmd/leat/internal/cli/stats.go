@@ -37,7 +37,7 @@ func statsCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(list, func(t *table) {
-			t.row("CHANNEL", "FROM", "PUBLISHED", "COPIED", "DELIVERED", "ACKED", "RETRIED", "DEAD-LETTERED", "WAITING", "DEAD", "FIRST DELIVERY P50", "P99", "ACK P50", "P99")
+			t.list("statistics", "CHANNEL", "FROM", "PUBLISHED", "COPIED", "DELIVERED", "ACKED", "RETRIED", "DEAD-LETTERED", "WAITING", "DEAD", "FIRST DELIVERY P50", "P99", "ACK P50", "P99")
 			for _, s := range list.Statistics {
 				t.row(orElse(s.Channel, "all"), s.From, s.Published, s.Copied, s.Delivered, s.Acked, s.Retried+s.LeaseExpired, s.DeadLettered, s.Waiting, s.Dead,
 					percentile(s.FirstDelivery, s.FirstDelivery.P50), percentile(s.FirstDelivery, s.FirstDelivery.P99),
@@ -68,7 +68,7 @@ func failuresCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(list, func(t *table) {
-			t.row("CHANNEL", "KEY", "REASON", "FAILURES", "DEAD", "LAST", "LAST MESSAGE")
+			t.list("failures", "CHANNEL", "KEY", "REASON", "FAILURES", "DEAD", "LAST", "LAST MESSAGE")
 			for _, f := range list.Failures {
 				t.row(f.Channel, plain(f.RoutingKey), orNone(f.Reason), f.Failures, f.Dead, f.LastAt, f.LastMessage)
 			}

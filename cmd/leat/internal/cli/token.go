@@ -68,7 +68,7 @@ func tokenListCommand(c *cli) *cobra.Command {
 				return err
 			}
 			return c.show(api.TokenList{Tokens: tokens}, func(t *table) {
-				t.row("TOKEN", "USER", "LABEL", "CREATED", "LAST USED", "EXPIRES", "REVOKED")
+				t.list("tokens", "TOKEN", "USER", "LABEL", "CREATED", "LAST USED", "EXPIRES", "REVOKED")
 				for _, k := range tokens {
 					t.row(k.ID, k.User, orNone(k.Label), k.CreatedAt, k.LastUsedAt, k.ExpiresAt, k.RevokedAt)
 				}

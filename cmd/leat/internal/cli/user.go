@@ -143,7 +143,7 @@ func userListCommand(c *cli) *cobra.Command {
 				return err
 			}
 			return c.show(api.UserList{Users: users}, func(t *table) {
-				t.row("USER", "ROLE", "DISABLED", "PASSWORD", "ALLOWED", "CLAIMS")
+				t.list("users", "USER", "ROLE", "DISABLED", "PASSWORD", "ALLOWED", "CLAIMS")
 				for _, u := range users {
 					t.row(u.Name, u.Role, u.Disabled, u.Password, allowText(u.Permissions), orNone(strings.Join(u.Claims, " ")))
 				}

@@ -3,6 +3,7 @@ package clitest
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -70,9 +71,12 @@ func (p *Process) Exits(code int, stdin string, args ...string) Result {
 func (p *Process) Leat(args ...string) string {
 	p.T.Helper()
 	got := p.Exits(0, "", args...)
-	require.Empty(p.T, got.Errs)
+	require.Empty(p.T, emptyList.ReplaceAllString(got.Errs, ""))
 	return got.Out
 }
+
+// emptyList matches the note about a list without rows, which is no warning.
+var emptyList = regexp.MustCompile(`^leat: found no [a-z ]+\n$`)
 
 // Go starts a command on the broker that keeps running, such as tail.
 func (p *Process) Go(args ...string) *Process {
