@@ -27,11 +27,11 @@ import (
 
 // unnoticed has the mutations that may pass a verification, by the entry of the manual's list that admits them.
 var unnoticed = map[string]*regexp.Regexp{
-	"That a proof is complete": regexp.MustCompile(`^proof: (drop \.events\[\d+\]|add \.truncated)$`),
-	"How a value is spelled": regexp.MustCompile(`^(proof: drop \.events(\[0\]\.index|\[\d+\]\.event\.(messageIds|priority))` +
+	"A proof may leave out events": regexp.MustCompile(`^proof: (drop \.events\[\d+\]|add \.truncated)$`),
+	"The spelling of a value": regexp.MustCompile(`^(proof: drop \.events(\[0\]\.index|\[\d+\]\.event\.(messageIds|priority))` +
 		`|archive: drop message\.published\.(contentType|priority|headers|payloadBase64)` +
 		`|tree: drop \.segments\[0\]\.first|manifest: drop \.(format|files\[0\]\.previous))$`),
-	"Bookkeeping": regexp.MustCompile(`^(manifest: \w+ \.(erased|files\[\d+\]\.(bytes|format|seal|erased|transactions|tree|index|added)|added)` +
+	"Bookkeeping that is not about events": regexp.MustCompile(`^(manifest: \w+ \.(erased|files\[\d+\]\.(bytes|format|seal|erased|transactions|tree|index|added)|added)` +
 		`|tree: \w+ \.(added|seals.*|segments\[\d+\]\.(added|from|to|channels.*|checkpoint|rewrites\[\d+\]\.added))` +
 		`|tree: (change .*\.salts|(repeat|swap) .*\.rewrites\[\d+\])` + // the salts of absent fields
 		`|log: \w+ tree_segments\.(checkpoint|channels)|log: change tree_segments\.resealed)$`),
@@ -54,7 +54,7 @@ func TestEvidenceUnderMutation(t *testing.T) {
 	t.Parallel()
 	manual := clitest.ReadFile(t, "../../../../docs/guides/audit.md")
 	for entry := range unnoticed {
-		require.Contains(t, manual, "- **"+entry)
+		require.Contains(t, manual, "\n- "+entry)
 	}
 	a := newAudited(t, `,"dedupId":"order-%[1]d","ttl":"1h"`)
 	a.Leat("erase", "--id", a.bob, "--yes")
