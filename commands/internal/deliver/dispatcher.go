@@ -301,13 +301,11 @@ func (d *dispatcher) claimed(served []*waiter, unserved int, took time.Duration,
 	if d.spare = 0; unserved > 0 {
 		d.spare = d.flow.grain(time.Now(), len(served)+unserved)
 	}
-	switch d.large = d.likely >= batch.MinItems; {
-	case len(served) == 0:
-	case enough && !d.large && served[0].ack != nil:
-		// These polls come straight back, and a small claim costs little more for twice as many. So the polls that
-		// have come meanwhile wait for them, and twice as long as usual. Otherwise both groups would take turns for ever.
-		d.gatherer.Done(len(d.waiters), 2*took)
-	default:
+	d.large = d.likely >= batch.MinItems
+	if len(served) > 0 {
+		if enough && !d.large && served[0].ack != nil { // these polls come straight back, and a small claim costs little more for twice as many
+			d.gatherer.Merge(max(0, len(d.waiters)-len(served)))
+		}
 		d.gatherer.Done(len(served), took)
 	}
 	if !enough && len(d.woken) == 0 {
