@@ -3,6 +3,7 @@ package commands_test
 import (
 	"context"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
@@ -134,6 +135,46 @@ func TestConsumerSettles(t *testing.T) {
 	require.Equal(t, 1, result.AlreadySettled)
 	require.Len(t, next(t, c), 1)
 	b.verify()
+}
+
+// The ack of an idle consumer waits for those of others, but never while that could delay a message.
+func TestOnlyIdleConsumersLinger(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	for queue, test := range map[string]struct {
+		mode     string
+		prefetch int
+		lingers  bool
+	}{"idle": {commands.Standard, 3, true}, "full": {commands.Standard, 1, false}, "fifo": {commands.FIFO, 3, false}} {
+		b.declare(queue, test.mode, commands.PolicyPatch{})
+		c := b.consume(commands.ConsumeRequest{Queue: queue, Prefetch: test.prefetch})
+		state := b.HoldIdleAcks(c)
+		var acking sync.WaitGroup
+		ack := func(deliveries []commands.Delivery) {
+			patient, cancel := context.WithTimeout(ctx, patience)
+			defer cancel()
+			result, err := c.Ack(patient, receipts(deliveries))
+			assert.NoError(t, err, queue)
+			assert.Equal(t, len(deliveries), result.Settled, queue)
+		}
+		b.publishTexts(queue, "k", "1")
+		ack(next(t, c)) // the consumer does not wait for messages meanwhile
+
+		b.publishTexts(queue, "k", "2", "3")
+		held := next(t, c)
+		acking.Go(func() { _, _ = c.Next(ctx, patience) }) // only its end matters
+		require.Eventually(t, func() bool { inNext, _ := state(); return inNext }, patience, time.Millisecond)
+		if test.lingers {
+			ack(held[:1]) // the consumer has more to do
+			acking.Go(func() { ack(held[1:]) })
+			require.Eventually(t, func() bool { _, lingers := state(); return lingers }, patience, time.Millisecond)
+			require.Equal(t, "in_flight:1", b.states(queue))
+		} else {
+			ack(held)
+		}
+		b.publishTexts(queue, "k", "4")
+		acking.Wait()
+	}
 }
 
 // F2, F3: the end of a lease makes room, whatever the consumer does. A late ack changes

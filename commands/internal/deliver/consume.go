@@ -70,6 +70,8 @@ type Consumer struct {
 	awayUntil   time.Time    // it gets no messages until then, because some were taken from it
 	relieving   bool         // an operator is taking its messages, so it cannot come back yet
 	held        longHold
+	waiting     bool          // Next is running
+	hurry       chan struct{} // closed when Next returns; nil: no ack lingers
 }
 
 const consumeSQL = `-- commands.consume
@@ -177,6 +179,8 @@ func (c *Consumer) poll(room int) PollRequest {
 func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, error) {
 	timer := time.NewTimer(idle)
 	defer timer.Stop()
+	c.setWaiting(true)
+	defer c.setWaiting(false)
 	for {
 		if err := c.lost.Load(); err != nil {
 			return nil, *err
@@ -304,6 +308,7 @@ func (c *Consumer) Ack(ctx context.Context, receipts []string) (SettleResult, er
 	if err != nil {
 		return SettleResult{}, err
 	}
+	c.linger(ctx, len(s.receipts))
 	return c.ack(ctx, s)
 }
 

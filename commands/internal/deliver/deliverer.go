@@ -28,6 +28,7 @@ type Deliverer struct {
 
 	mu          sync.Mutex
 	dispatchers map[eventstore.ChannelID]*dispatcher
+	idleAcksAt  time.Time     // when the acks of idle consumers go next, or went last
 	checking    bool          // the fallback check runs
 	checkNow    chan struct{} // makes the fallback check ask at once
 }

@@ -38,6 +38,19 @@ func (dl *Probe) HoldRounds() (waiting func() int, release func()) { return dl.r
 // KeepSlowClaims lets claims stay in their round even on a very busy machine. Call it before the first poll.
 func (dl *Probe) KeepSlowClaims() { dl.roundTimeout = time.Hour }
 
+// HoldIdleAcks makes the acks of idle consumers wait until their next deliveries.
+// state reports whether a consumer is in Next, and whether one of its acks waits.
+func (dl *Probe) HoldIdleAcks(c *Consumer) (state func() (inNext, lingers bool)) {
+	dl.mu.Lock()
+	defer dl.mu.Unlock()
+	dl.idleAcksAt = time.Now().Add(forever)
+	return func() (bool, bool) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		return c.waiting, c.hurry != nil
+	}
+}
+
 // HoldClaims holds the rounds, and takes all connections for long claims, until release.
 func (dl *Probe) HoldClaims() (release func()) {
 	_, releaseRounds := dl.HoldRounds()

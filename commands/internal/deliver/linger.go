@@ -1,0 +1,54 @@
+package deliver
+
+import (
+	"context"
+	"time"
+)
+
+// idleAcksEvery is how often the acks of idle consumers commit at most.
+const idleAcksEvery = 10 * time.Millisecond
+
+// linger lets the ack of an idle consumer wait for those of others, so that they share a commit. Consumers that keep up with their
+// queues get their messages in turns, so each of their acks would otherwise have a transaction to itself.
+//
+// A consumer is idle if it acks all that it has, and waits for more with room to spare. So the wait delays no work, even if the
+// consumer goes on only after the response: its next delivery ends the wait.
+func (c *Consumer) linger(ctx context.Context, receipts int) {
+	c.mu.Lock()
+	idle := c.waiting && c.Independent() && receipts == c.outstanding.len() && receipts < c.request.Prefetch
+	if idle && c.hurry == nil {
+		c.hurry = make(chan struct{})
+	}
+	hurry := c.hurry
+	c.mu.Unlock()
+	if !idle {
+		return
+	}
+	if wait := c.deliverer.nextIdleAcks(time.Now()); wait > 0 {
+		select {
+		case <-time.After(wait):
+		case <-hurry:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// setWaiting notes whether Next is running.
+func (c *Consumer) setWaiting(waiting bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.waiting = waiting; c.hurry != nil {
+		close(c.hurry)
+		c.hurry = nil
+	}
+}
+
+// nextIdleAcks returns how long the ack of an idle consumer waits. After a quiet time, it does not wait at all.
+func (dl *Deliverer) nextIdleAcks(now time.Time) time.Duration {
+	dl.mu.Lock()
+	defer dl.mu.Unlock()
+	if since := now.Sub(dl.idleAcksAt); since >= 0 {
+		dl.idleAcksAt = now.Add(max(0, idleAcksEvery-since))
+	}
+	return dl.idleAcksAt.Sub(now)
+}
