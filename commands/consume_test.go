@@ -137,17 +137,23 @@ func TestConsumerSettles(t *testing.T) {
 	b.verify()
 }
 
-// The ack of an idle consumer waits for those of others, but never while that could delay a message.
+// The ack of an idle consumer waits for those of others, but never while that could delay a message or outlast a lease.
 func TestOnlyIdleConsumersLinger(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	for queue, test := range map[string]struct {
 		mode     string
 		prefetch int
+		lease    time.Duration
 		lingers  bool
-	}{"idle": {commands.Standard, 3, true}, "full": {commands.Standard, 1, false}, "fifo": {commands.FIFO, 3, false}} {
+	}{
+		"idle":  {commands.Standard, 3, 2 * time.Hour, true},
+		"full":  {commands.Standard, 1, 2 * time.Hour, false},
+		"fifo":  {commands.FIFO, 3, 2 * time.Hour, false},
+		"short": {commands.Standard, 3, time.Hour / 2, false},
+	} {
 		b.declare(queue, test.mode, commands.PolicyPatch{})
-		c := b.consume(commands.ConsumeRequest{Queue: queue, Prefetch: test.prefetch})
+		c := b.consume(commands.ConsumeRequest{Queue: queue, Prefetch: test.prefetch, Lease: test.lease})
 		state := b.HoldIdleAcks(c)
 		var acking sync.WaitGroup
 		ack := func(deliveries []commands.Delivery) {
@@ -162,7 +168,7 @@ func TestOnlyIdleConsumersLinger(t *testing.T) {
 
 		b.publishTexts(queue, "k", "2", "3")
 		held := next(t, c)
-		acking.Go(func() { _, _ = c.Next(ctx, patience) }) // only its end matters
+		acking.Go(func() { _, _ = c.Next(ctx, 2*patience) }) // outlasts an ack that wrongly waits
 		require.Eventually(t, func() bool { inNext, _ := state(); return inNext }, patience, time.Millisecond)
 		if test.lingers {
 			ack(held[:1]) // the consumer has more to do

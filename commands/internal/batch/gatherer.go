@@ -17,8 +17,8 @@ const (
 // little more than a batch for the first caller alone.
 //
 // So a batch that would be smaller than the last waits for the other callers. It waits at
-// most a quarter of the time that the last batch took. A lone caller never waits. The
-// owner's mutex guards a gatherer.
+// most a quarter of the time that the last batch took, or half of it after Merge. A lone
+// caller never waits. The owner's mutex guards a gatherer.
 type Gatherer struct {
 	last   int           // callers in the last batch
 	others int           // callers that waited for it, and are to be merged with those

@@ -5,8 +5,10 @@ import (
 	"time"
 )
 
-// idleAcksEvery is how often the acks of idle consumers commit at most.
-const idleAcksEvery = 10 * time.Millisecond
+const (
+	idleAcksEvery = 10 * time.Millisecond // how often the acks of idle consumers commit at most
+	leaseMargin   = time.Second           // an ack waits only if this much of its lease remains afterwards
+)
 
 // linger lets the ack of an idle consumer wait for those of others, so that they share a commit. Consumers that keep up with their
 // queues get their messages in turns, so each of their acks would otherwise have a transaction to itself.
@@ -19,12 +21,12 @@ func (c *Consumer) linger(ctx context.Context, receipts int) {
 	if idle && c.hurry == nil {
 		c.hurry = make(chan struct{})
 	}
-	hurry := c.hurry
+	hurry, leaseEnds := c.hurry, c.outstanding.firstEnd()
 	c.mu.Unlock()
 	if !idle {
 		return
 	}
-	if wait := c.deliverer.nextIdleAcks(time.Now()); wait > 0 {
+	if wait := c.deliverer.nextIdleAcks(time.Now()); wait > 0 && time.Until(leaseEnds) > wait+leaseMargin {
 		select {
 		case <-time.After(wait):
 		case <-hurry:

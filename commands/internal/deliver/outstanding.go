@@ -104,6 +104,14 @@ func (o *outstanding) expire(now time.Time) (next time.Time, timedOut []eventsto
 	return time.Time{}, timedOut
 }
 
+// firstEnd returns when the next lease ends, or the zero time.
+func (o *outstanding) firstEnd() time.Time {
+	if len(o.groups) == 0 {
+		return time.Time{}
+	}
+	return o.groups[0].end.at
+}
+
 // endingBefore returns the deliveries whose lease ends before a time.
 func (o *outstanding) endingBefore(end time.Time) (receipts []eventstore.Receipt) {
 	for _, group := range o.groups {

@@ -38,12 +38,12 @@ func (dl *Probe) HoldRounds() (waiting func() int, release func()) { return dl.r
 // KeepSlowClaims lets claims stay in their round even on a very busy machine. Call it before the first poll.
 func (dl *Probe) KeepSlowClaims() { dl.roundTimeout = time.Hour }
 
-// HoldIdleAcks makes the acks of idle consumers wait until their next deliveries.
+// HoldIdleAcks makes the acks of idle consumers wait for an hour, or until their next deliveries.
 // state reports whether a consumer is in Next, and whether one of its acks waits.
 func (dl *Probe) HoldIdleAcks(c *Consumer) (state func() (inNext, lingers bool)) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
-	dl.idleAcksAt = time.Now().Add(forever)
+	dl.idleAcksAt = time.Now().Add(time.Hour)
 	return func() (bool, bool) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
