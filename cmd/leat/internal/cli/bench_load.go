@@ -92,26 +92,32 @@ func (l *load) measure(ctx context.Context) (err error) {
 		return err
 	}
 	if l.work == benchConsume {
+		if err := l.fill(ctx); err != nil || ctx.Err() != nil {
+			return err
+		}
 		return l.drain(ctx)
 	}
 	return l.flow(ctx)
 }
 
-// drain fills the queue, and then measures the consumers.
-func (l *load) drain(ctx context.Context) error {
+// fill publishes the messages that drain takes.
+func (l *load) fill(ctx context.Context) error {
 	filling := newLoad(l.benchConfig, l.broker)
 	filling.send, filling.duration = l.send, 0
 	filling.batch = min(benchMaxBatch, benchMaxRequest/l.size)
 	filling.publishAll(ctx)
-	if err := filling.failure(); err != nil || ctx.Err() != nil {
-		return err
-	}
+	l.expected = filling.publish.count()
+	return filling.failure()
+}
+
+// drain measures consumers that empty a filled queue.
+func (l *load) drain(ctx context.Context) error {
 	if l.duration > 0 {
 		limited, cancel := context.WithTimeout(ctx, l.duration)
 		defer cancel()
 		ctx = limited
 	}
-	l.began, l.expected = time.Now(), filling.publish.count()
+	l.began = time.Now()
 	defer follow(ctx, "consume", l.progress(l.consume))()
 	stop := l.startConsumers(ctx)
 	l.await(ctx)

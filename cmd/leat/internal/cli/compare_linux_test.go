@@ -148,6 +148,7 @@ func (a *arena) measure(w workload, name string, length time.Duration) (got figu
 	run, measured := l.flow, l.consume
 	switch config.work {
 	case benchConsume:
+		require.NoError(b, l.fill(ctx)) // before the servers settle, so that they do not digest it during the turn
 		run = l.drain
 	case benchPublish:
 		measured = l.publish
