@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -27,7 +28,7 @@ func TestIdleSubscribersAreCheap_System(t *testing.T) {
 		holdConnections(t, address, count)
 		return
 	}
-	s := setup(t, ws.Config{})
+	s := setup(t, ws.Config{Ping: time.Hour}) // the clients answer no pings, and a busy machine takes long to connect them all
 	before, residentBefore := inUse(), resident()
 
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestIdleSubscribersAreCheap_System$")
