@@ -1,12 +1,20 @@
 package archive
 
+import "testing"
+
+var realGroupRows, realBlockBytes, realKeptBlocks = groupRows, blockBytes, keptBlocks
+
+func init() { useSmallSizes() }
+
 // Tests write row groups of a hundredth of the rows, and blocks of a hundredth of the bytes. A reader keeps few of them.
-func init() {
-	SetScale(100)
-	keptBlocks = 10
+func useSmallSizes() { groupRows, blockBytes, keptBlocks = realGroupRows/100, realBlockBytes/100, 10 }
+
+// UseRealSizes gives a benchmark the sizes that a broker uses.
+func UseRealSizes(b *testing.B) {
+	b.Helper()
+	groupRows, blockBytes, keptBlocks = realGroupRows, realBlockBytes, realKeptBlocks
+	b.Cleanup(useSmallSizes)
 }
 
-// SetScale divides the sizes of row groups and blocks.
-func SetScale(n int) { groupRows, blockBytes = realGroupRows/n, realBlockBytes/n }
-
-var realGroupRows, realBlockBytes = groupRows, blockBytes
+// BytesRead returns how much the reader has read of events, indexes and trees.
+func (r *Reader) BytesRead() int64 { return r.bytes.Load() }

@@ -184,6 +184,8 @@ func TestReaderForgetsIndexes(t *testing.T) {
 		require.NoError(t, err)
 		r, err := archive.NewReader(t.Context(), dir)
 		require.NoError(t, err)
+		require.NoError(t, r.Read(t.Context(), func(*archive.Snapshot) error { return nil }))
+		require.Zero(t, r.BytesRead(), "only a lookup loads an index")
 		var read [2]int64
 		for i := range read {
 			require.NoError(t, r.Read(t.Context(), func(s *archive.Snapshot) error {

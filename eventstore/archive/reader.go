@@ -28,7 +28,7 @@ var keptBlocks int64 = 20_000
 type Reader struct {
 	dir     storage.Store
 	slots   chan struct{}
-	bytes   atomic.Int64
+	bytes   atomic.Int64 // read so far; tests and benchmarks measure lookups by it
 	indexed atomic.Int64 // blocks in the indexes that files hold
 
 	mu       sync.Mutex // held while the manifest is read
@@ -48,9 +48,6 @@ func NewReader(ctx context.Context, location string) (*Reader, error) {
 	dir, err := storage.At(ctx, location)
 	return &Reader{dir: dir, slots: make(chan struct{}, readers)}, err
 }
-
-// BytesRead returns how much the reader has read of events, indexes and trees.
-func (r *Reader) BytesRead() int64 { return r.bytes.Load() }
 
 // Check returns an error unless the archive has events.
 func (r *Reader) Check(ctx context.Context) error {

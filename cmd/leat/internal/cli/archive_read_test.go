@@ -202,6 +202,7 @@ func TestArchiveBesideTheLog(t *testing.T) {
 	q := queries.New(a.pool)
 	q.ContinueInto(reader)
 
+	// Both of the reader's slots are taken, so only a query that does not read the archive can succeed.
 	require.NoError(t, reader.Read(t.Context(), func(*archive.Snapshot) error {
 		return reader.Read(t.Context(), func(*archive.Snapshot) error {
 			_, err := q.Lineage(t.Context(), recent, queries.LineageFilter{})
@@ -213,7 +214,6 @@ func TestArchiveBesideTheLog(t *testing.T) {
 			return err
 		})
 	}))
-	require.Zero(t, reader.BytesRead())
 
 	eve := queries.FindFilter{Text: "DE03", From: 1}
 	found, err := q.Find(t.Context(), eve, nil)

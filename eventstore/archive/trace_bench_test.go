@@ -1,4 +1,4 @@
-package queries_test
+package archive_test
 
 import (
 	"bufio"
@@ -103,6 +103,7 @@ func BenchmarkTraceInAnArchive(b *testing.B) {
 	if err != nil {
 		wanted = 1_000_000
 	}
+	archive.UseRealSizes(b)
 	for _, format := range []archive.Format{archive.NDJSON, archive.Parquet} {
 		b.Run(string(format), func(b *testing.B) {
 			dir, log := b.TempDir(), shopLog{eventstore.Position(wanted/(shopOrder-1)+10_000) * shopOrder}
