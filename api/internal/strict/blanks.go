@@ -34,8 +34,18 @@ var widening = []struct {
 // headers may have a blank pattern, as templates write it.
 func selectsNothingElse(match []member, blank member) bool {
 	return !slices.ContainsFunc(match, func(m member) bool {
-		needsIt := keyOf(blank.key) == "pattern" && slices.Contains([]string{"exact", "topic"}, strings.ToLower(m.value.Value))
-		return !isBlank(m.value) && !needsIt
+		value := resolved(m.value)
+		switch ofPattern := keyOf(blank.key) == "pattern"; {
+		case value.ShortTag() == "!!null":
+			return false
+		case keyOf(m.key) == "type":
+			needsIt := ofPattern && slices.Contains([]string{"exact", "topic"}, strings.ToLower(value.Value))
+			return value.Value != "" && !needsIt
+		case keyOf(m.key) == "headers":
+			return len(value.Content) > 0 || !ofPattern
+		default:
+			return keyOf(m.key) != "mode"
+		}
 	})
 }
 
@@ -45,10 +55,16 @@ func cutByComment(_ []member, blank member) bool {
 	return comment != "" && !strings.HasPrefix(comment, "# ")
 }
 
-func isBlank(n *yaml.Node) bool {
+// resolved returns what an alias stands for, or else the node itself.
+func resolved(n *yaml.Node) *yaml.Node {
 	if n.Kind == yaml.AliasNode {
-		n = n.Alias
+		return n.Alias
 	}
+	return n
+}
+
+func isBlank(n *yaml.Node) bool {
+	n = resolved(n)
 	return n.Kind == yaml.ScalarNode && n.Value == "" && n.ShortTag() == "!!null"
 }
 
@@ -69,9 +85,7 @@ func blanks(root *yaml.Node) (faults []eventstore.Error) {
 
 // visit calls do for the members at a path. names leads to n.
 func (t *translation) visit(n *yaml.Node, path, names []string, do func(names []string, parent []member, m member)) {
-	if n.Kind == yaml.AliasNode {
-		n = n.Alias
-	}
+	n = resolved(n)
 	if n.Kind == yaml.SequenceNode && path[0] == "*" && len(path) > 1 {
 		for _, item := range n.Content {
 			t.visit(item, path[1:], names, do)
