@@ -121,6 +121,8 @@ func (c *cli) nextStep(cmd *cobra.Command, p *api.Problem) string {
 		return "for a stream, run " + suggest("leat channel alter", first, "--versioned")
 	case p.Code == eventstore.BatchEmpty && slices.Contains(cmd.Flags().Args(), "-") && command != "transact":
 		return "stdin was empty"
+	case p.Code == eventstore.NotFound && slices.Contains(cmd.Flags().Args(), ""):
+		return "an argument is empty: if it comes from a variable, check that the variable is set"
 	case p.Code == eventstore.NotFound && hasPath(c.url):
 		return "the URL of a broker has no path, unless a proxy adds one: check --url, LEAT_URL or your context"
 	case p.Code == eventstore.NotFound && (command == "config plan" || command == "config apply"):

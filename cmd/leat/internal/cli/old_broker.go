@@ -45,6 +45,9 @@ func (c *call) blameOldBroker(err error) error {
 	if !noRoute && p.Code != eventstore.UnknownField {
 		return err
 	}
+	if noRoute && slices.Contains(c.args, "") {
+		return err // an empty name leaves the path of a request incomplete, whatever the broker
+	}
 	old := &oldBrokerError{what: c.invocation(), err: err}
 	if !noRoute && len(p.Errors) > 0 {
 		if flag := flagFor(c.cmd, p.Errors[0].Field); flag != nil && flag.Changed {

@@ -67,6 +67,18 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 	}
 }
 
+// An empty name is mostly a variable that a script has not set. Release 1.2.0 exits with 4 for it.
+func TestAnEmptyNameIsNotBlamedOnTheBroker(t *testing.T) {
+	t.Parallel()
+	noRoute := api.NewProblem(eventstore.NotFound, "There is nothing at /v1/channels/. Use /v1/channels.")
+	for _, reported := range []string{"", "dev", version} {
+		got := command(t.Context(), "", "channel", "show", "", "--url", refusingBroker(t, reported, noRoute))
+		require.Equal(t, exitNothing, got.Code, reported)
+		require.Contains(t, got.Errs, "an argument is empty", reported)
+		require.NotContains(t, got.Errs, "too old", reported)
+	}
+}
+
 func TestVersionsCompareByNumber(t *testing.T) {
 	t.Parallel()
 	for theirs, older := range map[string]bool{"1.2.0": true, "1.9.0": true, "a1b2c3d4": true, "1.10.0": false, "1.10.1": false} {
