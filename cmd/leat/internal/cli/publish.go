@@ -126,6 +126,11 @@ func (f *publishFlags) check(c *call) error {
 	if len(c.args) < 2 && f.file == "" && c.typing() {
 		return wrongUsage(c.cmd, "there is no payload: give it as an argument, with --file, or - to type it")
 	}
+	if f.lines && len(c.args) > 1 && c.args[1] != "-" && !json.Valid([]byte(c.args[1])) {
+		if _, err := os.Stat(c.args[1]); err == nil {
+			return wrongUsage(c.cmd, "the argument is the payload itself: to publish the lines of a file, give --file %s", literal.ShellWord(c.args[1]))
+		}
+	}
 	if f.lines && f.ndjson {
 		return wrongUsage(c.cmd, "give --lines for payloads or --ndjson for whole messages, not both")
 	}

@@ -70,7 +70,7 @@ func failuresCommand(c *cli) *cobra.Command {
 		return c.show(list, func(t *table) {
 			t.list("failures", "CHANNEL", "KEY", "REASON", "FAILURES", "DEAD", "LAST", "LAST MESSAGE")
 			for _, f := range list.Failures {
-				t.row(f.Channel, plain(f.RoutingKey), orNone(f.Reason), f.Failures, f.Dead, f.LastAt, f.LastMessage)
+				t.row(f.Channel, plain(f.RoutingKey), briefReason("", f.Reason, ""), f.Failures, f.Dead, f.LastAt, f.LastMessage)
 			}
 		})
 	})
