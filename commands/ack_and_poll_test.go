@@ -74,7 +74,7 @@ func TestG4AckAndPollInLargeBatches(t *testing.T) {
 	each(3, 3, func(int) {
 		var held []commands.Delivery
 		for first := true; first || len(held) > 0; first = false {
-			result, err := b.AckAndPoll(ctx, receipts(held), commands.PollRequest{Queue: "q", Max: 103})
+			result, err := b.AckAndPoll(ctx, receipts(held), commands.PollRequest{Queue: "q", Max: 103, Lease: time.Hour})
 			assert.NoError(t, err)
 			mu.Lock()
 			if result.Acked != nil {
