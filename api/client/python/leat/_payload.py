@@ -8,12 +8,21 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from leat._values import jsonable
+from leat._values import jsonable, with_json_keys
 
-dumps = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=jsonable).encode
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=jsonable).encode
 
 TEXT = "leat-text"
 """the header of a payload that was a string, although its content type is not JSON"""
+
+
+def dumps(value: Any) -> str:
+    """Returns the JSON of a value."""
+    try:
+        return _encode(value)
+    except TypeError:  # the encoder does not ask jsonable about keys
+        pass
+    return _encode(with_json_keys(value))
 
 
 class PayloadError(ValueError):

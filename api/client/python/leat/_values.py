@@ -90,3 +90,15 @@ def jsonable(value: Any) -> Any:
         case Enum():
             return value.value
     raise TypeError(f"a {type(value).__name__} cannot be sent as JSON: convert it to a dict, a list, a str or a number")
+
+
+def with_json_keys(value: Any) -> Any:
+    """Returns a copy in which jsonable has converted the keys of dicts that are UUIDs, dates and the like."""
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        value = jsonable(value)
+    if isinstance(value, list | tuple):
+        return [with_json_keys(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    converted = UUID | Decimal | date | time | timedelta | Enum
+    return {jsonable(key) if isinstance(key, converted) else key: with_json_keys(item) for key, item in value.items()}

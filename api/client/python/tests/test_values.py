@@ -67,6 +67,18 @@ def test_python_values_become_json(broker: Broker, name: str) -> None:
     }
 
 
+def test_python_values_become_keys(broker: Broker, name: str) -> None:
+    @dataclass
+    class Stock:
+        days: list[dict[Any, Any]]
+
+    with leat.Client(broker.url) as client:
+        client.declare(name)
+        id = client.publish(name, Stock([{date(2030, 1, 2): {ID: Decimal(1), Size.SMALL: 2, 3: ID}}]))["messageId"]
+        stored = client.call("GET", "/v1/messages/{id}", id=id)["payload"]
+    assert stored == {"days": [{"2030-01-02": {str(ID): "1", "s": 2, "3": str(ID)}}]}
+
+
 def test_durations_mean_what_they_mean_to_the_broker(broker: Broker, name: str) -> None:
     with leat.Client(broker.url) as client:
         client.declare(name)
