@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"leat/api/client"
 	"leat/eventstore"
 	"leat/eventstore/literal"
 	"leat/eventstore/spec"
@@ -17,14 +18,14 @@ import (
 
 // channelArguments are the names of arguments in Use, and of flags, that are channels, each with the kind that it must have.
 var channelArguments = map[string]string{
-	"channel": "", "source": "", "target": "", "queue": "queue", "stream": "stream", "to": "", "dead-letter-to": "", "park-in": "queue",
+	"channel": "", "channels": "", "source": "", "target": "", "queue": "queue", "stream": "stream", "to": "", "dead-letter-to": "", "park-in": "queue",
 }
 
 // fileArguments are the names of arguments in Use, and of flags, that are files or directories. Flags whose names end
 // with -file are so, too.
 var fileArguments = []string{
 	"file", "file|-", "definitions.json", "archive", "archive --to", "data", "config", "proof", "checkpoint", "verify --key", "signing-key",
-	"tls-cert", "tls-key", "tls-client-ca", "oidc-ca", "client-cert", "client-key",
+	"pseudonym-key", "tls-cert", "tls-key", "tls-client-ca", "oidc-ca", "client-cert", "client-key",
 }
 
 // flagValues returns the values of the flags that have a fixed set, by the name of the flag, or by that of a command and its flag.
@@ -34,7 +35,7 @@ func flagValues() map[string][]string {
 		"output":                words("table json"),
 		"kind":                  words("queue stream exchange"),
 		"log --kind":            literal.List(kindNames()),
-		"config history --kind": words("channel link relay mirror schedule user token config"),
+		"config history --kind": words("channel link relay mirror schedule user vhost token config"),
 		"mode":                  words("standard fifo"),
 		"type":                  words("direct fanout topic headers"),
 		"sort":                  words("name dead ready oldest"),
@@ -67,8 +68,8 @@ func flagValues() map[string][]string {
 func (c *cli) completeFlags(cmd *cobra.Command) {
 	cmd.LocalFlags().VisitAll(func(flag *pflag.Flag) {
 		// It fails only for a flag that has its function already.
-		_ = cmd.RegisterFlagCompletionFunc(flag.Name, func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-			return c.completeFlag(cmd, flag)
+		_ = cmd.RegisterFlagCompletionFunc(flag.Name, func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+			return c.completeFlag(cmd, args, flag)
 		})
 	})
 	for _, below := range cmd.Commands() {
@@ -76,7 +77,7 @@ func (c *cli) completeFlags(cmd *cobra.Command) {
 	}
 }
 
-func (c *cli) completeFlag(cmd *cobra.Command, flag *pflag.Flag) ([]string, cobra.ShellCompDirective) {
+func (c *cli) completeFlag(cmd *cobra.Command, args []string, flag *pflag.Flag) ([]string, cobra.ShellCompDirective) {
 	values, ofCommand := flagValues(), currentName(cmd)+" --"+flag.Name
 	switch {
 	case slices.Contains(fileArguments, ofCommand):
@@ -92,7 +93,7 @@ func (c *cli) completeFlag(cmd *cobra.Command, flag *pflag.Flag) ([]string, cobr
 	case values[flag.Name] != nil:
 		return values[flag.Name], cobra.ShellCompDirectiveNoFileComp
 	}
-	return c.completeName(cmd, flag.Name)
+	return c.completeName(cmd, args, flag.Name)
 }
 
 // fieldNames returns what --field can begin with.
@@ -114,19 +115,19 @@ func (c *cli) complete(cmd *cobra.Command, args []string, _ string) ([]string, c
 	if len(args) >= len(arguments) {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	return c.completeName(cmd, strings.Trim(arguments[len(args)], "<>[]"))
+	return c.completeName(cmd, args, strings.Trim(arguments[len(args)], "<>[]"))
 }
 
-// completeName completes an argument or a flag whose name says that it is a file, a context or a channel.
-func (c *cli) completeName(cmd *cobra.Command, name string) (names []string, _ cobra.ShellCompDirective) {
-	kind, isChannel := channelArguments[name]
+// completeName completes an argument or a flag whose name says that it is a file, a context, or something that the broker lists.
+func (c *cli) completeName(cmd *cobra.Command, args []string, name string) ([]string, cobra.ShellCompDirective) {
+	list := listerOf(name, args)
 	switch {
 	case slices.Contains(fileArguments, name), strings.HasSuffix(name, "-file"):
 		return nil, cobra.ShellCompDirectiveDefault
 	case name == "context":
 		f, _ := readContexts(contextPath()) // the command will report the error
 		return f.names(), cobra.ShellCompDirectiveNoFileComp
-	case !isChannel:
+	case list == nil:
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 	broker, err := c.connect()
@@ -136,14 +137,79 @@ func (c *cli) completeName(cmd *cobra.Command, name string) (names []string, _ c
 	defer broker.Close()
 	ctx, cancel := context.WithTimeout(cmd.Context(), 2*time.Second)
 	defer cancel()
-	channels, err := broker.Channels(ctx)
+	names, err := list(ctx, broker)
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveError
 	}
-	for _, channel := range channels {
-		if kind == "" || kind == channel.Kind {
-			names = append(names, channel.Name)
-		}
+	slices.Sort(names)
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !eventstore.IsName(name) }), cobra.ShellCompDirectiveNoFileComp
+}
+
+// lister asks a broker for names.
+type lister func(ctx context.Context, broker *client.Client) (names []string, err error)
+
+// listerOf returns the lister for an argument or a flag, or nil. Consumers and points are those of the channel in args.
+func listerOf(name string, args []string) lister {
+	kind, isChannel := channelArguments[name]
+	switch {
+	case isChannel:
+		return channelNames(kind)
+	case name == "actor":
+		return userNames
+	case len(args) == 0:
+		return nil
+	case name == "point":
+		return pointNames(args[0])
+	case name == "consumer", name == "address":
+		return consumerNames(args[0], name == "address")
+	default:
+		return nil
 	}
-	return names, cobra.ShellCompDirectiveNoFileComp
+}
+
+func channelNames(kind string) lister {
+	return func(ctx context.Context, broker *client.Client) (names []string, _ error) {
+		channels, err := broker.Channels(ctx)
+		for _, channel := range channels {
+			if kind == "" || kind == channel.Kind {
+				names = append(names, channel.Name)
+			}
+		}
+		return names, err
+	}
+}
+
+func userNames(ctx context.Context, broker *client.Client) (names []string, _ error) {
+	users, err := broker.Users(ctx)
+	for _, user := range users {
+		names = append(names, user.Name)
+	}
+	return names, err
+}
+
+func pointNames(stream string) lister {
+	return func(ctx context.Context, broker *client.Client) (names []string, _ error) {
+		page, err := broker.Points(ctx, stream)
+		for i := range page.Points {
+			names = append(names, page.Points[i].Point)
+		}
+		return names, err
+	}
+}
+
+// consumerNames lists the consumers of a queue, or the addresses of their connections.
+func consumerNames(queue string, addresses bool) lister {
+	return func(ctx context.Context, broker *client.Client) (names []string, _ error) {
+		list, err := broker.Consumers(ctx, client.ActivityFilter{Channel: queue, Limit: 1000})
+		for _, consumer := range list.Consumers {
+			if !addresses {
+				names = append(names, consumer.Consumer)
+				continue
+			}
+			for _, connection := range consumer.Connections {
+				names = append(names, connection.Client)
+			}
+		}
+		return names, err
+	}
 }

@@ -172,7 +172,7 @@ func configHistoryCommand(c *cli) *cobra.Command {
 	}
 	var filter client.RevisionsFilter
 	flags := cmd.Flags()
-	flags.StringVar(&filter.Kind, "kind", "", "only this kind: channel, link, relay, mirror, schedule, user, token or config")
+	flags.StringVar(&filter.Kind, "kind", "", "only this kind: channel, link, relay, mirror, schedule, user, vhost, token or config")
 	flags.StringVar(&filter.Actor, "actor", "", "only changes by this user or client")
 	flags.IntVar(&filter.Limit, "limit", 100, "maximum number of changes, up to 1000")
 	flags.StringVar(&filter.Cursor, "cursor", "", "continue after the previous page")

@@ -1,6 +1,9 @@
 package cli
 
 import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -31,6 +34,8 @@ func TestCompletion(t *testing.T) {
 		"log --to":                         noFiles,
 		"publish q --key":                  noFiles,
 		"verify --key":                     files,
+		"restore --pseudonym-key":          files,
+		"release --consumer":               noFiles,
 		"archive --to":                     files,
 		"publish q --file":                 files,
 		"config plan":                      files,
@@ -41,6 +46,31 @@ func TestCompletion(t *testing.T) {
 	require.Contains(t, completions(t, "trace 1 --scope"), "\nancestors\n")
 	require.Contains(t, completions(t, "dlq list q --reason"), "retries_exhausted\n")
 	require.Contains(t, completions(t, "poll q --field"), "\nreceipt\n")
+}
+
+func TestCompletionAsksTheBroker(t *testing.T) {
+	t.Parallel()
+	responses := map[string]string{
+		"/v1/consumers?channel=q&limit=1000": `{"consumers":[{"consumer":"web@host-2","connections":[{"client":"10.0.0.7:5123"},{"client":"[::1]:80"}]},
+			{"consumer":"billing"},{"consumer":""},{"consumer":"a\n:0"}]}`,
+		"/v1/streams/s/points": `{"points":[{"point":"revenue"}]}`,
+		"/v1/users":            `{"users":[{"name":"ann"}]}`,
+	}
+	broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprint(w, responses[r.URL.RequestURI()])
+	}))
+	defer broker.Close()
+	for words, want := range map[string]string{
+		"release q --consumer":       "billing\nweb@host-2\n:4\n",
+		"disconnect q":               "billing\nweb@host-2\n:4\n",
+		"disconnect q web --address": "10.0.0.7:5123\n[::1]:80\n:4\n",
+		"tail s --point":             "revenue\n:4\n",
+		"log --actor":                "ann\n:4\n",
+		"tail other --point":         ":1\n",
+	} {
+		require.Equal(t, want, completions(t, "--url "+broker.URL+" "+words), words)
+	}
 }
 
 func completions(t *testing.T, words string) string {
