@@ -1,6 +1,5 @@
 // Keeps a read model in a PostgreSQL database up to date. The Go and Python clients use the same table.
 
-import type { Client } from './client.js'
 import type { BatchOptions } from './consumer.js'
 import { LeatError } from './error.js'
 import { type Database, quoted } from './inbox.js'
@@ -26,6 +25,16 @@ export interface ProjectOptions extends BatchOptions, Pick<SubscribeOptions, 'si
   table?: string
 }
 
+/** What a projection needs of the client. */
+interface Subscriber {
+  subscribeBatches<T>(
+    stream: string,
+    handler: (messages: StreamMessage<T>[]) => unknown,
+    options: SubscribeOptions & BatchOptions,
+  ): Promise<void>
+  warn(text: string, cause?: unknown): void
+}
+
 /** By partition: the last message that was applied. */
 type Offsets = Map<number, { offset: number; messageId: number }>
 
@@ -36,7 +45,7 @@ export class Projection<T> {
   private readonly signal: AbortSignal
 
   constructor(
-    private readonly client: Client,
+    private readonly client: Subscriber,
     private readonly stream: string,
     private readonly point: string,
     private readonly handler: (tx: Database, message: StreamMessage<T>) => unknown,

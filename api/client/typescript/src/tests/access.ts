@@ -105,15 +105,19 @@ test('a page publishes, consumes and subscribes', { skip }, async () => {
   const profile = await mkdtemp(join(tmpdir(), 'leat-browser-'))
   const flags = ['--headless', '--disable-gpu', '--no-first-run', '--disable-background-networking', '--disable-component-update']
   const root = process.getuid?.() === 0 ? ['--no-sandbox'] : []
-  const running = spawn(browser as string, [...flags, ...root, `--user-data-dir=${profile}`, `http://localhost:${port}`])
+  const running = spawn(browser as string, [...flags, ...root, `--user-data-dir=${profile}`, `http://localhost:${port}`], {
+    stdio: 'ignore', // a pipe that nobody reads stops the browser when it is full
+  })
   const ended = new Promise((resolve) => running.once('exit', resolve))
   try {
-    assert.deepEqual(JSON.parse(await got), ['click', 'one', 'two', 'connection_lost'])
+    const result = await Promise.race([got, ended.then(() => undefined)])
+    assert(result, `the browser ended early, with ${running.exitCode ?? running.signalCode}`)
+    assert.deepEqual(JSON.parse(result), ['click', 'one', 'two', 'connection_lost'])
   } finally {
     running.kill()
     await ended
     server.closeAllConnections()
     server.close()
-    await rm(profile, { recursive: true, force: true, maxRetries: 5 })
+    await rm(profile, { recursive: true, force: true, maxRetries: 20 }) // its other processes may still write
   }
 })
