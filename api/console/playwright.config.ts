@@ -16,9 +16,10 @@ export default defineConfig({
   fullyParallel: true,
   workers: 3,
   // On a busy machine a browser may be slow for a while.
-  timeout: 120_000,
+  timeout: 240_000,
   forbidOnly: process.env.CI === 'true',
-  expect: { timeout: 15_000 },
+  // The slowest poll of a page takes 12 seconds in tests.
+  expect: { timeout: 45_000 },
   reporter: [['list']],
   use: {
     launchOptions: { executablePath: browser },

@@ -176,22 +176,41 @@ export const test = base.extend<{ page: Page; own: Broker }, { broker: Broker }>
 /** The window of a small phone. */
 export const phone = { width: 360, height: 740 }
 
-/** Checks that nothing of the page has to be scrolled sideways, apart from the menu. */
-export async function expectFits(page: Page): Promise<void> {
-  const wide = await page
-    .locator('html, .table, .chart, dialog[open]')
-    .evaluateAll((all) => all.filter((box) => box.scrollWidth > box.clientWidth).map((box) => box.outerHTML.slice(0, 150)))
-  expect(wide).toEqual([])
+/** Waits until every part of the page has its content. A check that something is absent, or does not retry, needs this first. */
+export async function expectLoaded(page: Page): Promise<void> {
+  await expect(page.locator('main')).toBeAttached()
+  await expect(page.locator('.loading, .chart:empty')).toHaveCount(0)
 }
 
-/** Checks the page as it is now for barriers, by the rules of WCAG 2.2 AA. */
+/** Holds back the requests to an address, as a slow link would, until the returned function is called. */
+export async function hold(page: Page, address: string): Promise<() => void> {
+  let release = () => {}
+  const released = new Promise<void>((resolve) => {
+    release = resolve
+  })
+  await page.route(address, (route) => released.then(() => route.continue()))
+  return release
+}
+
+/** Checks that nothing of the page has to be scrolled sideways, apart from the menu. */
+export async function expectFits(page: Page): Promise<void> {
+  await expectLoaded(page)
+  const wide = () =>
+    page
+      .locator('html, .table, .chart, dialog[open]')
+      .evaluateAll((all) => all.filter((box) => box.scrollWidth > box.clientWidth).map((box) => box.outerHTML.slice(0, 150)))
+  await expect.poll(wide).toEqual([]) // a chart follows the width of the window a frame later
+}
+
+/** Checks the loaded page for barriers, by the rules of WCAG 2.2 AA. */
 export async function expectAccessible(page: Page): Promise<void> {
+  await expectLoaded(page)
   if (!(await page.evaluate(() => 'axe' in window))) {
     await page.evaluate(await readFile(new URL(import.meta.resolve('axe-core/axe.min.js')), 'utf8'))
   }
   if ((await barriersOf(page)).length > 0) {
     // Old content is dimmed until its successor has loaded, and that may have begun during the scan.
-    await expect(page.locator('.loading.old')).toHaveCount(0)
+    await expectLoaded(page)
     expect(await barriersOf(page)).toEqual([])
   }
 }

@@ -19,9 +19,10 @@ test('all that failed for the same reason: one, some, and the rest go back', asy
   await expect(page.getByRole('figure').getByText('4711')).toBeVisible()
   await expectAccessible(page)
 
-  await page.getByRole('checkbox', { name: `Select message ${ids[0]}` }).check()
+  await page.getByRole('checkbox', { name: `Select message ${ids[0]}`, exact: true }).check()
   await page.getByRole('button', { name: 'Recover 1 selected' }).click()
   const dialog = page.getByRole('dialog')
+  await expect(dialog).toContainText('1 dead letter will be delivered again')
   await expectAccessible(page)
   await dialog.getByRole('button', { name: 'Recover 1 selected' }).click()
   await expect(dialog).toContainText('1 dead letter recovered.')
@@ -29,6 +30,7 @@ test('all that failed for the same reason: one, some, and the rest go back', asy
   expect(await counts()).toMatchObject({ ready: 1, dead: 3 })
 
   // Somebody else was quicker with one of them.
+  await expect(page.getByRole('checkbox', { name: /^Select message/ })).toHaveCount(2)
   await page.getByRole('checkbox', { name: 'Select all on this page' }).check()
   await broker.api('POST', '/v1/queues/bills/dead-letters/purge', { ids: [ids[1]] })
   await page.getByRole('button', { name: 'Recover 2 selected' }).click()
@@ -59,9 +61,9 @@ test('on a phone, 300 times "order N not found" is one group, and is recovered a
   ]
   await broker.publish(queue, ...failures.map((_, n) => ({ payload: { order: 4000 + n, note: 'long '.repeat(50) } })))
   const { deliveries } = await broker.api('POST', `/v1/queues/${queue}/poll`, { max: failures.length })
-  for (const [n, failure] of failures.entries()) {
-    await broker.api('POST', `/v1/queues/${queue}/nack`, { receipts: [deliveries[n].receipt], action: 'deadLetter', ...failure })
-  }
+  const nacks = JSON.stringify(failures.map((failure, n) => ({ receipt: deliveries[n].receipt, ...failure })))
+  await broker.sql(`select leat.nack('${queue}', array[receipt], 'deadLetter', reason => reason, error_class => "errorClass")
+    from json_to_recordset('${nacks}') as n (receipt text, reason text, "errorClass" text)`)
 
   await page.setViewportSize(phone)
   await page.goto(`/dead-letters?channel=${queue}&by=errorClass`)
@@ -84,6 +86,7 @@ test('on a phone, 300 times "order N not found" is one group, and is recovered a
 
   await page.getByRole('button', { name: 'Recover all' }).click()
   const dialog = page.getByRole('dialog')
+  await expect(dialog).toContainText('300 dead letters will be delivered again')
   await expectFits(page)
   await dialog.getByRole('button', { name: 'Recover all' }).click()
   await expect(dialog).toContainText('300 dead letters recovered.')
@@ -152,9 +155,7 @@ test('the broker goes away in the middle of a recovery', async ({ page, broker }
   // The number of what is left is true again, and the command goes on from there.
   const left = async () => (await broker.api('GET', '/v1/channels/flood')).counts.dead
   expect(await left()).toBeGreaterThan(0)
-  await expect(dialog.getByText(`${(await left()).toLocaleString('en')} dead letters`, { exact: true })).toBeVisible({
-    timeout: 30_000,
-  })
+  await expect(dialog.getByText(`${(await left()).toLocaleString('en')} dead letters`, { exact: true })).toBeVisible()
   await dialog.getByRole('button', { name: 'Try again' }).click()
   await expect(dialog).toContainText('dead letters recovered.')
   expect(await left()).toBe(0)

@@ -47,13 +47,22 @@ test('the log stays short however fast it grows, and asks nothing while nobody l
 
   await page.getByRole('link', { name: 'Follow' }).click()
   await expect(rows.nth(1)).toContainText(`message ${last} published`)
-  await page.evaluate(() => {
-    Object.defineProperty(document, 'visibilityState', { value: 'hidden' })
-    dispatchEvent(new Event('visibilitychange'))
-  })
-  await page.waitForTimeout(1000) // a request may be on its way
-  let asked = 0
-  page.on('request', () => asked++)
-  await page.waitForTimeout((2 * 5000) / speed) // two intervals of the page
+  await page.waitForResponse('**/v1/events?*') // a visible page does ask
+  // The page counts, because the test would hear of an earlier request at any later time.
+  const asked = await page.evaluate(
+    async (twoIntervals) => {
+      Object.defineProperty(document, 'visibilityState', { value: 'hidden' })
+      dispatchEvent(new Event('visibilitychange'))
+      let asked = 0
+      const plain = window.fetch
+      window.fetch = (...request) => {
+        asked++
+        return plain(...request)
+      }
+      await new Promise((resolve) => setTimeout(resolve, twoIntervals))
+      return asked
+    },
+    (2 * 5000) / speed,
+  )
   expect(asked).toBe(0)
 })

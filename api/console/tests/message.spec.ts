@@ -1,6 +1,5 @@
-import { EventEmitter, once } from 'node:events'
 import type { Locator } from '@playwright/test'
-import { expect, expectAccessible, test } from './broker'
+import { expect, expectAccessible, hold, test } from './broker'
 
 test('find out why an order was not billed, who saw it and what else failed, and send it back', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/life.invoices', {})
@@ -12,12 +11,9 @@ test('find out why an order was not billed, who saw it and what else failed, and
   await broker.fail('life.invoices', 2, { action: 'deadLetter', reason: 'no VAT number', errorClass: 'InvalidCustomer' })
 
   await page.goto('/')
-  await expect(page.getByRole('searchbox', { name: 'Find a message' })).toBeVisible()
-  // The page listens for the key a moment after it is drawn.
-  await expect(async () => {
-    await page.keyboard.press('/')
-    await expect(page.getByRole('searchbox', { name: 'Find a message' })).toBeFocused({ timeout: 500 })
-  }).toPass({ timeout: 15_000 })
+  await expect(page).toHaveTitle('Overview · Leat') // by now the page listens for the key
+  await page.keyboard.press('/')
+  await expect(page.getByRole('searchbox', { name: 'Find a message' })).toBeFocused()
   await page.keyboard.type('order 884711')
   await page.keyboard.press('Enter')
   const found = page.getByRole('table').getByRole('row')
@@ -26,7 +22,7 @@ test('find out why an order was not billed, who saw it and what else failed, and
   await expect(found.nth(1).locator('mark')).toHaveText(['order', '884711'])
   await expectAccessible(page)
 
-  await found.getByRole('link', { name: String(order) }).click()
+  await found.getByRole('link', { name: String(order), exact: true }).click()
   await expect(page.getByText('test gave it back')).toContainText('“no VAT number” (InvalidCustomer)')
   await expect(page.locator('.life li')).toHaveText([
     /published by/,
@@ -37,9 +33,9 @@ test('find out why an order was not billed, who saw it and what else failed, and
   await expectAccessible(page)
 
   await page.getByRole('link', { name: 'What else failed for the same reason' }).click()
-  await expect(page.getByRole('link', { name: String(other) })).toBeVisible()
+  await expect(page.getByRole('link', { name: String(other), exact: true })).toBeVisible()
   await page.goBack()
-  await page.getByRole('button', { name: 'Recover' }).click()
+  await page.getByRole('button', { name: 'Recover', exact: true }).click()
   await page.getByRole('dialog').getByRole('button', { name: 'Recover' }).click()
   await expect(page.getByRole('dialog')).toContainText('1 dead letter recovered')
   expect((await broker.api('GET', `/v1/messages/${order}`)).state).toBe('ready')
@@ -92,18 +88,21 @@ test('follow the copies of a message, and take one away from a stuck consumer', 
 
 test('search on where a search has ended, and by exact fields', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/life.many', {})
-  await broker.publish('life.many', ...Array.from({ length: 130 }, (_, i) => ({ payload: { n: i }, headers: { crowd: 'x77' } })))
+  await broker.publish(
+    'life.many',
+    ...Array.from({ length: 130 }, (_, i) => ({ payload: { seat: i }, headers: { crowd: 'x77' } })),
+  )
   await page.goto(`/find?text=x77&since=${new Date().toISOString()}`)
   await page.getByRole('button', { name: 'Search the 30 days before' }).click()
   await expect(page.getByRole('row')).toHaveCount(101)
   await page.getByRole('button', { name: 'Search on' }).click()
   await expect(page.getByRole('row')).toHaveCount(131)
   await page.getByLabel('From').clear()
-  await page.getByLabel('Field of the payload').fill('n=42')
+  await page.getByLabel('Field of the payload').fill('seat=42')
   await page.getByLabel('Text').clear()
   await page.getByRole('button', { name: 'Search', exact: true }).click()
   await expect(page.getByRole('row')).toHaveCount(2)
-  await expect(page).toHaveURL(/find\?payload=n%3D42$/)
+  await expect(page).toHaveURL(/find\?payload=seat%3D42$/)
   await expectAccessible(page)
 })
 
@@ -138,13 +137,11 @@ test('the history of a long job folds its lease extensions, reaches its end, and
     end loop; end $$`)
   await broker.fail('life.videos', 1, { action: 'deadLetter', reason: 'no such codec' })
 
-  const gate = new EventEmitter()
-  const allowed = once(gate, 'open')
-  await page.route('**/history?*', (route) => allowed.then(() => route.continue()))
+  const release = await hold(page, '**/history?*')
   await page.goto(`/messages/${id}`)
   const verdict = page.getByText('Dead letter:')
   await expect(verdict).toContainText(/Dead letter: it failed .* with “no such codec”/)
-  gate.emit('open')
+  release()
   await expect(verdict).toContainText('test gave it back')
   const steps = page.locator('.life li')
   await expect(steps).toHaveCount(51)

@@ -12,8 +12,16 @@ test('the chain proves that nobody changed the log', async ({ page, broker }) =>
   const { seal } = await broker.api('GET', '/v1/log')
   await page.getByLabel('Digest that you wrote down').fill(seal.digest)
   await page.getByRole('button', { name: 'Verify' }).click()
-  await expect(page.getByText('Nobody has changed the log')).toBeVisible()
+  const verdict = page.getByText('Nobody has changed the log')
+  await expect(verdict).toContainText('one of them with your digest')
   await expectAccessible(page)
+
+  // A verdict is about the digest that was checked, whatever the field has now.
+  await page.getByLabel('Digest that you wrote down').clear()
+  await page.getByRole('button', { name: 'Verify' }).click()
+  await expect(verdict).not.toContainText('your digest')
+  await page.getByLabel('Digest that you wrote down').fill(seal.digest)
+  await expect(verdict).not.toContainText('your digest')
 
   const change = (actor: string) =>
     broker.sql(`set session_replication_role = replica; update leat.events set actor = '${actor}' where position = ${id}`)

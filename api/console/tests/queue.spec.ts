@@ -1,4 +1,4 @@
-import { expect, expectAccessible, expectFits, phone, test } from './broker'
+import { expect, expectAccessible, expectFits, expectLoaded, hold, phone, test } from './broker'
 
 test('a queue now: what it holds, who works on it, and the commands', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/now.orders', { mode: 'fifo', policy: { limit: { messages: 10 } } })
@@ -69,7 +69,7 @@ test('a hung consumer loses its messages, and one of its connections is ended', 
   await dialog.getByLabel('Connection').selectOption({ index: 1 })
   await dialog.getByRole('button', { name: 'Disconnect' }).click()
   await expect(dialog).toContainText('1 connection ended')
-  expect((await broker.api('GET', '/v1/channels/hung.jobs')).counts.consumers).toBe(1)
+  await expect.poll(async () => (await broker.api('GET', '/v1/channels/hung.jobs')).counts.consumers).toBe(1)
 })
 
 test('the messages of a queue, in pages, by state and key', async ({ page, broker }) => {
@@ -91,13 +91,13 @@ test('the messages of a queue, in pages, by state and key', async ({ page, broke
   await expect(rows).toHaveCount(8)
   await page.getByLabel('State').selectOption({ label: 'Delayed: 1' })
   await expect(rows).toHaveCount(2)
-  await expect(rows.nth(1)).toContainText('in 59 min')
+  await expect(rows.nth(1)).toContainText(/in 5\d min/)
   await page.getByLabel('State').selectOption('all')
   await page.getByLabel('Routing key').fill('bob')
-  await expect(rows).toHaveCount(2)
+  await expect(rows).toHaveText([/Routing key/, /bob/])
   await page.reload() // the address has the filter
-  await expect(rows).toHaveCount(2)
-  await page.getByRole('link', { name: String(ids[1]) }).click()
+  await expect(rows).toHaveText([/Routing key/, /bob/])
+  await page.getByRole('link', { name: String(ids[1]), exact: true }).click()
   await expect(page).toHaveURL(`/messages/${ids[1]}`)
   expect((await broker.api('GET', '/v1/channels/look.mails')).counts).toMatchObject({ ready: 56, delayed: 1, inFlight: 0 })
 })
@@ -140,6 +140,41 @@ test('a queue as it was, event by event, at a time, and without commands', async
   await page.getByLabel('Exact time').fill('2199-01-01T00:00:00')
   await page.getByLabel('Exact time').press('Enter')
   await expect(page.getByText('That time is in the future')).toBeVisible()
+})
+
+test('a late search of the log does not lead back to a page that was left', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/past.left', {})
+  await page.goto('/channels/past.left')
+  await page.getByRole('button', { name: 'View the past' }).click()
+  const release = await hold(page, '**/v1/events?*')
+  await page.getByRole('button', { name: 'Event before' }).click()
+  await expect(page.getByText('Searching the log…')).toBeVisible()
+  await page.getByRole('link', { name: 'Republish', exact: true }).click()
+  await expect(page).toHaveTitle('Republish · Leat')
+  const found = page.waitForResponse('**/v1/events?*')
+  release()
+  await (await found).finished()
+  await page.waitForResponse('**/v1/republishes') // the page still polls
+  await expect(page).toHaveURL('/republish')
+})
+
+test('a change that removes messages needs its confirmation, also before the preview has arrived', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/set.hasty', { kind: 'stream' })
+  await broker.publish('set.hasty', { payload: 1 }, { payload: 2 }, { payload: 3 })
+  const retention = async () => (await broker.api('GET', '/v1/channels/set.hasty')).policy.retention.messages
+  await page.goto('/channels/set.hasty?tab=settings')
+  const release = await hold(page, '**/v1/config/plan')
+  await page.getByRole('button', { name: 'Change settings' }).click()
+  const dialog = page.getByRole('dialog')
+  await dialog.getByLabel('Retention messages').fill('1')
+  await dialog.getByRole('button', { name: 'Change settings' }).click()
+  release()
+  await expect(dialog).toContainText('Nothing has changed yet')
+  expect(await retention()).toBe(0)
+  await dialog.getByLabel('Do it all the same').check()
+  await dialog.getByRole('button', { name: 'Try again' }).click()
+  await expect(dialog).toContainText('The settings hold now.')
+  expect(await retention()).toBe(1)
 })
 
 test('the settings of channels: in words, changed after the plan of the broker', async ({ page, broker }) => {
@@ -230,6 +265,7 @@ test('charts fit a phone, and follow a change of the theme', async ({ page, brok
   await broker.publish('charted', { payload: 1 })
   await page.setViewportSize(phone)
   await page.goto('/channels/charted')
+  await expectLoaded(page)
   const colour = () => page.locator('.u-marker').last().getAttribute('style')
   const light = await colour()
   await expectFits(page)

@@ -75,6 +75,7 @@ test('the past is read page by page, from an offset, a time or the beginning', a
   const before = (await shown(page)).length
   await page.locator('.table.high').evaluate((table) => table.scrollTo(0, table.scrollHeight))
   await expect.poll(async () => (await shown(page)).length).toBeGreaterThan(before)
+  await expect(page.getByText('scroll down to read on')).toBeVisible()
   const read = await shown(page)
   expect(read).toEqual(numbers(0, read.length))
   expect(read.length).toBeLessThan(300)
@@ -142,12 +143,12 @@ test('the tail survives the broker, and says what was trimmed, or deleted and de
   await expect(page.getByText('It goes on with offset 2 as soon as it can.')).toBeVisible()
   await broker.restart()
   await publish(broker, 'broken', 2, 4)
-  await expect.poll(() => shown(page), { timeout: 30_000 }).toEqual(numbers(0, 4))
+  await expect.poll(() => shown(page), { timeout: 60_000 }).toEqual(numbers(0, 4)) // the backoff is up to 45 seconds
 
   await hide(page, true)
   await publish(broker, 'broken', 4, 400)
   await broker.api('PATCH', '/v1/channels/broken', { policy: { retention: { messages: 2 } } })
-  await expect.poll(async () => (await broker.api('GET', '/v1/channels/broken')).stream.first, { timeout: 30_000 }).toBe(398)
+  await expect.poll(async () => (await broker.api('GET', '/v1/channels/broken')).stream.first).toBe(398)
   await hide(page, false)
   await expect(page.getByText(/keeps messages from offset 398 on.* goes on with offset 398/)).toBeVisible()
   await expect(page.getByRole('button', { name: '{"n":399}' })).toBeVisible()
@@ -155,8 +156,21 @@ test('the tail survives the broker, and says what was trimmed, or deleted and de
   await broker.api('DELETE', '/v1/channels/broken?force=true')
   await stream(broker, 'broken')
   await publish(broker, 'broken', 1000, 1001)
-  await expect(page.getByText(/was deleted and declared again/)).toBeVisible({ timeout: 30_000 })
+  await expect(page.getByText(/was deleted and declared again/)).toBeVisible()
   await expect(page.getByRole('button', { name: '{"n":1000}' })).toBeVisible()
+})
+
+test('a link to another stream shows the messages of that one', async ({ page, broker }) => {
+  await stream(broker, 'upper')
+  await stream(broker, 'lower')
+  await publish(broker, 'upper', 0, 2)
+  await publish(broker, 'lower', 7, 8)
+  await broker.api('PUT', '/v1/links', { source: 'upper', target: 'lower' })
+  await page.goto('/channels/upper')
+  await expect.poll(() => shown(page)).toEqual(numbers(0, 2))
+  await page.getByRole('link', { name: 'Settings' }).click()
+  await page.getByRole('link', { name: 'lower', exact: true }).click()
+  await expect.poll(() => shown(page)).toEqual(numbers(7, 8))
 })
 
 test('a replication point is made, paused, moved with a look at the effect, and deleted', async ({ page, broker }) => {
@@ -182,9 +196,10 @@ test('a replication point is made, paused, moved with a look at the effect, and 
     signal: reader.signal,
   })
   expect(reading.status).toBe(200)
+  const read = reading.text().catch(() => '') // the garbage collector would end a response that nobody reads
   await page.getByRole('link', { name: 'billing.v2' }).click()
   const detail = page.getByRole('region', { name: 'billing.v2' })
-  await expect(detail.getByRole('table', { name: 'Partitions' }).getByText('ann')).toHaveCount(4, { timeout: 30_000 })
+  await expect(detail.getByRole('table', { name: 'Partitions' }).getByText('ann')).toHaveCount(4)
   await expect(page.getByRole('row', { name: /billing/ })).toContainText('60')
   await expectAccessible(page)
 
@@ -214,6 +229,7 @@ test('a replication point is made, paused, moved with a look at the effect, and 
   expect((await broker.api('GET', path)).next).toBe(10)
 
   reader.abort()
+  await read
   await detail.getByRole('button', { name: 'Delete' }).click()
   await dialog.getByRole('button', { name: 'Delete' }).click()
   await expect(page.getByText('A replication point stores the offset of a consumer')).toBeVisible()

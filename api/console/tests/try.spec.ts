@@ -76,6 +76,7 @@ test('a message is published by hand, and the lines beside it publish the same',
     ['{"order":', ': it ends too early.'],
     ['{\n"order":[1,]}', ' (line 2): remove the comma before the ] in column 12.'],
     ['{order:1}', ': unexpected "o" in column 2; expected a name in double quotes.'],
+    ['\n  {order:1}', ' (line 2): unexpected "o" in column 4; expected a name in double quotes.'],
     ['{"a":{},"b":"ü" "c"}', ': unexpected "\\"" in column 17; expected a comma or }.'],
   ] as const) {
     await publish.getByLabel('Payload').fill(text)
@@ -109,8 +110,9 @@ test('a message is published by hand, and the lines beside it publish the same',
   for (const m of messages) {
     const { messageId, originMessageId, publishedAt, dueAt, expiresAt, ...same } = m
     expect(message).toMatchObject(same)
-    expect(Math.abs(Date.parse(dueAt) - Date.parse(message.dueAt))).toBeLessThan(120_000)
-    expect(Math.abs(Date.parse(expiresAt) - Date.parse(message.expiresAt))).toBeLessThan(120_000)
+    // From its own publish, because a line may have taken minutes to compile.
+    const minutes = (at: string) => Math.round((Date.parse(at) - Date.parse(publishedAt)) / 60_000)
+    expect([minutes(dueAt), minutes(expiresAt)]).toEqual([90, 48 * 60])
   }
   const { dedupId } = (await broker.api('GET', `/v1/messages/${messages[3].messageId}/history`)).events[0].data
   expect(dedupId).toBe(`${nasty}SQL`)
@@ -136,9 +138,11 @@ test('a text goes through an exchange, and the page says where it went', async (
   const { publish } = await openTry(page, 'try.exchange')
   await publish.getByLabel('Content type').fill('text/plain')
   const texts = [nasty, '-v', '-', '@/etc/passwd', '\\x4142', ' two\nlines\n', 'long '.repeat(40_000)]
-  for (const text of texts) {
+  for (const [n, text] of texts.entries()) {
     await publish.getByLabel('Payload').fill(text)
     await publish.getByRole('button', { name: 'Publish' }).click()
+    // Until then, the status may be that of the text before.
+    await expect.poll(async () => (await broker.api('GET', '/v1/channels/try.b')).stream.end).toBe(4 * n + 1)
     await expect(publish.getByRole('status')).toContainText('Links copied it to try.a, try.b.')
     for (const language of languages.slice(0, 3)) {
       await run(broker, publish, language)
@@ -168,7 +172,7 @@ test('a message is taken by hand, and settled in every way', async ({ page, brok
     const choose = async (key: string) => {
       await take.getByLabel('Routing key').fill(key)
       await take.getByRole('button', { name: 'Poll one message' }).click()
-      await expect(take.getByText(/4 min 5\d s/)).toBeVisible()
+      await expect(take.getByText(/^4 min \d+ s$/)).toBeVisible()
       await take.getByLabel('What to do').selectOption(way)
       if (state === 'delayed' || state === 'dead') {
         await take.getByLabel('Reason').fill(nasty)

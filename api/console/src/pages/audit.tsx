@@ -94,6 +94,8 @@ function LastSeal({ of: seal }: { of?: Schemas['Seal'] }) {
 }
 
 interface Check {
+  /** The digest that this check looked for. The field may have another one by now. */
+  expect: string
   events: number
   seals: number
   to: number
@@ -110,7 +112,8 @@ function Verify() {
   async function run(event: Event) {
     event.preventDefault()
     setError(undefined)
-    const sum: Check = { events: 0, seals: 0, to: 0, met: false, faults: [], state: 'running' }
+    const sum: Check = { expect, events: 0, seals: 0, to: 0, met: false, faults: [], state: 'running' }
+    setCheck({ ...sum })
     try {
       for (let cursor: string | undefined = ''; cursor !== undefined; ) {
         const page: Schemas['ChainPage'] = await call('post', '/v1/log/verify', {
@@ -147,13 +150,14 @@ function Verify() {
           Verify
         </button>
       </form>
-      {check && <Result of={check} expect={expect} />}
+      {check && <Result of={check} />}
       {error && <Refused error={error} />}
     </Section>
   )
 }
 
-function Result({ of: check, expect }: { of: Check; expect: string }) {
+function Result({ of: check }: { of: Check }) {
+  const { expect } = check
   const read = `${many(check.events, 'event')} under ${many(check.seals, 'seal')}`
   if (check.state !== 'ended') {
     return <p role="status">{check.state === 'running' ? `Reading: ${read} …` : `Stopped after ${read}.`}</p>

@@ -30,9 +30,13 @@ const tabs = {
   },
 } as const
 
-/** One channel. What it shows depends on the kind; the tab and the time are in the address. */
+/** A link to another channel opens a new page: the data, the forms and the subscription of this one must not stay. */
 export default function ChannelPage({ params }: { params: { name: string } }) {
-  const name = decodeURIComponent(params.name)
+  return <Channel key={params.name} name={decodeURIComponent(params.name)} />
+}
+
+/** One channel. What it shows depends on the kind; the tab and the time are in the address. */
+function Channel({ name }: { name: string }) {
   const [query] = useSearchParams()
   const { asOf, span } = useTime()
   const channel = useGet('/v1/channels/{name}', { path: { name }, query: { asOf } }, { every: asOf ? 0 : 5 })

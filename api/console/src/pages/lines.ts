@@ -1,21 +1,9 @@
 // The calls of the page Try it, as lines for curl, leat, SQL and the three clients that do the same with the same values.
 
 import { address } from '../api'
-import { python, typescript } from './lines_scripts'
+import { type Draft, python, typescript } from './lines_scripts'
 
 export type Lines = Record<'curl' | 'leat' | 'SQL' | 'Go' | 'Python' | 'TypeScript', string>
-
-/** A message as somebody wrote it. An empty text leaves the field out. */
-export interface Draft {
-  payload: string
-  contentType: string
-  routingKey: string
-  headers: string
-  priority: string
-  delay: string
-  ttl: string
-  dedupId: string
-}
 
 export const isJSON = (contentType: string) => /^application\/(.+\+)?json\b/.test(contentType)
 

@@ -1,6 +1,16 @@
 // The calls of the page Try it, as programs for the Python and the TypeScript client.
 
-import type { Draft } from './lines'
+/** A message as somebody wrote it. An empty text leaves the field out. */
+export interface Draft {
+  payload: string
+  contentType: string
+  routingKey: string
+  headers: string
+  priority: string
+  delay: string
+  ttl: string
+  dedupId: string
+}
 
 const quote = (text: string) => JSON.stringify(text)
 

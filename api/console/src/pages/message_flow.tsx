@@ -50,7 +50,7 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
     return flow.error && flow.error.status !== 403 && flow.error.status !== 0 ? <Refused error={flow.error} /> : null
   }
   const { messages, nextCursor, truncated } = flow.data
-  if (scope === 'all' && !messages.some((m) => m.causedBy)) {
+  if (scope === 'all' && !flow.isPlaceholderData && !messages.some((m) => m.causedBy)) {
     return null
   }
   const partial = !!nextCursor || truncated
@@ -64,6 +64,7 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
   )
   return (
     <Section title="Flow" actions={scopes}>
+      {flow.isPlaceholderData && <p class="loading old">Loading…</p>}
       {partial && (
         <Note>
           These are {count(messages.length)} messages of a larger flow. Choose a part of it, or run{' '}

@@ -6,7 +6,7 @@ import { useGet } from '../live'
 import { Command } from '../ui/command'
 import { Answer, Note, Section } from '../ui/page'
 import { useTime } from '../ui/past'
-import { type Changes, Plan, Policy, PolicyFields, patchOf, specOf } from '../ui/policy'
+import { awaitPlan, type Changes, Plan, Policy, PolicyFields, patchOf, specOf } from '../ui/policy'
 import { Table } from '../ui/table'
 import { Ago, MessageLink } from '../ui/value'
 import { Links } from './links'
@@ -45,17 +45,19 @@ export default function Settings({ channel }: { channel: Schemas['Channel'] }) {
 
 function ChangePolicy({ of }: { of: Schemas['Channel'] }) {
   const [changes, setChanges] = useState<Changes>({})
+  const planned = { channels: { [of.name]: specOf(of, changes) } }
   return (
     <Command
       label="Change settings"
       run={async () => {
+        await awaitPlan(planned)
         await call('patch', '/v1/channels/{name}', { path: { name: of.name }, body: { policy: patchOf(changes) } })
         setChanges({})
         return 'The settings hold now.'
       }}
     >
       <PolicyFields of={of} changes={changes} onChange={setChanges} />
-      <Plan of={{ channels: { [of.name]: specOf(of, changes) } }} />
+      <Plan of={planned} />
     </Command>
   )
 }

@@ -12,7 +12,8 @@ import { Note, Refused, Section } from '../ui/page'
 import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
 import { ChannelLinks, MessageLink } from '../ui/value'
-import { base64, type Draft, isJSON, type Lines, pollLines, publishLines, type Settlement, settleLines } from './lines'
+import { base64, isJSON, type Lines, pollLines, publishLines, type Settlement, settleLines } from './lines'
+import type { Draft } from './lines_scripts'
 
 type Channel = Schemas['Channel']
 
@@ -80,7 +81,8 @@ function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
   const [written, setWritten] = useState(empty)
   const json = isJSON(written.contentType)
   const draft = json ? { ...written, payload: written.payload.trim() } : written
-  const noPayload = json ? faultOf(draft.payload, 'For a text, change the content type.') : ''
+  // The line and column of a fault count the whitespace that the draft leaves out.
+  const noPayload = json && faultOf(draft.payload) ? faultOf(written.payload, 'For a text, change the content type.') : ''
   const noHeaders = draft.headers ? faultOf(draft.headers) : ''
   const field = (name: keyof Draft) => ({
     value: written[name],

@@ -1,5 +1,5 @@
 import type { ComponentChildren } from 'preact'
-import { useEffect, useState } from 'preact/hooks'
+import { useLayoutEffect, useState } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
 import { timeField } from '../format'
 import { Field } from './command'
@@ -67,7 +67,7 @@ export function Filter({ name, label, hint, type = 'text', children, ...more }: 
   const kept = query.get(name) ?? ''
   const shown = kept && type === 'datetime-local' ? timeField.write(kept) : kept
   const [text, setText] = useState(shown)
-  useEffect(() => setText(shown), [shown])
+  useLayoutEffect(() => setText(shown), [shown]) // a later effect would undo what was typed meanwhile
   if (children) {
     return (
       <Field name={label} hint={hint}>

@@ -5,7 +5,7 @@ import { call, type Refusal } from '../api'
 import { moment, span as spell, timeField } from '../format'
 import { useGet } from '../live'
 import { Field } from './command'
-import { Sentence } from './event'
+import { type Event, Sentence } from './event'
 import { Refused } from './page'
 import { Ago } from './value'
 
@@ -71,6 +71,8 @@ async function find(query: { channel: string; since?: string; until?: string; or
   }
 }
 
+type Direction = 'before' | 'after'
+
 /** Leads to the past of a queue, and says so while the page shows it. */
 export function Past({ of: channel }: { of: string }) {
   const { asOf, seconds, set } = useTime()
@@ -81,19 +83,16 @@ export function Past({ of: channel }: { of: string }) {
   const shownAgo = drag === undefined ? ago : -drag
   const kind = query.has('notable') ? notable : undefined
 
-  const step = useMutation<boolean, Refusal, 'before' | 'after'>({
-    mutationFn: async (where) => {
-      const event =
-        where === 'before'
-          ? await find({ channel, kind, until: asOf ?? new Date(now).toISOString(), order: 'desc' })
-          : await find({ channel, kind, since: after(asOf as string), order: 'asc' })
-      const found = event !== undefined || where === 'after' // what followed the last event is still so
-      if (found) {
-        set('asOf', event?.at)
-      }
-      return found
-    },
+  const step = useMutation<Event | undefined, Refusal, Direction>({
+    mutationFn: (where) =>
+      where === 'before'
+        ? find({ channel, kind, until: asOf ?? new Date(now).toISOString(), order: 'desc' })
+        : find({ channel, kind, since: after(asOf as string), order: 'asc' }),
   })
+  // This callback is not called once the user has left the page. After the last event comes the present.
+  const go = (where: Direction) =>
+    step.mutate(where, { onSuccess: (event) => (event || where === 'after') && set('asOf', event?.at) })
+  const atFirst = step.isSuccess && step.variables === 'before' && !step.data
 
   return (
     <>
@@ -141,10 +140,10 @@ export function Past({ of: channel }: { of: string }) {
           />
         </Field>
         <div class="row middle">
-          <button type="button" disabled={step.isPending} aria-label="Event before" onClick={() => step.mutate('before')}>
+          <button type="button" disabled={step.isPending} aria-label="Event before" onClick={() => go('before')}>
             ‹ Event
           </button>
-          <button type="button" disabled={step.isPending || !asOf} aria-label="Event after" onClick={() => step.mutate('after')}>
+          <button type="button" disabled={step.isPending || !asOf} aria-label="Event after" onClick={() => go('after')}>
             Event ›
           </button>
           <label>
@@ -157,7 +156,7 @@ export function Past({ of: channel }: { of: string }) {
           </label>
         </div>
       </form>
-      {(step.isPending || step.data === false) && (
+      {(step.isPending || atFirst) && (
         <p class="loading" role="status">
           {step.isPending ? 'Searching the log…' : 'There is no such event before.'}
         </p>

@@ -1,7 +1,8 @@
-import { keepPreviousData, useQuery } from '@tanstack/preact-query'
-import { call, type Refusal, type Schemas } from '../api'
+import { keepPreviousData, queryOptions, useQuery } from '@tanstack/preact-query'
+import { call, Refusal, type Schemas } from '../api'
 import { bytes } from '../format'
 import { write as writeJSON } from '../json'
+import { queries } from '../live'
 import { Field } from './command'
 import { Answer, Note } from './page'
 import { Facts, Table } from './table'
@@ -197,17 +198,31 @@ export function specOf({ kind, mode, type, policy }: Schemas['Channel'], changes
   return { kind, mode, type, policy: { ...policy, ...Object.fromEntries(changed) } }
 }
 
-/** Shows what the broker would do with a configuration. Everything else that is declared stays as it is. */
-export function Plan({ of }: { of: Schemas['Configuration'] }) {
-  const plan = useQuery<Schemas['Plan'], Refusal>({
+const planOf = (of: Schemas['Configuration']) =>
+  queryOptions<Schemas['Plan'], Refusal>({
     queryKey: ['/v1/config/plan', of],
     queryFn: async ({ signal }) => {
       await new Promise((resolve) => setTimeout(resolve, 250)) // somebody may still write
       signal.throwIfAborted()
       return call('post', '/v1/config/plan', { body: of }, { signal })
     },
-    placeholderData: keepPreviousData,
   })
+
+/** Waits for a preview that has not arrived yet, and throws if it asks for a confirmation, which nobody can have given. */
+export async function awaitPlan(of: Schemas['Configuration']): Promise<void> {
+  const query = planOf(of)
+  if (queries.getQueryData(query.queryKey)) {
+    return
+  }
+  const plan = await queries.fetchQuery(query).catch(() => undefined) // the command says itself what is wrong
+  if (plan?.changes.some(({ refused }) => refused?.some(({ code }) => code === 'channel_not_empty'))) {
+    throw new Refusal(0, 'unconfirmed', 'Nothing has changed yet, because this removes messages. Confirm it in the preview.')
+  }
+}
+
+/** Shows what the broker would do with a configuration. Everything else that is declared stays as it is. */
+export function Plan({ of }: { of: Schemas['Configuration'] }) {
+  const plan = useQuery({ ...planOf(of), placeholderData: keepPreviousData })
   const changes = plan.data?.changes.filter((change) => change.action !== 'keep') ?? []
   const faults = plan.error?.problem?.errors ?? changes.flatMap((change) => change.refused ?? [])
   const settings = changes.flatMap((change) => change.settings ?? [])
