@@ -19,17 +19,17 @@ declare
     total   integer := 0; -- messages that the requests still want
     most    integer := 0; -- the greatest want
     every cursor for
-        select l.routing_key, l.head_id, case when most = 1 then 1 else (
+        select l.ctid as tid, l.routing_key, l.head_id, case when most = 1 then 1 else (
             select sum(r.size) from (select w.size from leat_core.lane_runs(queue, l.routing_key, l.head_id) w limit most) r) end as likely
         from leat.lanes l
         where l.channel_id = queue and l.state = 0 and l.head_id >= from_id
         order by l.head_id
         for update skip locked;
     keyed cursor for
-        select k.key as routing_key, l.head_id, most::bigint as likely
+        select l.tid, k.key as routing_key, l.head_id, most::bigint as likely
         from (select distinct u.key from unnest(routing_keys) u (key)) k
         cross join lateral (
-            select l.head_id, l.state, l.due_at
+            select l.ctid as tid, l.head_id, l.state, l.due_at
             from leat.lanes l
             where l.channel_id = queue and l.routing_key = k.key
             order by l.turn desc
@@ -42,6 +42,7 @@ declare
     run     leat.lane_run;
     keys    text[];   -- the lanes of this pass,
     heads   bigint[];
+    tids    tid[];    -- their rows (null: settling expired runs has moved them),
     likely  integer;  -- and how many messages they probably have
     again   text[];   -- lanes that begin with the expired runs
     behind  bigint[];
@@ -55,7 +56,7 @@ declare
     streak  integer := 0; -- messages that the request got in its turn
     part    integer;
     got     integer;
-    served  text[];
+    served  tid[];
     counts  integer[];
     empty   text[];
 begin
@@ -73,12 +74,14 @@ begin
     while total > 0 loop
         keys := again;
         heads := behind;
+        tids := null;
         likely := case when again is null then 0 else total end;
         while likely < total loop
             fetch source into lane;
             exit when not found;
             keys := keys || lane.routing_key;
             heads := heads || lane.head_id;
+            tids := tids || lane.tid;
             likely := likely + least(coalesce(lane.likely, 0), most);
         end loop;
         exit when keys is null;
@@ -90,10 +93,15 @@ begin
                 select row(r.tid, r.size, r.expires_at <= now_, r.due_at > now_)::leat.lane_run
                 from leat_core.lane_runs(queue, k.key, k.head) r
                 where c.admitted is null or r.ids <@ c.admitted or r.expires_at <= now_
-                limit most + case when budget < 100 then budget else 0 end) as runs
-            from (select unnest(keys) as key, unnest(heads) as head) k
+                limit most + case when budget < 100 then budget else 0 end) as runs,
+                coalesce(k.tid, (
+                    select l.ctid from leat.lanes l where l.channel_id = queue and l.routing_key = k.key order by l.turn desc limit 1)) as tid
+            from (select unnest(keys) as key, unnest(heads) as head, unnest(tids) as tid) k
             left join lateral (
-                select c.admitted from leat.circuits c where c.channel_id = queue and c.routing_key = k.key and c.state <> 'closed' limit 1
+                select c.admitted from leat.circuits c
+                where c.channel_id = queue and c.routing_key = k.key and c.state <> 'closed'
+                  and exists (select from leat.circuits o where o.channel_id = queue) -- read once, and mostly false
+                limit 1
             ) c on true
         loop
             if lane.admitted is not null then
@@ -125,7 +133,7 @@ begin
                 empty := empty || lane.key;
                 continue;
             end if;
-            served := served || lane.key;
+            served := served || lane.tid;
             counts := counts || got;
             total := total - got;
             exit when total = 0;
@@ -156,11 +164,8 @@ begin
     if served is not null then
         update leat.lanes l
         set turn = default, state = 2, in_flight = s.count, due_at = null, returned = null
-        from (select unnest(served) as key, unnest(counts) as count) s
-        cross join lateral (
-            select n.ctid as tid from leat.lanes n where n.channel_id = queue and n.routing_key = s.key order by n.turn desc limit 1
-        ) n
-        where l.ctid = n.tid;
+        from (select unnest(served) as tid, unnest(counts) as count) s
+        where l.ctid = s.tid;
     end if;
     if empty is not null then
         perform leat_core.free_lanes(now_, array[queue], empty);
