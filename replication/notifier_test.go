@@ -105,7 +105,11 @@ func TestF04NotifierKilled(t *testing.T) {
 		a.heard.all(t)
 		b.heard.all(t)
 		notify(t, pool, "7")
-		require.Equal(t, []eventstore.ChannelID{7}, b.heard.next(t))
+		heard := b.heard.next(t)
+		for slices.Equal(heard, []eventstore.ChannelID{1 << 30}) { // reaches repeats its notification, and the last one may come late
+			heard = b.heard.next(t)
+		}
+		require.Equal(t, []eventstore.ChannelID{7}, heard)
 		a.reaches(t, b)
 		for len(b.heard) > 0 {
 			<-b.heard
