@@ -177,6 +177,19 @@ test('a change that removes messages needs its confirmation, also before the pre
   expect(await retention()).toBe(1)
 })
 
+test('settings do not change while their preview cannot be loaded', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/set.blind', { kind: 'stream' })
+  await broker.publish('set.blind', { payload: 1 }, { payload: 2 })
+  await page.route('**/v1/config/plan', (route) => route.abort())
+  await page.goto('/channels/set.blind?tab=settings')
+  await page.getByRole('button', { name: 'Change settings' }).click()
+  const dialog = page.getByRole('dialog')
+  await dialog.getByLabel('Retention messages').fill('1')
+  await dialog.getByRole('button', { name: 'Change settings' }).click()
+  await expect(dialog).toContainText(/Nothing has changed yet|The settings hold now/)
+  expect((await broker.api('GET', '/v1/channels/set.blind')).policy.retention.messages).toBe(0)
+})
+
 test('the settings of channels: in words, changed after the plan of the broker', async ({ page, broker }) => {
   const kinds = { queue: {}, fifo: { mode: 'fifo' }, stream: { kind: 'stream' }, exchange: { kind: 'exchange', type: 'fanout' } }
   for (const [name, spec] of Object.entries(kinds)) {

@@ -214,7 +214,12 @@ export async function awaitPlan(of: Schemas['Configuration']): Promise<void> {
   if (queries.getQueryData(query.queryKey)) {
     return
   }
-  const plan = await queries.fetchQuery(query).catch(() => undefined) // the command says itself what is wrong
+  const plan = await queries.fetchQuery(query).catch(({ status }: Refusal) => {
+    if (status >= 400 && status < 500 && status !== 429) {
+      return undefined // the command says itself what is wrong
+    }
+    throw new Refusal(0, 'unconfirmed', 'Nothing has changed yet, because the preview could not be loaded.')
+  })
   if (plan?.changes.some(({ refused }) => refused?.some(({ code }) => code === 'channel_not_empty'))) {
     throw new Refusal(0, 'unconfirmed', 'Nothing has changed yet, because this removes messages. Confirm it in the preview.')
   }
