@@ -18,9 +18,9 @@ import (
 )
 
 // defaultApplication lets leat_core.fence tell this release from earlier ones, whose sessions have the earlierApplications.
-const defaultApplication = "leat/5"
+const defaultApplication = "leat/6"
 
-var earlierApplications = []string{"leat", "leat/3", "leat/4"}
+var earlierApplications = []string{"leat", "leat/3", "leat/4", "leat/5"}
 
 // Config describes connections to one database. Change it only before the first connection.
 type Config struct {
