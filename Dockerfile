@@ -1,4 +1,4 @@
-# The image of a broker. docs/operations/containers.md tells how to use it.
+# The image of a broker. docs/operations/deployment.md tells how to use it.
 FROM --platform=$BUILDPLATFORM golang:1.26 AS build
 ARG TARGETOS TARGETARCH VERSION
 ENV CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH

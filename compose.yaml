@@ -1,4 +1,4 @@
-# Two brokers with their PostgreSQL, Prometheus and Grafana. docs/operations/containers.md tells how to use it.
+# Two brokers with their PostgreSQL, Prometheus and Grafana. docs/operations/deployment.md tells how to use it.
 name: leat
 
 x-service: &service

@@ -18,7 +18,7 @@ const (
 	DropOldest       = "dropOldest"       // its oldest messages are removed, or go to DeadLetterTo; not in a FIFO queue
 )
 
-// Policy says how a channel treats its messages. docs/reference/policy.md describes the fields and their
+// Policy says how a channel treats its messages. docs/reference/settings.md describes the fields and their
 // defaults. Their Go types: go doc commands/internal/policy Policy.
 type Policy = policy.Policy
 

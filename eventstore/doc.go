@@ -2,7 +2,7 @@
 // events, receipts, and the list of all errors.
 //
 // docs/internals/log.md explains the settled position, partitions, compaction, seals and erasure. What operators see is
-// in docs/operations: retention.md, backup.md, replica.md and high-availability.md.
+// in docs/operations: archives.md, backup.md and postgresql.md.
 //
 // Every action of the broker is a row of leat.events. A published message has a row of its own, with the payload. Any
 // other action has one row for a whole batch, which lists the messages. The package knows nothing about queues. A reader

@@ -137,7 +137,7 @@ func TestCatalogEventsAreDocumentedAndHaveNoSecrets(t *testing.T) {
 		require.NotContains(t, log, secret)
 	}
 
-	page, err := os.ReadFile("../docs/reference/catalog-events.md")
+	page, err := os.ReadFile("../docs/reference/events.md")
 	require.NoError(t, err)
 	keys := w.texts(`select distinct e.kind || ' ' || k from leat.events e, jsonb_object_keys(e.data) k
 		where e.data ? 'version' and k <> 'version' and k not in (select name from leat_core.channel_settings())`)

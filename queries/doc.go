@@ -1,7 +1,7 @@
 // Package queries answers questions about channels, messages and the log. It only reads.
 //
 // docs/guides/audit.md describes searches, traces, point-in-time queries and reads of the log.
-// docs/operations/replica.md says which queries a standby answers (fromLog), and when the primary takes over.
+// docs/operations/postgresql.md says which queries a standby answers (fromLog), and when the primary takes over.
 //
 // # Guarantees beyond the manual
 //

@@ -1,5 +1,5 @@
 // Package access authenticates clients, and decides what they may do. docs/operations/access.md describes users,
-// rights, tokens and sessions, and docs/operations/single-sign-on.md the OIDC issuer.
+// rights, tokens, sessions and the OIDC issuer.
 //
 // # Guarantees
 //

@@ -16,7 +16,7 @@ type task struct {
 }
 
 // maintenance returns the tasks of this broker. commands.Sweeper has more of them. All brokers of a
-// database have the same tasks, and do not disturb each other. docs/operations/maintenance.md describes each task.
+// database have the same tasks, and do not disturb each other. docs/operations/monitoring.md describes each task.
 func (b *broker) maintenance(config Config) []task {
 	tasks := []task{
 		{"partitions", 10 * time.Second, b.store.Maintain},

@@ -1,5 +1,5 @@
 // Package ws serves WebSocket connections: subscriptions to streams with commits, and push
-// consumers of queues. docs/reference/websockets.md specifies the frames and the close codes.
+// consumers of queues. docs/reference/http.md specifies the frames and the close codes.
 //
 // # Guarantees beyond the manual
 //

@@ -2,7 +2,7 @@
 //
 // The AMQP listener, the import of definitions and the planner of configurations all use it, so an imported queue
 // equals a declared one (TestImportedQueueEqualsDeclared in api/amqp). A declaration with an invalid argument is
-// rejected; an import reports it. docs/guides/rabbitmq.md and docs/guides/vhosts.md describe the mapping.
+// rejected; an import reports it. docs/guides/rabbitmq.md describes the mapping.
 //
 // # Names
 //

@@ -1,6 +1,6 @@
 // Package async maintains the asynchronous projections. These are views that follow the log
 // after the commits, in transactions of their own. Commands do not know them.
-// docs/guides/read-models.md and docs/guides/statistics.md describe how to use and operate them.
+// docs/guides/read-models.md and docs/operations/monitoring.md describe how to use and operate them.
 //
 // # Guarantees
 //

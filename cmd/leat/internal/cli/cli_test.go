@@ -213,7 +213,7 @@ func checkPublishLines(t *testing.T, p *clitest.Process) {
 
 // checkTasks: fail while a function is missing. The documentation describes all of them.
 func checkTasks(t *testing.T, p *clitest.Process, pool *pgxpool.Pool) {
-	page := clitest.ReadFiles(t, []string{"../../../../docs/operations/maintenance.md"})["../../../../docs/operations/maintenance.md"]
+	page := clitest.ReadFiles(t, []string{"../../../../docs/operations/monitoring.md"})["../../../../docs/operations/monitoring.md"]
 	tasks := clitest.Value[api.Status](p, "status").Tasks
 	require.NotEmpty(t, tasks)
 	for _, task := range tasks {

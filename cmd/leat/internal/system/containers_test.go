@@ -115,7 +115,7 @@ const docker = `docker() {
 // database. The commands of the page work, and Prometheus finds the metrics.
 func TestContainers(t *testing.T) {
 	t.Parallel()
-	const page, scrapes = "../../../../docs/operations/containers.md", "../../../../docs/monitoring/prometheus.yml"
+	const page, scrapes = "../../../../docs/operations/deployment.md", "../../../../docs/monitoring/prometheus.yml"
 	texts := clitest.ReadFiles(t, []string{"../../../../compose.yaml", page, scrapes})
 	var compose composition
 	require.NoError(t, yaml.Unmarshal([]byte(texts["../../../../compose.yaml"]), &compose))

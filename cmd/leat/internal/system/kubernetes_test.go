@@ -59,7 +59,7 @@ const kubectl = `kubectl() {
 // database. The probes succeed, and the first administrator can be made as the page says.
 func TestKubernetes(t *testing.T) {
 	t.Parallel()
-	const file, page = "../../../../docs/kubernetes/leat.yaml", "../../../../docs/operations/containers.md"
+	const file, page = "../../../../docs/kubernetes/leat.yaml", "../../../../docs/operations/deployment.md"
 	texts := clitest.ReadFiles(t, []string{file, page})
 	manifest, _, _ := strings.Cut(texts[file], "\n---\n")
 	var deployment pod
