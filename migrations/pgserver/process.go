@@ -47,6 +47,8 @@ func startProcess(cmd *exec.Cmd, log *slog.Logger) (*process, error) {
 // parent-death signal when the thread that forked ends, not the process.
 func (p *process) run(started chan<- error, out, in *os.File, log *slog.Logger) {
 	runtime.LockOSThread()
+	// A goroutine that ends while locked takes its thread along, which signals other children that the thread has forked.
+	defer runtime.UnlockOSThread()
 	defer out.Close()
 	err := p.cmd.Start()
 	// The child has its own copy of the pipe's end. This copy would keep the log open.
