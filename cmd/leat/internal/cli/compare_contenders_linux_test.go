@@ -18,12 +18,12 @@ import (
 	"leat/eventstore/spec"
 )
 
-// prepare makes the queue or stream of a load at a contender, such as amqp or fifo-1.2.0.
+// prepare makes the queue or stream of a load at a contender, such as amqp or fifo-release.
 func (a *arena) prepare(l *load, workload, contender string) (on *contestant, remove func()) {
-	way, released := strings.CutSuffix(contender, "-1.2.0")
+	way, released := strings.CutSuffix(contender, "-release")
 	switch {
 	case released:
-		on = a.server("1.2.0")
+		on = a.server("release")
 	case way == "rabbitmq" || way == "postgresql":
 		on = a.server(way)
 	default:

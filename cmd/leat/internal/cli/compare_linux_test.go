@@ -15,7 +15,7 @@ import (
 
 var (
 	compareLeat    = flag.String("compare.leat", "", "the program to measure")
-	compareRelease = flag.String("compare.release", "", "the program of release 1.2.0")
+	compareRelease = flag.String("compare.release", "", "the program of the newest release")
 	compareRows    = flag.String("compare.rows", "", "regular expression for the names of the rows")
 	compareTurns   = flag.Int("compare.turns", 5, "turns of each contender in each workload")
 	compareTurn    = flag.Duration("compare.turn", 700*time.Millisecond, "length of a turn")
@@ -69,17 +69,17 @@ func comparisons() []comparison {
 	for _, mix := range []string{"http", "all-standard", "all-fifo"} {
 		rows = append(rows, comparison{"features-1", mix, "bare", cpu, 1.4}, comparison{"features-100", mix, "bare", cpu, 2.5})
 	}
-	rows = append(rows, comparison{"lone", "http", "http-1.2.0", cpu, 0.75}, comparison{"lone-carried", "http", "http-1.2.0", cpu, 0.75})
+	rows = append(rows, comparison{"lone", "http", "http-release", cpu, 1 / 0.9}, comparison{"lone-carried", "http", "http-release", cpu, 1 / 0.9})
 	everyday := []string{"publish-1", "publish-8", "publish-64", "batches", "drain-1", "drain-100", "mixed"}
 	for _, way := range []string{"http", "amqp"} {
 		for _, name := range everyday {
-			rows = append(rows, comparison{name, way, way + "-1.2.0", throughput, 0.9})
+			rows = append(rows, comparison{name, way, way + "-release", throughput, 0.9})
 		}
-		rows = append(rows, comparison{"steady", way, way + "-1.2.0", latency, 1 / 0.9}, comparison{"steady", way, way + "-1.2.0", cpu, 1 / 0.9})
+		rows = append(rows, comparison{"steady", way, way + "-release", latency, 1 / 0.9}, comparison{"steady", way, way + "-release", cpu, 1 / 0.9})
 	}
 	return append(rows,
-		comparison{"batches", "fifo", "fifo-1.2.0", throughput, 0.9}, comparison{"drain-100", "fifo", "fifo-1.2.0", throughput, 0.9},
-		comparison{"stream-1", "http", "http-1.2.0", throughput, 0.9}, comparison{"stream-100", "http", "http-1.2.0", throughput, 0.9})
+		comparison{"batches", "fifo", "fifo-release", throughput, 0.9}, comparison{"drain-100", "fifo", "fifo-release", throughput, 0.9},
+		comparison{"stream-1", "http", "http-release", throughput, 0.9}, comparison{"stream-100", "http", "http-release", throughput, 0.9})
 }
 
 // BenchmarkCompare is make compare. The contenders of a workload take short turns, so that noise hits all of them alike,

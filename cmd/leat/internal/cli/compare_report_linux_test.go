@@ -92,8 +92,17 @@ func (c comparison) side(ratio spread, bound float64) int {
 	}
 }
 
-func comparisonTable(rows []comparison, results turns) string {
-	text := "| Workload | Compared | Figures | Ratio (range) | Result | Aim |\n|---|---|--:|--:|---|---|\n"
+// comparisonTable returns a Markdown table. Its last column is there only with aims.
+func comparisonTable(rows []comparison, results turns, aims bool) string {
+	var text strings.Builder
+	line := func(cells, aim string) {
+		if aims {
+			cells += aim
+		}
+		text.WriteString(cells + "\n")
+	}
+	line("| Workload | Compared | Figures | Ratio (range) | Result |", " Aim |")
+	line("|---|---|--:|--:|---|", "---|")
 	for _, c := range rows {
 		work, compared := c.labels()
 		of, to, ratio := c.outcome(results)
@@ -101,10 +110,10 @@ func comparisonTable(rows []comparison, results turns) string {
 		if c.aim > 0 {
 			aim = fmt.Sprintf("%.3g: %s", c.aim, [...]string{"met", "within the range", "missed"}[c.side(ratio, c.aim)])
 		}
-		text += fmt.Sprintf("| %s | %s | %s ÷ %s | %.2f (%.2f to %.2f) | %s | %s |\n", work, compared, c.measure.format(of.median),
-			c.measure.format(to.median), ratio.median, ratio.low, ratio.high, [...]string{"ahead", "level", "behind"}[c.side(ratio, 1)], aim)
+		line(fmt.Sprintf("| %s | %s | %s ÷ %s | %.2f (%.2f to %.2f) | %s |", work, compared, c.measure.format(of.median), c.measure.format(to.median),
+			ratio.median, ratio.low, ratio.high, [...]string{"ahead", "level", "behind"}[c.side(ratio, 1)]), " "+aim+" |")
 	}
-	return text
+	return text.String()
 }
 
 // comparisonChart draws each range on a logarithmic axis. Latency and CPU are inverted, so that right is always better.
@@ -142,10 +151,11 @@ func comparisonChart(rows []comparison, results turns) string {
 // comparisonPlace is the part of the performance page that make compare writes.
 var comparisonPlace = regexp.MustCompile(`(?s)(<!-- make compare: begin -->\n).*(<!-- make compare: end -->)`)
 
+// writeComparison reports all rows. The manual gets neither the aims nor the comparisons with the last release.
 func writeComparison(b *testing.B, rows []comparison, results turns) {
 	b.Helper()
-	table, chart := comparisonTable(rows, results), []byte(comparisonChart(rows, results))
-	table += fmt.Sprintf("\nMeasured in %d turns of %s each, on %d cores (%s).\n", *compareTurns, *compareTurn, runtime.NumCPU(), processorName())
+	method := fmt.Sprintf("\nMeasured in %d turns of %s each, on %d cores (%s).\n", *compareTurns, *compareTurn, runtime.NumCPU(), processorName())
+	table, chart := comparisonTable(rows, results, true)+method, []byte(comparisonChart(rows, results))
 	fmt.Print("\n", table)
 	require.NoError(b, os.MkdirAll(*compareOut, 0o755))
 	require.NoError(b, os.WriteFile(filepath.Join(*compareOut, "compare.md"), []byte(table), 0o644))
@@ -153,6 +163,8 @@ func writeComparison(b *testing.B, rows []comparison, results turns) {
 	if *comparePage == "" {
 		return
 	}
+	rows = slices.DeleteFunc(rows, func(c comparison) bool { return strings.HasSuffix(c.to, "-release") })
+	table, chart = comparisonTable(rows, results, false)+method, []byte(comparisonChart(rows, results))
 	page, err := os.ReadFile(*comparePage)
 	require.NoError(b, err)
 	require.Regexp(b, comparisonPlace, string(page))
@@ -180,7 +192,8 @@ func TestComparisonVerdicts(t *testing.T) {
 	for m, aim := range []float64{1.25, 2.5, 1.4} {
 		rows = append(rows, comparison{"mixed", "amqp", "rabbitmq", measure(m), aim})
 	}
-	table := comparisonTable(rows, results)
+	require.Contains(t, comparisonTable(rows, results, false), "| 1.30 (1.20 to 1.50) | ahead |\n")
+	table := comparisonTable(rows, results, true)
 	require.Contains(t, table, "| AMQP ÷ RabbitMQ | 130/s ÷ 100/s | 1.30 (1.20 to 1.50) | ahead | 1.25: within the range |")
 	require.Contains(t, table, "| 1.0 ms ÷ 2.0 ms | 0.50 (0.50 to 2.00) | level | 2.5: met |")
 	require.Contains(t, table, "| 45 µs ÷ 20 µs | 1.50 (1.50 to 3.00) | behind | 1.4: missed |")

@@ -47,7 +47,7 @@ func (a *arena) server(name string) *contestant {
 	if a.servers[name] == nil {
 		a.servers[name] = map[string]func() *contestant{
 			"leat":       func() *contestant { return a.startLeat(*compareLeat) },
-			"1.2.0":      func() *contestant { return a.startLeat(*compareRelease) },
+			"release":    func() *contestant { return a.startLeat(*compareRelease) },
 			"postgresql": a.startPostgreSQL,
 			"rabbitmq":   a.findRabbitMQ,
 		}[name]()
