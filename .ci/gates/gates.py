@@ -1,6 +1,8 @@
-"""Compares this checkout with each release in .ci/releases: gates.py [GATE...]
+"""Compares this checkout with the releases in .ci/releases: gates.py [GATE...]
 
 A gate yields one line for each break. accepted/RELEASE.txt lists exceptions, as a gate and a part of such a line.
+Each release has passed the gates against the one before it, so a comparison with the newest covers them all. Only the
+command line is compared with every release, because a later one hides deprecated commands and flags.
 """
 
 import json
@@ -9,7 +11,6 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
-from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,14 @@ def missing(old: Iterable[str], new: Iterable[str]) -> list[str]:
 
 def go(old: Version, new: Version) -> Iterable[str]:
     return lines(go_gate(), "compare", old.go(), new.go())
+
+
+def exports(old: Version, new: Version) -> Iterator[str]:
+    """Requires exports.txt to list exactly the Go names that the next release adds, and will then have to keep."""
+    added = set(lines(go_gate(), "names", new.go())) - set(lines(go_gate(), "names", old.go()))
+    listed = {line for line in (HERE / "exports.txt").read_text().splitlines() if line and not line.startswith("#")}
+    yield from (f"{name}: new; unexport it, or add it to .ci/gates/exports.txt" for name in added - listed)
+    yield from (f"{name}: not new; remove it from .ci/gates/exports.txt" for name in listed - added)
 
 
 def names(document: Any) -> Iterator[str]:
@@ -90,46 +99,31 @@ def command_breaks(path: tuple[str, ...], before: str, new: Version) -> Iterator
                 yield f"{command} {spelling}: removed"
 
 
-@cache
 def python_package(version: Version) -> griffe.Object | griffe.Alias:
     folder = version.source / "api/client/python"
     return griffe.load("leat", search_paths=[folder], resolve_aliases=True, try_relative_path=False)
 
 
 def python(old: Version, new: Version) -> Iterator[str]:
-    if not (old.source / "api/client/python").exists():
-        return  # the release had no such client
     for change in griffe.find_breaking_changes(python_package(old), python_package(new)):
         if change.kind != griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:  # that compares source text
             yield f"{change.obj.path}: {change.kind.value}"
 
 
-@cache
-def typescript_breaks(new: Version) -> dict[Version, list[str]]:
-    """Compares all releases in one process, because most of its time goes to loading the compiler and the API types."""
+def typescript(old: Version, new: Version) -> Iterable[str]:
     client = Path("api/client/typescript")
     run(ROOT / ".ci/typescript", "types")
     # A full build would also check the client's tests, which is slow.
     options = "--noCheck", "--noResolve", "--target", "esnext", "--outDir", ROOT / client / "dist/tests"
     run(ROOT / client / "node_modules/.bin/tsc", ROOT / client / "src/tests/exports.ts", *options)
-    entries: dict[Version, str] = {}
-    for old in map(release, releases()):
-        if (old.source / client).exists():
-            copy = Path(shutil.copytree(old.source / client / "src", new.store / old.source.name))
-            # The API types are generated from what the openapi gate compares.
-            (copy / "openapi.ts").write_text(f"export * from {json.dumps(str(ROOT / client / 'src/openapi.js'))}")
-            entries[old] = str(copy / "index.ts")
-    report = run("node", ROOT / client / "dist/tests/exports.js", ROOT / client / "src/index.ts", *entries.values())
-    return dict(zip(entries, json.loads(report), strict=True))
-
-
-def typescript(old: Version, new: Version) -> Iterable[str]:
-    return typescript_breaks(new).get(old, [])  # the first release had no such client
+    copy = Path(shutil.copytree(old.source / client / "src", new.store / old.source.name))
+    # The API types are generated from what the openapi gate compares.
+    (copy / "openapi.ts").write_text(f"export * from {json.dumps(str(ROOT / client / 'src/openapi.js'))}")
+    report = run("node", ROOT / client / "dist/tests/exports.js", ROOT / client / "src/index.ts", copy / "index.ts")
+    return list(json.loads(report)[0])
 
 
 def migrations(old: Version, new: Version) -> Iterator[str]:
-    if not (old.source / "migrations/rights.sql").exists():
-        return  # format 1 is converted, not migrated
     for file in old.source.glob("migrations/[0-9]*.sql"):
         current = new.source / "migrations" / file.name
         if not current.exists() or current.read_bytes() != file.read_bytes():
@@ -138,6 +132,7 @@ def migrations(old: Version, new: Version) -> Iterator[str]:
 
 GATES: dict[str, Callable[[Version, Version], Iterable[str]]] = {
     "go": go,
+    "exports": exports,
     "openapi": openapi,
     "cli": cli,
     "sql": sql,
@@ -147,9 +142,9 @@ GATES: dict[str, Callable[[Version, Version], Iterable[str]]] = {
 }
 
 
-@cache
-def releases() -> list[str]:
-    return lines(ROOT / ".ci/released")
+def releases(gate: str) -> list[str]:
+    versions = lines(ROOT / ".ci/released")
+    return versions if gate == "cli" else versions[-1:]
 
 
 def passes(name: str, gate: str, current: Version) -> bool:
@@ -169,5 +164,5 @@ if __name__ == "__main__":
         sys.exit(f"the gates are: {', '.join(GATES)}")
     with tempfile.TemporaryDirectory() as work:
         checkout = Version(ROOT, ROOT / "bin/leat", Path(work))
-        results = [passes(name, gate, checkout) for name in releases() for gate in chosen]
+        results = [passes(name, gate, checkout) for gate in chosen for name in releases(gate)]
     sys.exit(0 if results and all(results) else 1)

@@ -2,6 +2,7 @@
 //
 //	gates store DIR       prints the API of the module in DIR, as the compiler's export data
 //	gates compare OLD NEW prints the incompatible changes between two such files
+//	gates names FILE      prints the names in such a file that programs can use
 //
 // apidiff compares one package at a time. It reports a type that moved behind an alias as a break, and does
 // not look inside it. So each module is first merged into a single package.
@@ -33,8 +34,10 @@ func main() {
 		err = store(os.Stdout, args[1])
 	case len(args) == 3 && args[0] == "compare":
 		err = compare(os.Stdout, args[1], args[2])
+	case len(args) == 2 && args[0] == "names":
+		err = names(os.Stdout, args[1])
 	default:
-		err = errors.New("usage: gates store DIR, or gates compare OLD NEW")
+		err = errors.New("usage: gates store DIR, gates compare OLD NEW, or gates names FILE")
 	}
 	if err != nil {
 		log.Fatal(err)
