@@ -124,8 +124,12 @@ test-program: postgres
 test-concurrent: postgres
 	@$(RACE_TEST) -timeout=20m -run '$(CONCURRENT)' $(TESTFLAGS) $(SYSTEM)
 
+.PHONY: stress
+stress: wal2json ## repeat the changed tests under CPU load: make stress BASE=HEAD~3 TIMES=10, or COMMAND='make test'
+	@.ci/stress
+
 .PHONY: compat
-compat: postgres build ## check that programs for each release still work: make compat GATES='go sql'
+compat: postgres build ## check that programs for the releases still work: make compat GATES='go sql'
 	@go test -C .ci/gates -vet=off .
 	@python=$$(.ci/python) && "$$python" .ci/gates/gates.py $(GATES)
 
@@ -176,9 +180,9 @@ bench: postgres ## run the benchmarks
 	go test -run '^$$' -bench . -benchmem $(or $(PKG),./...)
 
 .PHONY: compare
-compare: postgres build ## measure Leat against RabbitMQ, PostgreSQL alone and release 1.2.0: make compare ROWS=drain TURN=2s
+compare: postgres build ## measure Leat against RabbitMQ, PostgreSQL alone and the last release: make compare ROWS=drain TURN=2s
 	@go test -vet=off -c -o bin/compare/run ./cmd/leat/internal/cli
-	@release=$$(.ci/released 1.2.0) && RABBITMQ_PLAIN=1 .ci/rabbitmq bin/compare/run -test.run='^$$' -test.bench='^BenchmarkCompare$$' -test.benchtime=1x \
+	@release=$$(.ci/released $$(.ci/released | tail -n 1)) && RABBITMQ_PLAIN=1 .ci/rabbitmq bin/compare/run -test.run='^$$' -test.bench='^BenchmarkCompare$$' -test.benchtime=1x \
 		-compare.leat='$(abspath $(BINARY))' -compare.release="$$release/leat" -compare.rows='$(ROWS)' -compare.turns=$(TURNS) -compare.turn=$(TURN) \
 		-compare.out=bin/compare $(if $(UPDATE),-compare.page=docs/operations/performance.md)
 
