@@ -16,6 +16,8 @@ import (
 type Tasks struct {
 	// Logger gets the failures, see supervise.Task.Report. Default: slog.Default().
 	Logger *slog.Logger
+	// Manual, if set, receives each task instead of its being repeated, so that a test decides when the task runs.
+	Manual func(name string, run func(context.Context) (pause time.Duration, err error))
 
 	mu    sync.Mutex
 	tasks []*Task
@@ -45,6 +47,11 @@ func (t *Tasks) RunOrWake(ctx context.Context, name string, wake <-chan struct{}
 	t.mu.Lock()
 	t.tasks = append(t.tasks, task)
 	t.mu.Unlock()
+	if t.Manual != nil {
+		t.Manual(name, run)
+		<-ctx.Done()
+		return nil
+	}
 	(&supervise.Task{Name: name, Logger: t.Logger, Wake: wake}).Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
 		began := time.Now()
 		pause, err := run(ctx)
