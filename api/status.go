@@ -27,6 +27,7 @@ type Status struct {
 	Configuration   *Applied        `json:"configuration,omitempty" doc:"configuration that was applied last; absent if there was none"`
 	ViewsAlive      bool            `json:"viewsAlive" doc:"false while the queue views are being rebuilt"`
 	Rebuild         *Progress       `json:"rebuild,omitempty" doc:"progress of the rebuild, while viewsAlive is false"`
+	Backfills       []Backfill      `json:"backfills,omitempty" nullable:"false" doc:"background work on the existing log that is behind; absent if there is none"`
 	Restored        *Restored       `json:"restored,omitempty" doc:"when the broker last noticed that the database is another one than before: a restored dump, a copy, or an earlier state"`
 	OpenCircuits    int64           `json:"openCircuits" doc:"routing keys of FIFO queues whose circuit is not closed"`
 	Paused          []string        `json:"paused" nullable:"false" doc:"paused queues, and paused replication points as stream/point"`
@@ -103,6 +104,14 @@ type Sessions struct {
 type Progress struct {
 	Done  int64 `json:"done"`
 	Total int64 `json:"total" doc:"an estimate"`
+}
+
+// Backfill is background work that derives something from the existing log, such as an index. Queries give the same
+// results before it has finished, but may take longer.
+type Backfill struct {
+	Name  string `json:"name"`
+	Done  int64  `json:"done" doc:"positions of the log that it has covered"`
+	Total int64  `json:"total" doc:"positions of the log that it has to cover"`
 }
 
 // VerifyResult is the result of the comparison of the queue views with the log.

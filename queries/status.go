@@ -23,6 +23,7 @@ type Status struct {
 	CheckpointAt    *time.Time          // nil if there is none
 	ViewsAlive      bool
 	Rebuild         Progress           // of a running rebuild, while the views are lost
+	Backfills       []Backfill         // those that are behind
 	OpenCircuits    int64              // routing keys whose circuit is not closed
 	Paused          []string           // queues, and replication points as stream/point
 	FullQueues      int64              // queues that use at least 90 % of their limit
@@ -47,7 +48,7 @@ type Broker struct {
 	Since time.Time
 }
 
-// Progress of a rebuild of the queue views, in events of the log.
+// Progress of a rebuild of the queue views or of a backfill, in events of the log.
 type Progress struct {
 	Done  int64
 	Total int64 // an estimate
@@ -168,6 +169,9 @@ func (q *Queries) Status(ctx context.Context) (Status, error) {
 		return s, wrap(err, "count sessions")
 	}
 	if s.Archive, err = q.Archive(ctx); err != nil {
+		return s, err
+	}
+	if s.Backfills, err = q.backfills(ctx); err != nil {
 		return s, err
 	}
 	s.Brokers, err = collect(ctx, q.pool, pgx.RowToStructByPos[Broker], brokersSQL)

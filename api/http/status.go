@@ -60,6 +60,9 @@ func (s *server) getStatus(c *call) error {
 	if !status.ViewsAlive {
 		wire.Rebuild = &api.Progress{Done: status.Rebuild.Done, Total: status.Rebuild.Total}
 	}
+	for _, b := range status.Backfills {
+		wire.Backfills = append(wire.Backfills, api.Backfill{Name: b.Name, Done: b.Done, Total: b.Total})
+	}
 	if wire.Projections, err = s.projections(c.ctx()); err != nil {
 		return err
 	}

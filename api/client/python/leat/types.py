@@ -99,6 +99,14 @@ class AssignedFrame(TypedDict):
     type: Literal["assigned"]
 
 
+class Backfill(TypedDict):
+    done: int
+    """positions of the log that it has covered"""
+    name: str
+    total: int
+    """positions of the log that it has to cover"""
+
+
 class Backlog(TypedDict):
     consumers: int
     """consumers that are connected to any broker; polls do not count"""
@@ -2203,6 +2211,8 @@ StatisticsList = TypedDict(
 class Status(TypedDict):
     archive: NotRequired[Archive]
     """archive that the brokers write continuously; absent if there is none"""
+    backfills: NotRequired[list[Backfill]]
+    """background work on the existing log that is behind; absent if there is none"""
     brokers: list[Broker]
     """all brokers of the database that are alive, this one included"""
     checkpoint: int

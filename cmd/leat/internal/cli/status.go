@@ -81,6 +81,9 @@ func statusTable(t *table, s api.Status) {
 	}
 	t.row("configuration", configurationText(s.Configuration))
 	t.row("queue views", viewsText(s))
+	for _, b := range s.Backfills {
+		t.row("backfill", fmt.Sprintf("%s: %d %%, %d of %d positions", plain(b.Name), 100*b.Done/max(b.Total, 1), b.Done, b.Total))
+	}
 	t.row("paused", orNone(strings.Join(s.Paused, ", ")))
 	t.row("open circuits", countText(s.OpenCircuits, "leat circuit list"))
 	t.row("full queues", countText(s.FullQueues, "leat channel list"))

@@ -1,0 +1,32 @@
+package queries
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// Backfill is background work that derives something from the existing log, such as an index. Queries give the same
+// results before it has finished, but may take longer.
+type Backfill struct {
+	Name string
+	Progress
+}
+
+// backfills lists the possible backfills. Each statement returns done and total, in positions of the log, while its
+// backfill is behind. It returns no row if only the usual lag behind the end of the log remains.
+var backfills = []struct{ name, sql string }{}
+
+// backfills returns those that are behind.
+func (q *Queries) backfills(ctx context.Context) (behind []Backfill, err error) {
+	for _, b := range backfills {
+		rows, err := collect(ctx, q.pool, pgx.RowToStructByPos[Progress], b.sql)
+		if err != nil {
+			return nil, wrap(err, "read the progress of the backfill %q", b.name)
+		}
+		for _, progress := range rows {
+			behind = append(behind, Backfill{b.name, progress})
+		}
+	}
+	return behind, nil
+}
