@@ -194,6 +194,7 @@ begin
     where e.message_ids is not null and e.position >= later and e.position < high
       and (channels is null or e.channel_id = any (channels))
       and (e.kind in ('message.retried', 'message.lease_expired', 'message.discarded', 'message.dead_lettered')
+          or e.kind = 'message.delivered' and e.routing_key <> ''
           or e.kind = 'message.redriven' and e.data ? 'correction')
       and (wanted @> any (e.message_ids) or wanted && e.message_ranges)
     union all

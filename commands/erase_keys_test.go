@@ -1,6 +1,7 @@
 package commands_test
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -79,6 +80,38 @@ func TestEraseKeepsCircuit(t *testing.T) {
 	b.verify()
 	b.publish("q", message("Lovelace", "4"))
 	require.Equal(t, []string{"4"}, payloads(b.receive("q", 1)))
+}
+
+// With keyConcurrency, deliveries record a routing key, and those of one claim all have the same.
+func TestEraseKeysOfDeliveries(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(1)})
+	keys := func() []string {
+		return texts(t, b.pool, `select coalesce(routing_key, '-') from leat.events where kind = 'message.delivered' order by position`)
+	}
+	deliver := func(key string) []eventstore.MessageID {
+		ids := b.publish("q", message(key, "1"))
+		b.ack("q", b.receive("q", 1)...)
+		return ids
+	}
+	ids := b.publish("q", message("Babbage", "1"), message("Lovelace", "2"))
+	exec(t, b.pool, `select leat_core.claim(id, '{1,1}', null, '{a,b}', null, null, 1, false) from leat.channels where name = 'q'`)
+	first := deliver("Menabrea")
+	deliver("Menabrea")
+	earlier := deliver("Somerville")
+	require.Equal(t, []string{"Lovelace", "Lovelace", "Menabrea", "Menabrea", "Somerville"}, keys())
+
+	b.erase(commands.EraseRequest{IDs: []eventstore.MessageID{ids[1], first[0]}})
+	require.Equal(t, []string{"-", "-", "-", "Menabrea", "Somerville"}, keys())
+	require.Empty(t, b.traces("Lovelace"))
+
+	// Release 1.3.0 erased the key of a message, and left it in the delivery. The policy may have changed since.
+	exec(t, b.pool, fmt.Sprintf(`select leat_core.erase_contents('{%[1]d}', 'test', null, '[{"events": [%[1]d], "op": "routingKey", "value": ""}]')`, earlier[0]))
+	b.alter(commands.PolicyPatch{KeyConcurrency: new(0)})
+	b.erase(commands.EraseRequest{RoutingKey: new("Somerville")})
+	require.Empty(t, b.traces("Somerville"))
+	b.verify()
 }
 
 func TestEraseByHeaderInEitherSpelling(t *testing.T) {

@@ -130,6 +130,9 @@ func (p *erasurePage) load(ctx context.Context) error {
 				}
 			}
 		}
+		if positions == nil {
+			return nil
+		}
 		return p.read(ctx, p.learn, `unnest($1::bigint[])`, positions)
 	}
 	if err := read(p.survey.arrivals, func(*wire.Event) bool { return true }); err != nil {
@@ -144,6 +147,10 @@ func (p *erasurePage) load(ctx context.Context) error {
 		return e.Kind != string(eventstore.ProducerAdvanced) || p.survey.blamed != nil
 	})
 	if err != nil {
+		return err
+	}
+	// By now the subject knows the claims that have delivered its messages, and so their other events.
+	if err := read(p.survey.echoes, isDelivery); err != nil {
 		return err
 	}
 	if err := p.catchUp(ctx, p.survey.settled); err != nil {

@@ -71,7 +71,7 @@ func (r *eraseReader) learn(e *erasedEvent) { r.subject.Learn(&e.Event, e.sealed
 // headers that are erased already.
 func eventsToEraseSQL(positions string) string {
 	return `-- commands.eventsToErase
-select e.position, e.kind::text, coalesce(e.channel_id::text, ''), e.stream_offset, e.routing_key, coalesce(e.content_type, ''),
+select e.position, e.at, e.kind::text, coalesce(e.channel_id::text, ''), e.stream_offset, e.routing_key, coalesce(e.content_type, ''),
        case when e.kind = 'message.published' then jsonb_build_object('leat-schedule', e.headers -> 'leat-schedule') else e.headers end,
        coalesce(e.message_ids, array[e.position]),
        array(select unnest(array[lower(r), upper(r) - 1]) from unnest(e.message_ranges) r),
@@ -93,7 +93,7 @@ func (r *eraseReader) read(ctx context.Context, visit eventVisitor, positions st
 	)
 	rows, _ := r.db.Query(ctx, eventsToEraseSQL(positions), args...)
 	_, err := pgx.ForEachRow(rows, []any{
-		&e.Position, &e.Kind, &e.Channel, &e.Offset, &e.RoutingKey, &e.ContentType, (*[]byte)(&e.Headers),
+		&e.Position, &e.At, &e.Kind, &e.Channel, &e.Offset, &e.RoutingKey, &e.ContentType, (*[]byte)(&e.Headers),
 		&e.Messages, &ends, &e.Origins, (*[]byte)(&e.Data), &e.sealed, &e.intact, &erased,
 	}, func() error {
 		for pair := range slices.Chunk(ends, 2) {
@@ -123,9 +123,20 @@ func (r *eraseReader) echoReader() func(context.Context, eventVisitor, logWindow
 	}
 	_, producers := keyColumns(r.subject.Producers())
 	return func(ctx context.Context, visit eventVisitor, w logWindow) error {
-		return r.read(ctx, visit, `leat_core.echoes_of($1, $2, $3, $4, $5, $6)`, ids, channels, keys, producers, w.Low, w.High)
+		var deliveries []eventstore.Position
+		err := r.read(ctx, func(e *erasedEvent) {
+			if visit(e); isDelivery(&e.Event) {
+				deliveries = append(deliveries, e.Position)
+			}
+		}, `leat_core.echoes_of($1, $2, $3, $4, $5, $6)`, ids, channels, keys, producers, w.Low, w.High)
+		if err != nil || deliveries == nil {
+			return err
+		}
+		return r.read(ctx, visit, `leat_core.rest_of_claims($1)`, deliveries)
 	}
 }
+
+func isDelivery(e *wire.Event) bool { return e.Kind == string(eventstore.MessageDelivered) }
 
 const forkRelativesSQL = `-- commands.forkRelatives
 select array(select leat_core.fork_relatives($1, $2))`

@@ -95,7 +95,8 @@ func (s *eraseSurvey) search(ctx context.Context, added []eventstore.MessageID) 
 		return func(e *erasedEvent) {
 			s.learn(e)
 			*list = append(*list, wire.Event{
-				Position: e.Position, Kind: e.Kind, Channel: e.Channel, RoutingKey: e.RoutingKey, Messages: e.Messages, Ranges: e.Ranges, Origins: e.Origins,
+				Position: e.Position, At: e.At, Kind: e.Kind, Channel: e.Channel, RoutingKey: e.RoutingKey,
+				Messages: e.Messages, Ranges: e.Ranges, Origins: e.Origins,
 			})
 			if e.intact {
 				s.intact[eventstore.MessageID(e.Position)] = true
@@ -115,6 +116,11 @@ func (s *eraseSurvey) search(ctx context.Context, added []eventstore.MessageID) 
 	for _, w := range s.windows {
 		if err := read(ctx, keep(&s.echoes), w); err != nil {
 			return err
+		}
+		if key := s.selectedKey(); key != nil {
+			if err := s.read(ctx, keep(&s.echoes), `leat_core.deliveries_with_key($1, $2, $3, $4)`, key, s.job.scope, w.Low, w.High); err != nil {
+				return err
+			}
 		}
 		if err := s.job.report(ctx); err != nil {
 			return err

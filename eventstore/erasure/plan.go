@@ -96,6 +96,8 @@ func (p *planner) plan(e *event) {
 		// The messages of a batch share their reason, which may quote any of them.
 		p.blank(e, "detail")
 		p.blank(e, "errorClass")
+	case eventstore.MessageDelivered:
+		p.edit(e, fieldKeys, Edit{Op: OpRoutingKey})
 	case eventstore.StreamIndexed:
 		p.indexed(e)
 	case eventstore.PointAltered:

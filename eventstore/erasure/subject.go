@@ -58,6 +58,7 @@ type Subject struct {
 	producers map[Key]bool
 	sequences map[Key]bool // values of Stream-Seq
 	schedules schedules
+	claims    claims
 	relatives []eventstore.MessageID
 }
 
@@ -70,6 +71,7 @@ func NewSubject(selection Selection) *Subject {
 		events: map[eventstore.Position]*event{}, channels: map[string]string{},
 		held: map[Key]bool{}, producers: map[Key]bool{}, sequences: map[Key]bool{},
 		schedules: schedules{runs: map[eventstore.Position]string{}, live: map[string]*scheduled{}, erased: map[definition]bool{}},
+		claims:    claims{erased: map[claim]bool{}, recent: map[claim][]*event{}},
 	}
 }
 
@@ -98,6 +100,10 @@ func (s *Subject) Has(id eventstore.MessageID) bool { return s.origins[id] || s.
 // Learn takes note of an event. sealed says that a seal of an earlier release keeps it from being edited.
 func (s *Subject) Learn(e *wire.Event, sealed bool) {
 	kind := eventstore.Kind(e.Kind)
+	if kind == eventstore.MessageDelivered {
+		s.learnDelivery(e, sealed)
+		return
+	}
 	s.learnRelatives(kind, e)
 	if !s.concerns(kind, e) {
 		return
@@ -135,7 +141,9 @@ func (s *Subject) concerns(kind eventstore.Kind, e *wire.Event) bool {
 	case eventstore.MessageCopied:
 		return slices.ContainsFunc(e.Origins, s.Has)
 	case eventstore.MessageRetried, eventstore.MessageDiscarded, eventstore.MessageDeadLettered, eventstore.MessageLeaseExpired:
-		return slices.ContainsFunc(e.Messages, s.Has) || slices.ContainsFunc(e.Ranges, s.hasWithin)
+		return s.isNamedBy(e)
+	case eventstore.MessageDelivered:
+		return s.losesKey(e)
 	case eventstore.CircuitOpened, eventstore.CircuitHalfOpened, eventstore.CircuitClosed, eventstore.StreamIndexed,
 		eventstore.PointAltered, eventstore.ProducerAdvanced, eventstore.MirrorSkipped, eventstore.LogDropped,
 		eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped,
@@ -145,6 +153,11 @@ func (s *Subject) concerns(kind eventstore.Kind, e *wire.Event) bool {
 	default:
 		return false
 	}
+}
+
+// isNamedBy reports whether an event is about one of the messages.
+func (s *Subject) isNamedBy(e *wire.Event) bool {
+	return slices.ContainsFunc(e.Messages, s.Has) || slices.ContainsFunc(e.Ranges, s.hasWithin)
 }
 
 func (s *Subject) hasWithin(ends [2]eventstore.MessageID) bool {
@@ -241,7 +254,7 @@ func (s *Subject) Producers() []Key {
 // Failures returns the events in which the messages have failed.
 func (s *Subject) Failures() (positions []eventstore.Position) {
 	for _, e := range s.events {
-		if e.ids == nil && strings.HasPrefix(string(e.kind), "message.") {
+		if e.ids == nil && e.kind != eventstore.MessageDelivered && strings.HasPrefix(string(e.kind), "message.") {
 			positions = append(positions, e.position)
 		}
 	}

@@ -92,7 +92,7 @@ const wholeMessage = `{"payload":"@payload","routingKey":"@key","headers":{"who"
 // queues plants copies, failures, dead letters, circuits and a transaction.
 func (g *gardener) queues() {
 	g.send("PUT /v1/channels/graveyard", `{}`)
-	g.send("PUT /v1/channels/jobs", `{"policy":{"deadLetterTo":"graveyard","retry":{"baseDelay":"1ms","maxDelay":"1ms"}}}`)
+	g.send("PUT /v1/channels/jobs", `{"policy":{"keyConcurrency":10,"deadLetterTo":"graveyard","retry":{"baseDelay":"1ms","maxDelay":"1ms"}}}`)
 	g.send("PUT /v1/channels/ordered", `{"mode":"fifo"}`)
 	g.send("PUT /v1/channels/ledger", `{"kind":"stream","policy":{"versioned":true}}`)
 	g.send("PUT /v1/channels/all", `{"kind":"exchange","type":"fanout"}`)

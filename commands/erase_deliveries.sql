@@ -1,0 +1,52 @@
+-- How an erasure finds the routing keys in message.delivered events, which queues with key_concurrency
+-- write (eventstore/erasure/deliveries.go). leat_core.echoes_of finds the events that name an erased message.
+
+-- Returns the other events of the claims that have appended these deliveries. A claim draws its positions
+-- one after the other, so only what concurrent transactions draw in that moment lies between them.
+create function leat_core.rest_of_claims(deliveries bigint[]) returns setof bigint
+language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
+declare
+    near record;
+begin
+    for near in
+        select d.channel_id, array_agg(distinct d.at) as times, unnest(range_agg(int8range(d.position - 100000, d.position + 100000))) as span
+        from leat_core.closed_events(deliveries) d
+        where d.position is not null
+        group by d.channel_id
+    loop
+        return query
+        select e.position
+        from leat_core.events_in(lower(near.span), upper(near.span)) e
+        where e.channel_id = near.channel_id and e.message_ids is not null and e.kind = 'message.delivered'
+          and e.routing_key <> '' and e.at = any (near.times) and e.position <> all (deliveries);
+    end loop;
+end
+$$;
+
+-- Returns the deliveries from low on, below high, that have a routing key. Their messages may be beyond the reach of a
+-- search: retention has dropped them, or an earlier release has erased them. channels limits the queues; null: all.
+-- Only queues that had a key_concurrency during the log's lifetime are read.
+create function leat_core.deliveries_with_key(key text, channels integer[], low bigint, high bigint) returns setof bigint
+language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
+declare
+    queues integer[] := array(
+        select q.id
+        from (
+            select c.id from leat.channels c where c.key_concurrency > 0
+            union
+            select e.channel_id from leat_core.rare_log('{channel.declared,channel.altered}') e where e.data -> 'key_concurrency' > '0'
+            union
+            select (r.state ->> 'id')::integer
+            from leat_core.rare_log('{catalog.snapshot}') s, jsonb_array_elements(s.data -> 'rows') r (state)
+            where s.data ->> 'table' = 'channels' and r.state -> 'key_concurrency' > '0'
+        ) q
+        where channels is null or q.id = any (channels));
+begin
+    if queues <> '{}' then
+        return query
+        select e.position
+        from leat_core.events_in(low, high) e
+        where e.channel_id = any (queues) and e.message_ids is not null and e.kind = 'message.delivered' and e.routing_key = key;
+    end if;
+end
+$$;
