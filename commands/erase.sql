@@ -182,6 +182,7 @@ $$;
 
 -- Returns the other events from low on, below high, that may repeat something of messages; erasure.Subject decides. ids has
 -- the messages and their copies, and channels where they are. keys are routing keys, and producers the ids of producers.
+-- kinds: personal - arrives + fails + message.redriven + schedule.advanced
 create function leat_core.echoes_of(ids bigint[], channels integer[], keys text[], producers text[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 declare

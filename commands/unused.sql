@@ -107,6 +107,7 @@ end
 $$;
 
 -- Reports whether an event of a queue shows a consumer at work.
+-- kinds: settles
 create function leat_core.is_use(kind leat.event_kind, delivery bigint, data jsonb) returns boolean
 language sql immutable as $$
     select delivery is not null

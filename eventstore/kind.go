@@ -2,8 +2,9 @@ package eventstore
 
 import (
 	"fmt"
-	"slices"
 	"strings"
+
+	"leat/eventstore/internal/kinds"
 )
 
 // The kinds of events. docs/reference/events.md has their comments.
@@ -90,36 +91,21 @@ const (
 	ProjectionRebuilt        Kind = "projection.rebuilt"         // the new generation has replaced the old one
 )
 
-var kinds = []Kind{
-	ChannelDeclared, ChannelAltered, ChannelDeleted,
-	MessagePublished, MessageAltered, MessageDelivered, MessageExtended, MessageAcked,
-	MessageRetried, MessageLeaseExpired, MessageReleased, MessageDeadLettered,
-	MessageExpired, MessagePurged, MessageDiscarded,
-	MessageRouted, MessageCopied, MessageRecovered, MessageRedriven, MessageErased,
-	CircuitOpened, CircuitHalfOpened, CircuitClosed,
-	LinkDeclared, LinkAltered, LinkDeleted,
-	StreamTrimmed, StreamClosed, StreamIndexed, PointCreated, PointCommitted, PointReset, PointAltered, PointDeleted,
-	LogSealed, LogResealed, LogArchived, LogDropped, LogRestored,
-	RepublishStarted, RepublishResumed, RepublishAdvanced, RepublishFinished,
-	RelayDeclared, RelaySkipped, RelayDeleted,
-	MirrorDeclared, MirrorSkipped, MirrorDeleted,
-	ScheduleDeclared, ScheduleSkipped, ScheduleDeleted,
-	ProjectionStopped, ProjectionStarted, ProjectionFailed, ProjectionRetried, ProjectionSkipped,
-	ProjectionRebuildStarted, ProjectionRebuilt,
-	UserCreated, UserAltered, UserDeleted, UserLoggedIn, UserLoggedOut, TokenCreated, TokenRevoked, AccessDenied, AccessRead,
-	VHostDeclared, VHostDeleted,
-	ConfigApplied, CatalogSnapshot, ProducerAdvanced, RelayAdvanced, ScheduleAdvanced,
-}
-
 // Kinds lists all kinds that this version writes.
-func Kinds() []Kind { return slices.Clone(kinds) }
+func Kinds() []Kind {
+	all := make([]Kind, len(kinds.Table))
+	for i, row := range kinds.Table {
+		all[i] = row.Kind
+	}
+	return all
+}
 
 // ParseKind accepts one of Kinds, and replay.*, the former names of republish.*.
 func ParseKind(s string) (Kind, error) {
 	if rest, ok := strings.CutPrefix(s, "replay."); ok {
 		s = "republish." + rest
 	}
-	if !slices.Contains(kinds, Kind(s)) {
+	if kinds.Of(Kind(s)).Kind == "" {
 		return "", fmt.Errorf("parse kind %q: no such kind of event", s)
 	}
 	return Kind(s), nil

@@ -3,26 +3,40 @@ package eventstore_test
 import (
 	"testing"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
+	"leat/eventstore/internal/kinds"
 	"leat/migrations/dbtest"
 )
 
-// The code and the database have the same kinds of events.
+// The table of kinds has a row for each kind of the database, with its effect in leat.effects.
 func TestKinds(t *testing.T) {
 	t.Parallel()
+	type effect struct {
+		Kind     eventstore.Kind
+		State    kinds.State
+		Attempts int
+	}
 	pool := dbtest.New(t)
-	var stored []string
-	require.NoError(t, pool.QueryRow(t.Context(), "select enum_range(null::leat.event_kind)::text[]").Scan(&stored))
-	kinds := make([]string, len(eventstore.Kinds()))
-	for i, kind := range eventstore.Kinds() {
-		kinds[i] = string(kind)
-		parsed, err := eventstore.ParseKind(kinds[i])
+	rows, _ := pool.Query(t.Context(), `
+		select k::text,
+		       case when e.kind is null then '' else coalesce((array['ready', 'delayed', 'in flight', 'dead'])[e.state + 1], 'gone') end,
+		       case when e.kind is null then 0 else coalesce(e.attempts, $1) end
+		from unnest(enum_range(null::leat.event_kind)) k
+		left join leat.effects e on e.kind = k`, kinds.Restart)
+	stored, err := pgx.CollectRows(rows, pgx.RowToStructByPos[effect])
+	require.NoError(t, err)
+	var stated []effect
+	for _, kind := range eventstore.Kinds() {
+		row := kinds.Of(kind)
+		stated = append(stated, effect{kind, row.State, row.Attempts})
+		parsed, err := eventstore.ParseKind(string(kind))
 		require.NoError(t, err)
 		require.Equal(t, kind, parsed)
 	}
-	require.ElementsMatch(t, stored, kinds)
-	_, err := eventstore.ParseKind("message.eaten")
+	require.ElementsMatch(t, stored, stated)
+	_, err = eventstore.ParseKind("message.eaten")
 	require.Error(t, err)
 }

@@ -6,6 +6,7 @@
 --   columns  those that events decide, besides the keys; the others are a worker's status, or derived
 --   ends     the columns by which events remove rows
 --   kinds    the events that affect the table; the first one makes rows
+-- kinds: catalog
 create function leat_core.catalog_tables() returns table (name text, keys text[], columns text[], ends text[], kinds text[])
 language sql immutable as $$
     values

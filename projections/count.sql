@@ -86,6 +86,7 @@ $$;
 
 -- Returns by how much the events after since have changed the number of a queue's messages that wait or are in flight,
 -- and the part of that which comes after settled. total is null if an event does not tell whether it is about dead letters.
+-- kinds: arrives + leaves - message.redriven + message.dead_lettered + message.recovered
 create function leat_core.held_change(queue integer, since bigint, settled bigint, out total bigint, out unsettled bigint)
 language plpgsql stable as $$ -- runs under its callers' settings
 begin

@@ -302,6 +302,8 @@ func (a *archivedLog) now(ctx context.Context) (time.Time, error) {
 func (a *archivedLog) effects(context.Context) (effects, error) { return archivedEffects, nil }
 
 // archivedEffects is leat.effects, which never changes (TestEffectsOfAnArchive).
+//
+// kinds: moves
 var archivedEffects = func() effects {
 	ready, delayed, inFlight, dead := new(int16(0)), new(int16(1)), new(int16(2)), new(int16(3))
 	known := effects{}

@@ -52,8 +52,11 @@ func (q *Queries) checkGaps(ctx context.Context, low, high eventstore.Position) 
 }
 
 // ended has the kinds of events after which nothing happens to a message.
+//
+// kinds: leaves + message.erased
 var ended = []eventstore.Kind{
-	eventstore.MessageAcked, eventstore.MessageExpired, eventstore.MessagePurged, eventstore.MessageDiscarded, eventstore.MessageErased,
+	eventstore.MessageAcked, eventstore.MessageExpired, eventstore.MessagePurged, eventstore.MessageDiscarded, eventstore.MessageRedriven,
+	eventstore.MessageErased,
 }
 
 func (l liveLog) checkHistory(ctx context.Context, b *beginning, events []Event) error {

@@ -28,6 +28,9 @@ func TestGapInLog(t *testing.T) {
 			do(`select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test'), leat_core.declare_channel('r', 'queue', 'standard', '{}', 'test')`)
 			done := number(t, pool, `select leat.publish('q', 'done')`)
 			do(`select leat.ack('q', array(select receipt from leat.poll('q')))`)
+			redriven := number(t, pool, `select leat.publish('q', 'redriven')`)
+			do(`select leat.nack('q', array(select receipt from leat.poll('q')), 'deadLetter')`)
+			do(`select leat_core.settle_dead_ids(c.id, 'message.redriven', array[$1::bigint], null, 'test', 'r') from leat.channels c where c.name = 'q'`, redriven)
 			waits := number(t, pool, `select leat.publish('q', 'waits')`)
 			before := number(t, pool, `select last_value from leat.position_seq`)
 			fill := func() {
@@ -68,6 +71,7 @@ func TestGapInLog(t *testing.T) {
 			gone(history(lost))
 			gone(history(waits))
 			require.NoError(t, history(done), "nothing comes behind an ack")
+			require.NoError(t, history(redriven))
 			require.NoError(t, history(behind))
 
 			asOf := func(p int64, queue string) error {

@@ -11,6 +11,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/erasure"
+	"leat/eventstore/internal/kinds"
 	"leat/eventstore/wire"
 )
 
@@ -111,7 +112,7 @@ func (s *study) holdKeys(dir storage.Store, m *Manifest, selection *erasure.Sele
 		return nil
 	}
 	return m.read(dir, 0, 0, func(e *wire.Event, _ []byte) (bool, error) {
-		if !slices.Contains([]eventstore.Kind{eventstore.MessagePublished, eventstore.MessageCopied}, eventstore.Kind(e.Kind)) {
+		if !kinds.Of(eventstore.Kind(e.Kind)).Has(kinds.Arrives) {
 			return true, nil
 		}
 		for i, name := range erasure.KeysOf(e) {

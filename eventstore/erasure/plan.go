@@ -10,6 +10,7 @@ import (
 	"strconv"
 
 	"leat/eventstore"
+	"leat/eventstore/internal/kinds"
 )
 
 // Plan is what an erasure has to do besides removing payloads and headers.
@@ -86,41 +87,44 @@ func (s *Subject) Plan(pseudonyms map[string]string) Plan {
 	return Plan{Edits: p.edits, Renames: slices.Collect(maps.Keys(p.renames)), Sealed: slices.Sorted(maps.Keys(p.sealed)), Live: s.schedules.stillLive()}
 }
 
+// plan plans the edits of one event. Failures and circuits need no case of their own.
+//
+// kinds: texts + members - settles - circuit.opened + message.delivered
 func (p *planner) plan(e *event) {
 	switch e.kind {
 	case eventstore.MessagePublished:
 		p.published(e)
 	case eventstore.MessageCopied:
 		p.copied(e)
-	case eventstore.MessageRetried, eventstore.MessageDiscarded, eventstore.MessageDeadLettered:
-		// The messages of a batch share their reason, which may quote any of them.
-		p.blank(e, "detail")
-		p.blank(e, "errorClass")
 	case eventstore.MessageDelivered:
 		p.edit(e, fieldKeys, Edit{Op: OpRoutingKey})
 	case eventstore.StreamIndexed:
 		p.indexed(e)
 	case eventstore.PointAltered:
 		if p.places[Place{e.channel, number(at(e.data, "failures", "offset"))}] != nil {
-			p.blank(e, "reason")
+			p.blank(e)
 		}
 		p.paused(e, e.channel, "paused")
 	case eventstore.MirrorSkipped:
 		offset := number(at(e.data, "offset"))
 		if p.places[Place{e.channel, offset}] != nil || (e.channel == "" && p.events[eventstore.Position(offset)] != nil) {
-			p.blank(e, "failure")
+			p.blank(e)
 		}
 	case eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped:
 		if p.events[eventstore.Position(number(at(e.data, "position")))] != nil {
-			p.blank(e, "error")
+			p.blank(e)
 		}
 	case eventstore.LogDropped:
 		for i, point := range list(at(e.data, "points")) {
 			p.paused(e, p.channel(at(point, "channel_id")), "points", strconv.Itoa(i), "paused")
 		}
-	default:
+	case eventstore.ProducerAdvanced, eventstore.ScheduleDeclared, eventstore.ConfigApplied, eventstore.CatalogSnapshot:
 		p.eachProducer(e, func(channel string, path ...string) { p.producer(e, channel, path) })
 		p.schedule(e)
+	default:
+		if isFailure(e.kind) { // the messages of a batch share their reason, which may quote any of them
+			p.blank(e)
+		}
 	}
 	p.forgetKeys(e)
 }
@@ -150,9 +154,12 @@ func remove(path ...string) Edit { return Edit{Op: OpData, Path: slices.Clone(pa
 
 func with(path []string, more ...string) []string { return slices.Concat(path, more) }
 
-func (p *planner) blank(e *event, name string) {
-	if was := text(at(e.data, name)); was != "" && was != erasedText {
-		p.edit(e, fieldReasons, set(erasedText, name))
+// blank replaces the texts of an event that may quote a message.
+func (p *planner) blank(e *event) {
+	for _, name := range kinds.Of(e.kind).Texts {
+		if was := text(at(e.data, name)); was != "" && was != erasedText {
+			p.edit(e, fieldReasons, set(erasedText, name))
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"leat/eventstore"
+	"leat/eventstore/internal/kinds"
 	"leat/eventstore/wire"
 )
 
@@ -140,19 +141,20 @@ func (s *Subject) concerns(kind eventstore.Kind, e *wire.Event) bool {
 		return s.origins[eventstore.MessageID(e.Position)]
 	case eventstore.MessageCopied:
 		return slices.ContainsFunc(e.Origins, s.Has)
-	case eventstore.MessageRetried, eventstore.MessageDiscarded, eventstore.MessageDeadLettered, eventstore.MessageLeaseExpired:
-		return s.isNamedBy(e)
 	case eventstore.MessageDelivered:
 		return s.losesKey(e)
-	case eventstore.CircuitOpened, eventstore.CircuitHalfOpened, eventstore.CircuitClosed, eventstore.StreamIndexed,
-		eventstore.PointAltered, eventstore.ProducerAdvanced, eventstore.MirrorSkipped, eventstore.LogDropped,
-		eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped,
-		eventstore.ScheduleDeclared, eventstore.ScheduleAdvanced, eventstore.ScheduleDeleted,
-		eventstore.ChannelDeclared, eventstore.ChannelDeleted, eventstore.ConfigApplied, eventstore.CatalogSnapshot:
-		return true
 	default:
-		return false
+		if isFailure(kind) {
+			return s.isNamedBy(e)
+		}
+		return kinds.Of(kind).Personal() || kinds.Of(kind).Has(kinds.Context)
 	}
+}
+
+// isFailure reports whether events of a kind have a reason why their messages failed, or count them in the failure statistics.
+func isFailure(kind eventstore.Kind) bool {
+	row := kinds.Of(kind)
+	return row.Has(kinds.Fails) || (row.State != "" && row.Texts != nil)
 }
 
 // isNamedBy reports whether an event is about one of the messages.
@@ -254,7 +256,7 @@ func (s *Subject) Producers() []Key {
 // Failures returns the events in which the messages have failed.
 func (s *Subject) Failures() (positions []eventstore.Position) {
 	for _, e := range s.events {
-		if e.ids == nil && e.kind != eventstore.MessageDelivered && strings.HasPrefix(string(e.kind), "message.") {
+		if isFailure(e.kind) {
 			positions = append(positions, e.position)
 		}
 	}

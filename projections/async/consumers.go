@@ -33,6 +33,8 @@ set first_seen = least(c.first_seen, excluded.first_seen),
     released = c.released + excluded.released`
 
 // activitySQL sums the events of a relation e.
+//
+// kinds: leases + settles - message.lease_expired
 const activitySQL = `
 select $1::integer,
        e.channel,

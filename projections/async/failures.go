@@ -101,6 +101,7 @@ from (
                ''), 200) as reason
     from `
 
+// kinds: fails
 const failingKeysWhere = `
     cross join lateral (
         select unnest(e.message_ids)
@@ -127,6 +128,8 @@ func (Failures) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 }
 
 // fails reports whether failuresSQL counts the event.
+//
+// kinds: fails
 func fails(h happened) bool {
 	return h.Kind == eventstore.MessageRetried || h.Kind == eventstore.MessageLeaseExpired ||
 		(h.Kind == eventstore.MessageDeadLettered && h.Reason != "circuit_open")

@@ -79,7 +79,7 @@ cross join lateral (
 left join leat.effects x on x.kind = e.kind
 where e.position > $1
   and e.position <= $2
-  and (x.kind is not null or e.kind in ('message.copied', 'channel.deleted'))
+  and (x.kind is not null or e.kind in ('message.copied', 'channel.deleted')) -- kinds: arrives - message.published + channel.deleted
 order by e.position`
 
 // events are the events of messages in a range of the log. A message is published before

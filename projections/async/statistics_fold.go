@@ -34,6 +34,7 @@ const (
 	counters
 )
 
+// kinds: counted - message.published
 var counterOf = map[eventstore.Kind]counter{
 	eventstore.MessageCopied:       countCopied,
 	eventstore.MessageDelivered:    countDelivered,

@@ -8,16 +8,15 @@ import (
 	"strings"
 
 	"leat/eventstore/domain"
+	"leat/eventstore/internal/kinds"
 	"leat/eventstore/wire"
 )
 
 // This file says which values an erasure leaves behind. It has to accept what package erasure plans, and what every
 // release has written.
 
-const (
-	copied     = "message.copied"
-	erasedText = "erased" // replaces a text that must not be empty
-)
+// erasedText replaces a text that must not be empty.
+const erasedText = "erased"
 
 // markerOf returns the message.erased event that the headers of an erased message name, or 0.
 func markerOf(e *wire.Event) domain.Position {
@@ -46,7 +45,7 @@ func looksErased(e *wire.Event, field int) bool {
 	case field == Headers && e.Kind == published:
 		return true
 	case field == Headers:
-		return e.Kind == copied && value == nil
+		return e.Kind == "message.copied" && value == nil
 	default:
 		return e.Kind == published && value == nil
 	}
@@ -54,24 +53,18 @@ func looksErased(e *wire.Event, field int) bool {
 
 // dataLooksErased reports whether data lacks what an erasure removes from events of its kind. Nothing can show that the
 // other members are those that were sealed: one commitment covers them all, and its salt is destroyed.
+//
+// kinds: members
 func dataLooksErased(e *wire.Event, data map[string]any) bool {
 	switch e.Kind {
-	case published:
+	case "message.published":
 		return data["dedupId"] == nil
-	case copied:
+	case "message.copied":
 		keys, listed := data["keys"].([]any)
 		return (e.RoutingKey == nil || *e.RoutingKey == "") && (!listed || slices.Contains(keys, ""))
-	case "message.retried", "message.discarded", "message.dead_lettered":
-		return blanked(data["detail"], data["errorClass"])
-	case "circuit.opened":
-		return blanked(data["reason"])
-	case "mirror.skipped":
-		return blanked(data["failure"])
-	case "projection.failed", "projection.retried", "projection.skipped":
-		return blanked(data["error"])
 	case "point.altered":
 		paused, _ := data["paused"].(string)
-		return blanked(data["reason"]) || strings.HasSuffix(paused, ": "+erasedText)
+		return blanked(e, data) || strings.HasSuffix(paused, ": "+erasedText)
 	case "stream.indexed":
 		versions, _ := data["keyVersions"].([]any)
 		return slices.Contains(versions, nil)
@@ -83,11 +76,20 @@ func dataLooksErased(e *wire.Event, data map[string]any) bool {
 	case "catalog.snapshot", "config.applied", "log.dropped": // they lose whole entries
 		return true
 	default:
-		return false
+		return blanked(e, data)
 	}
 }
 
-// blanked reports whether an erasure has replaced one of some texts, and the others are empty.
-func blanked(texts ...any) bool {
-	return slices.Contains(texts, erasedText) && !slices.ContainsFunc(texts, func(text any) bool { return text != nil && text != "" && text != erasedText })
+// blanked reports whether an erasure has replaced one of the texts of an event, and the others are empty.
+func blanked(e *wire.Event, data map[string]any) (replaced bool) {
+	for _, name := range kinds.Of(domain.Kind(e.Kind)).Texts {
+		switch data[name] {
+		case erasedText:
+			replaced = true
+		case nil, "":
+		default:
+			return false
+		}
+	}
+	return replaced
 }

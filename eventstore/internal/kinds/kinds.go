@@ -1,0 +1,173 @@
+// Package kinds states the properties of each kind of event: what it does to messages, which counter it feeds, and
+// where it holds personal data.
+//
+// Code in eventstore asks Of. SQL needs literal lists for its query plans, and other folders cannot import this package,
+// so they spell their lists out, and TestLists compares those with the table. A list that has exactly the kinds with one
+// property passes as it is. Any other list says what it means in a comment, for example
+//
+//	-- kinds: settles - message.dead_lettered
+//
+// The names are those of Properties. At the end of a line, the comment covers that line. On a line of its own, it covers
+// everything up to the next blank line. Lists about a single subject other than messages, such as points, need none.
+package kinds
+
+import "leat/eventstore/domain"
+
+// Row has the properties of one kind.
+type Row struct {
+	Kind domain.Kind
+	Is   Role
+
+	State    State  // of its messages afterwards, as in leat.effects
+	Attempts int    // what it adds to their attempts, or Restart
+	Counter  string // the column of leat.channel_minutes that counts them
+
+	// Personal data: what the event repeats of a message, and an erasure has to remove.
+	Columns []string // of leat.events
+	Texts   []string // members of data that may quote a message, and become "erased"
+	Members []string // other members of data, each with an edit of its own in package erasure
+}
+
+// Role is a set of the following.
+type Role uint8
+
+// The roles of a kind.
+const (
+	Arrives Role = 1 << iota // brings messages into a channel
+	Settles                  // ends a delivery
+	Fails                    // counts as a failure of its messages
+	Ends                     // is final: its messages never return to their queue, not even as dead letters
+	Catalog                  // changes a table of the catalog
+	Context                  // holds no personal data, but an erasure needs it to interpret other events
+)
+
+// State is the state of a message in its queue.
+type State string
+
+// The states. A kind without one leaves its messages as they are.
+const (
+	Ready    State = "ready"
+	Delayed  State = "delayed"
+	InFlight State = "in flight"
+	Dead     State = "dead"
+	Gone     State = "gone"
+)
+
+// Restart stands for attempts that begin at 0 again.
+const Restart = -2
+
+// Has reports whether the kind has a role.
+func (r Row) Has(role Role) bool { return r.Is&role != 0 }
+
+// Personal reports whether events of the kind can hold personal data.
+func (r Row) Personal() bool { return r.Columns != nil || r.Texts != nil || r.Members != nil }
+
+// Properties returns the kind's properties under the names that comments use.
+func (r Row) Properties() map[string]bool {
+	return map[string]bool{
+		"arrives": r.Has(Arrives), "settles": r.Has(Settles), "fails": r.Has(Fails), "ends": r.Has(Ends), "catalog": r.Has(Catalog),
+		"moves": r.State != "", "leases": r.State == InFlight, "leaves": r.State == Gone, "counted": r.Counter != "",
+		"personal": r.Personal(), "texts": r.Texts != nil, "members": r.Members != nil,
+	}
+}
+
+// Of returns the row of a kind. A kind that this release does not know has no properties.
+func Of(kind domain.Kind) Row { return byKind[kind] }
+
+var byKind = func() map[domain.Kind]Row {
+	rows := make(map[domain.Kind]Row, len(Table))
+	for _, r := range Table {
+		rows[r.Kind] = r
+	}
+	return rows
+}()
+
+var (
+	routingKey = []string{"routing_key"}
+	failure    = []string{"detail", "errorClass"}
+)
+
+// Table has a row for each value of leat.event_kind.
+var Table = []Row{
+	{Kind: "channel.declared", Is: Catalog | Context},
+	{Kind: "channel.altered", Is: Catalog},
+	{Kind: "channel.deleted", Is: Catalog | Context},
+	{
+		Kind: "message.published", Is: Arrives, Counter: "published",
+		Columns: []string{"payload", "headers", "content_type", "routing_key"}, Members: []string{"dedupId", "keyVersion"},
+	},
+	{Kind: "message.altered", State: Delayed},
+	{Kind: "message.delivered", State: InFlight, Attempts: +1, Counter: "delivered", Columns: routingKey},
+	{Kind: "message.extended", State: InFlight},
+	{Kind: "message.acked", Is: Settles | Ends, State: Gone, Counter: "acked"},
+	{Kind: "message.retried", Is: Settles | Fails, State: Delayed, Counter: "retried", Texts: failure},
+	{Kind: "message.lease_expired", Is: Settles | Fails, State: Delayed, Counter: "lease_expired"}, // only the broker writes its detail
+	{Kind: "message.released", Is: Settles, State: Ready, Attempts: -1, Counter: "released"},
+	{Kind: "message.dead_lettered", Is: Settles | Fails, State: Dead, Counter: "dead_lettered", Texts: failure},
+	{Kind: "message.expired", State: Gone, Counter: "expired"}, // message.dead_lettered may follow
+	{Kind: "message.purged", Is: Ends, State: Gone, Counter: "purged"},
+	{Kind: "message.discarded", Is: Settles | Ends, State: Gone, Counter: "discarded", Texts: failure},
+	{Kind: "message.routed"},
+	{
+		Kind: "message.copied", Is: Arrives, Counter: "copied",
+		Columns: []string{"headers", "routing_key"}, Members: []string{"keys", "keyVersions"},
+	},
+	{Kind: "message.recovered", State: Ready, Attempts: Restart, Counter: "recovered"},
+	{Kind: "message.redriven", Is: Ends, State: Gone, Counter: "recovered"},
+	{Kind: "message.erased"},
+	{Kind: "circuit.opened", Columns: routingKey, Texts: []string{"reason"}},
+	{Kind: "circuit.half_opened", Columns: routingKey},
+	{Kind: "circuit.closed", Columns: routingKey},
+	{Kind: "link.declared", Is: Catalog},
+	{Kind: "link.altered", Is: Catalog},
+	{Kind: "link.deleted", Is: Catalog},
+	{Kind: "stream.trimmed"},
+	{Kind: "stream.closed"},
+	{Kind: "stream.indexed", Columns: routingKey, Members: []string{"keyVersions"}},
+	{Kind: "point.created"},
+	{Kind: "point.committed"},
+	{Kind: "point.reset"},
+	{Kind: "point.altered", Texts: []string{"reason"}, Members: []string{"paused"}},
+	{Kind: "point.deleted"},
+	{Kind: "log.sealed"},
+	{Kind: "log.resealed"},
+	{Kind: "log.archived"},
+	{Kind: "log.dropped", Members: []string{"circuits", "keyVersions", "points"}},
+	{Kind: "log.restored"},
+	{Kind: "republish.started"},
+	{Kind: "republish.resumed"},
+	{Kind: "republish.advanced"},
+	{Kind: "republish.finished"},
+	{Kind: "relay.declared", Is: Catalog},
+	{Kind: "relay.skipped"}, // its failure is about a row that has not become a message
+	{Kind: "relay.deleted", Is: Catalog},
+	{Kind: "mirror.declared", Is: Catalog},
+	{Kind: "mirror.skipped", Is: Catalog, Texts: []string{"failure"}},
+	{Kind: "mirror.deleted", Is: Catalog},
+	{Kind: "schedule.declared", Is: Catalog, Members: []string{"payload", "headers", "content_type", "routing_key"}},
+	{Kind: "schedule.skipped"},
+	{Kind: "schedule.deleted", Is: Catalog | Context},
+	{Kind: "projection.stopped"},
+	{Kind: "projection.started"},
+	{Kind: "projection.failed", Texts: []string{"error"}},
+	{Kind: "projection.retried", Texts: []string{"error"}},
+	{Kind: "projection.skipped", Texts: []string{"error"}},
+	{Kind: "projection.rebuild_started"},
+	{Kind: "projection.rebuilt"},
+	{Kind: "user.created", Is: Catalog},
+	{Kind: "user.altered", Is: Catalog},
+	{Kind: "user.deleted", Is: Catalog},
+	{Kind: "user.logged_in"},
+	{Kind: "user.logged_out"},
+	{Kind: "token.created", Is: Catalog},
+	{Kind: "token.revoked", Is: Catalog},
+	{Kind: "access.denied"},
+	{Kind: "access.read"},
+	{Kind: "vhost.declared", Is: Catalog},
+	{Kind: "vhost.deleted", Is: Catalog},
+	{Kind: "config.applied", Is: Catalog, Members: []string{"configuration", "files"}},
+	{Kind: "catalog.snapshot", Members: []string{"rows"}},
+	{Kind: "producer.advanced", Is: Catalog, Members: []string{"producer", "seq"}},
+	{Kind: "relay.advanced", Is: Catalog},
+	{Kind: "schedule.advanced", Is: Catalog | Context},
+}
