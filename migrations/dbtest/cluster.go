@@ -29,8 +29,10 @@ var testSettings = map[string]string{
 	"default_statistics_target": "100",
 }
 
-// sharedSettings are for the shared server, which never crashes.
+// sharedSettings are for the shared server, which never crashes. Autovacuum practically never comes, because its snapshots,
+// locks and statistics would change a test's plans and counts at a random moment. A test runs VACUUM or ANALYZE itself.
 var sharedSettings = map[string]string{
+	"autovacuum_naptime":    "1d",
 	"fsync":                 "off",
 	"full_page_writes":      "off",
 	"max_wal_size":          "256MB",

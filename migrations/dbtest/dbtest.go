@@ -113,8 +113,8 @@ func NewURL(t testing.TB) (*pgxpool.Pool, string) {
 // URL returns the libpq URL of a database that New made.
 func URL(pool *pgxpool.Pool) string { return pool.Config().ConnString() }
 
-// SmallPool returns the URL with a pool size for a broker that serves one test. A broker fills its pool as it starts, and
-// preparing the usual number of sessions takes longer than most tests.
+// SmallPool returns the URL with a pool size for a broker that serves one test. Its tasks all start at once, each in
+// a new session, and preparing a session takes longer than many tests.
 func SmallPool(address string) string {
 	separator := "?"
 	if strings.Contains(address, "?") {
@@ -177,8 +177,12 @@ func (e *environment) migrate(ctx context.Context, pool *pgxpool.Pool) error {
 		return err
 	}
 	// The migrations leave dead rows in the catalogs, which each copy would otherwise read and vacuum.
-	_, err := pool.Exec(ctx, "vacuum (full, analyze) pg_proc, pg_class, pg_attribute, pg_type, pg_depend, pg_index, pg_constraint")
-	return err
+	if _, err := pool.Exec(ctx, "vacuum (full, analyze) pg_proc, pg_class, pg_attribute, pg_type, pg_depend, pg_index, pg_constraint"); err != nil {
+		return err
+	}
+	// That has removed the cache file of the catalogs. A new session writes it, so that not every copy has to.
+	pool.Reset()
+	return pool.Ping(ctx)
 }
 
 // close stops the server. A server from URLEnv keeps running, and only loses the template.
@@ -216,11 +220,11 @@ func (e *environment) clone(t testing.TB, template string) *pgxpool.Pool {
 	return pool
 }
 
-// create makes a database. Both strategies take 30 ms here. But file_copy makes two
-// checkpoints, for which parallel tests would have to wait.
+// create makes a database. Copying the files takes less CPU than the default strategy, keeps the catalog cache files, and
+// adds nothing to the write-ahead log that other tests decode.
 func (e *environment) create(ctx context.Context, name, template string) error {
 	_, err := e.admin.Exec(ctx, fmt.Sprintf(
-		"create database %s template %s strategy wal_log encoding 'UTF8' locale 'C'", name, template))
+		"create database %s template %s strategy file_copy encoding 'UTF8' locale 'C'", name, template))
 	return err
 }
 
@@ -251,6 +255,7 @@ func (e *environment) connect(ctx context.Context, database string) (*pgxpool.Po
 		return nil, err
 	}
 	config.MaxConns = 10
+	config.ConnConfig.ConnectTimeout, config.PingTimeout = patience, patience // a busy machine is no dead server
 	return pgxpool.NewWithConfig(ctx, config)
 }
 

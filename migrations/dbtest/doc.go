@@ -16,6 +16,12 @@
 // /dev/shm if there is room. If the tests are killed, folders leat-test-* stay there, and may
 // be deleted.
 //
+// Pools have the session settings of package pgsession, as those of a broker do. The server does not vacuum or analyze by
+// itself, so a test that needs either runs it.
+//
+// A test that counts blocks or rows read, for example with Measure, does not call t.Parallel. An open transaction in any
+// database of the server keeps dead rows visible, and they would be counted too.
+//
 // If LEAT_TEST_DATABASE_URL is set, tests use the server with this URL. Its role must be a
 // superuser.
 //

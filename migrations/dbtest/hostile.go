@@ -55,17 +55,17 @@ func MakeHostile(t testing.TB, pool *pgxpool.Pool) {
 
 func hostile() bool { return os.Getenv(HostileEnv) != "" }
 
-// PoolConfig is pgxpool.ParseConfig for tests. With HostileEnv, the pool pins its settings as a broker's does. Otherwise
-// it is a plain pool, such as a program that embeds Leat may pass in.
+// PoolConfig is pgxpool.ParseConfig for tests. The pool pins its settings as a broker's does, except that its transactions
+// may stay open, and that its sessions have the name dbtest unless the URL has another one.
 func PoolConfig(url string) (*pgxpool.Config, error) {
-	if !hostile() {
-		return pgxpool.ParseConfig(url)
-	}
 	config, err := pgsession.Parse(url)
 	if err != nil {
 		return nil, err
 	}
-	config.Set("idle_in_transaction_session_timeout", "0") // tests keep transactions open on purpose
+	config.Set("idle_in_transaction_session_timeout", "0")
+	if !strings.Contains(url, "application_name") {
+		config.Pool.ConnConfig.RuntimeParams["application_name"] = "dbtest"
+	}
 	return config.Pool, nil
 }
 
