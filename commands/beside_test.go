@@ -47,8 +47,7 @@ func requireFlatAfter(t *testing.T, pool *pgxpool.Pool, n int, grow func(n int),
 	}
 }
 
-func TestDelayedMessagesCostNothing(t *testing.T) {
-	t.Parallel()
+func TestDelayedMessagesCostNothing(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	declareQueues(t, pool)
 	exec(t, pool, `select leat_core.declare_channel('x', 'exchange', 'fanout', '{}', 'test'), leat.declare_link('x', 'plain');
@@ -71,8 +70,7 @@ func TestDelayedMessagesCostNothing(t *testing.T) {
 }
 
 // G9: under a held snapshot, polls from SQL and the work of an idle broker do not read the messages that have left.
-func TestAckedMessagesCostNothing(t *testing.T) {
-	t.Parallel()
+func TestAckedMessagesCostNothing(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	declareQueues(t, pool)
 	holder, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
@@ -131,8 +129,7 @@ func TestFloorHidesNothing(t *testing.T) {
 }
 
 // The length of a long queue is exact after every kind of change, and its cost does not grow with the queue.
-func TestReadyOfALongQueue(t *testing.T) {
-	t.Parallel()
+func TestReadyOfALongQueue(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	declareQueues(t, pool)
 	b := commands.New(commands.Config{Pool: pool})

@@ -61,6 +61,7 @@ func (b broker) circuit() []string {
 
 func (b broker) waitCircuit(want ...string) {
 	b.t.Helper()
+	defer b.sweepMeanwhile()()
 	require.Eventually(b.t, func() bool { return fmt.Sprint(b.circuit()) == fmt.Sprint(want) }, patience, 5*time.Millisecond,
 		"want %v, have %v", want, lazy(func() string { return fmt.Sprint(b.circuit()) }))
 }
@@ -373,7 +374,7 @@ func TestG5InFlightWhenItOpens(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 0, 1)
 	b.publishTexts("f", "k", numbered(8)...)
-	got := b.poll(commands.PollRequest{Queue: "f", Max: 6, Lease: 2 * time.Second})
+	got := b.poll(commands.PollRequest{Queue: "f", Max: 6, Lease: time.Hour})
 	require.Len(t, got, 6)
 	b.reject(got[0])
 	require.Equal(t, "dead:3 in_flight:5", b.states("f"))
@@ -385,6 +386,7 @@ func TestG5InFlightWhenItOpens(t *testing.T) {
 	b.reject(got[4])
 	require.Equal(t, "dead:6 in_flight:1", b.states("f"))
 	b.verify()
+	b.endLeases("f", got[5])
 	b.waitStates("f", "dead:7")
 	require.Equal(t, []string{
 		"0 rejected", "2 circuit_open", "3 circuit_open", "4 rejected", "5 circuit_open", "6 circuit_open", "7 circuit_open",
@@ -432,6 +434,7 @@ func TestG5OpenPublishWhileItOpens(t *testing.T) {
 
 func (b broker) waitNoStragglers() {
 	b.t.Helper()
+	defer b.sweepMeanwhile()()
 	require.Eventually(b.t, func() bool {
 		return len(texts(b.t.(*testing.T), b.pool, `select 'x' from leat.circuits where late_arrivals`)) == 0
 	}, patience, 5*time.Millisecond)

@@ -210,16 +210,17 @@ func TestF02ConsumerDoesNotStarve(t *testing.T) {
 // extended do not.
 func TestConsumerExtends(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	b.publishTexts("q", "", numbered(2)...)
-	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1, Lease: 2 * time.Second})
+	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1, Lease: brief})
 	got := next(t, c)
 	result, until, err := c.Extend(ctx, receipts(got), time.Hour)
 	require.NoError(t, err)
 	require.Equal(t, 1, result.Settled)
 	require.WithinRange(t, until, time.Now().Add(59*time.Minute), time.Now().Add(61*time.Minute))
-	quiet, err := c.Next(ctx, 2500*time.Millisecond)
+	quiet, err := c.Next(ctx, brief+500*time.Millisecond)
 	require.NoError(t, err)
 	require.Empty(t, quiet)
 
@@ -230,7 +231,7 @@ func TestConsumerExtends(t *testing.T) {
 	second := next(t, c)
 	_, until, err = c.Extend(ctx, receipts(second), 0)
 	require.NoError(t, err)
-	require.WithinRange(t, until, time.Now(), time.Now().Add(3*time.Second), "the consumer's lease")
+	require.WithinRange(t, until, second[0].LeaseUntil, time.Now().Add(brief+time.Second), "the consumer's lease")
 }
 
 // F8, FS3: when a consumer closes, other consumers get its messages at once. This is still
@@ -268,6 +269,7 @@ func TestFS3CloseReleases(t *testing.T) {
 // Consumers that close while messages arrive leave no message behind.
 func TestConsumersComeAndGo(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
 	for i := range 60 {
@@ -307,6 +309,7 @@ func TestConsumerOfDeletedQueue(t *testing.T) {
 // While the views are lost, a consumer gets the error once. Then it continues by itself.
 func TestConsumerOutlastsLostViews(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 10})

@@ -66,6 +66,7 @@ func TestG2DeliveriesWaitForTheirCommit(t *testing.T) {
 
 func TestLeasesAfterSlowCommits(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{Lease: new(time.Minute)})
 	// Each row of the plan makes one commit slow, and says what happens meanwhile.

@@ -97,8 +97,7 @@ func TestEraseBesideACorrection(t *testing.T) {
 }
 
 // No transaction of an erasure opens more partitions in a longer log.
-func TestEraseInAnOldLog(t *testing.T) {
-	t.Parallel()
+func TestEraseInAnOldLog(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	const partitions = 36
 	dbtest.Age(t, b.pool, partitions)

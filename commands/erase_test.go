@@ -11,6 +11,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 )
 
 // erase runs an erasure that must finish.
@@ -254,17 +255,20 @@ func TestEraseInPages(t *testing.T) {
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	b.declare("copies", commands.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `select leat.declare_link('q', 'copies', rewrite_key => 'copy')`)
+	n := dbtest.Rounds(1000, 10_000)
 	for range 2 {
-		b.publish("q", inTurns(10_000, 2)...)
+		b.publish("q", inTurns(n, 2)...)
 	}
 	pages := 0
 	key := "k.1"
 	e := b.erase(commands.EraseRequest{RoutingKey: &key, Progress: func(commands.Erasure) { pages++ }})
-	require.EqualValues(t, 10_000, e.Messages)
-	require.EqualValues(t, 20_000, e.Purged)
+	require.EqualValues(t, n, e.Messages)
+	require.EqualValues(t, 2*n, e.Purged)
 	require.Greater(t, pages, 1)
 
 	// The next page reads its messages, and not all that follow.
+	b.declare("later", commands.Standard, commands.PolicyPatch{})
+	b.publish("later", inTurns(10_000, 1)...)
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	reads := func() (n int64) { // of the connection, which may have used the index before
@@ -281,7 +285,7 @@ func TestEraseInPages(t *testing.T) {
 	require.Less(t, read, int64(2000))
 
 	key = "copy"
-	require.EqualValues(t, 10_000, b.erase(commands.EraseRequest{RoutingKey: &key}).Messages)
+	require.EqualValues(t, n, b.erase(commands.EraseRequest{RoutingKey: &key}).Messages)
 	require.Empty(t, b.states("q")+b.states("copies"))
 	b.verify()
 }

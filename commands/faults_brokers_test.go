@@ -32,11 +32,9 @@ func TestTwoBrokersShareQueues(t *testing.T) {
 	t.Parallel()
 	_, url := dbtest.NewURL(t)
 	both := []broker{wired(t, url), wired(t, url)}
-	const (
-		publishers = 4 // of each queue; one FIFO key each
-		each       = 150
-		total      = publishers * each
-	)
+	const publishers = 4 // of each queue; one FIFO key each
+	each := dbtest.Rounds(60, 150)
+	total := publishers * each
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		both[0].declare(mode, mode, commands.PolicyPatch{
 			Lease: new(time.Minute), Retry: commands.RetryPatch{BaseDelay: new(5 * time.Millisecond)}, MaxDeliveries: new(1000),

@@ -69,14 +69,15 @@ func TestF03G5ConnectionLostAtNack(t *testing.T) {
 func loseConnectionAtNack(t *testing.T, b broker) {
 	t.Helper()
 	b.publishTexts("f", "k", "1", "2", "3")
-	first := b.poll(commands.PollRequest{Queue: "f", Max: 1, Lease: 2 * time.Second})
+	first := b.poll(commands.PollRequest{Queue: "f", Max: 1, Lease: time.Hour})
 
 	nacking, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	_, err = nacking.Exec(ctx, `select leat.nack('f', $1)`, receipts(first))
 	require.NoError(t, err)
-	exec(t, b.pool, `select pg_terminate_backend($1)`, nacking.Conn().PgConn().PID())
+	exec(t, b.pool, `select pg_terminate_backend($1, 60000)`, nacking.Conn().PgConn().PID())
 	require.Error(t, nacking.Commit(ctx))
+	b.endLeases("f", first...)
 }
 
 // F5: no key, number of keys or payload can make a publish fail because of NOTIFY, neither

@@ -12,11 +12,9 @@ import (
 
 // F40b, G9: while a session holds an old snapshot, vacuum cannot remove rows of settled
 // messages. A publish, a claim or an ack must not read more because of them.
-func TestF40bHeldHorizon(t *testing.T) {
-	t.Parallel()
+func TestF40bHeldHorizon(t *testing.T) { // not parallel: it counts what the database reads
 	for name, most := range map[string]int64{commands.Standard: 0, commands.FIFO: 0, "limited": 1000} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			b := setup(t)
 			b.stop() // a sweeper would also read index entries
 			b.Broker = commands.New(commands.Config{Pool: b.pool})

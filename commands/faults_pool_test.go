@@ -35,7 +35,7 @@ func TestF36Poolers(t *testing.T) {
 			t.Run(mode.String()+"/"+queue, func(t *testing.T) {
 				t.Parallel()
 				_, url := dbtest.NewURL(t)
-				pool := connect(t, url, func(c *pgxpool.Config) {
+				pool := connectPlain(t, url, func(c *pgxpool.Config) {
 					c.ConnConfig.DefaultQueryExecMode = mode
 					c.AfterRelease = func(conn *pgx.Conn) bool {
 						_, err := conn.Exec(ctx, "discard all", pgx.QueryExecModeSimpleProtocol)
@@ -160,6 +160,7 @@ func TestF37DeclaredAtOnce(t *testing.T) {
 // Two hundred callers share two connections, and all of them get an answer.
 func TestPoolExhausted(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	_, url := dbtest.NewURL(t)
 	b := serve(t, connect(t, url, func(c *pgxpool.Config) { c.MaxConns = 2 }), commands.Config{})
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
@@ -189,6 +190,7 @@ func TestPoolExhausted(t *testing.T) {
 // leave when their time is over. No work is left half done.
 func TestPoolHeld(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	_, url := dbtest.NewURL(t)
 	b := serve(t, connect(t, url, func(c *pgxpool.Config) { c.MaxConns = 2 }), commands.Config{})
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
@@ -254,11 +256,12 @@ func finished(t *testing.T, wg *sync.WaitGroup) {
 // retried, and nothing of them was stored.
 func TestStatementTimeout(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	base := setup(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		base.declare(mode, mode, commands.PolicyPatch{})
 	}
-	hurried := serve(t, connect(t, dbtest.URL(base.pool), func(c *pgxpool.Config) {
+	hurried := serve(t, connectPlain(t, dbtest.URL(base.pool), func(c *pgxpool.Config) {
 		c.ConnConfig.RuntimeParams["statement_timeout"] = "2ms"
 	}), commands.Config{})
 	retryable := func(err error) {

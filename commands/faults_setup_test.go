@@ -24,6 +24,7 @@ const forgiving = 60 * time.Second
 // wired runs a broker like leat serve: with a notifier and with projections.Views.
 func wired(t testing.TB, url string) broker {
 	t.Helper()
+	periodic(t)
 	pool := connect(t, url)
 	logger := slog.New(slog.DiscardHandler)
 	notifier := eventstore.NewNotifier(eventstore.NotifierConfig{URL: url, Broker: rand.Text(), Logger: logger})
@@ -48,8 +49,21 @@ func connect(t testing.TB, url string, adapt ...func(*pgxpool.Config)) *pgxpool.
 	t.Helper()
 	config, err := dbtest.PoolConfig(url)
 	require.NoError(t, err)
+	return openPool(t, config, adapt)
+}
+
+// connectPlain is connect without package pgsession, as a program with a pool of its own may do. Nothing overrides the
+// settings of its sessions.
+func connectPlain(t testing.TB, url string, adapt ...func(*pgxpool.Config)) *pgxpool.Pool {
+	t.Helper()
+	config, err := pgxpool.ParseConfig(url)
+	require.NoError(t, err)
+	return openPool(t, config, adapt)
+}
+
+func openPool(t testing.TB, config *pgxpool.Config, adapt []func(*pgxpool.Config)) *pgxpool.Pool {
+	t.Helper()
 	config.MaxConns = 10
-	eventstore.Survive(&config.ConnConfig.Config)
 	for _, f := range adapt {
 		f(config)
 	}

@@ -19,6 +19,7 @@ import (
 // stays with a consumer that has gone.
 func TestStopAnswersEverybody(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	const queues = 5
 	for i := range queues {
@@ -89,6 +90,7 @@ func TestStopAnswersEverybody(t *testing.T) {
 // stop.
 func TestStopAfterCallersLeft(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	for i := range 200 {
@@ -106,6 +108,7 @@ func TestStopAfterCallersLeft(t *testing.T) {
 // A stop waits for running batches, even if their callers have left.
 func TestStopWaitsForBatches(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `create function leat.slow() returns trigger language plpgsql as $$ begin perform pg_sleep(0.5); return new; end $$`)

@@ -162,7 +162,7 @@ func TestSQLCallsUnderHostileSettings(t *testing.T) {
 	for _, hostile := range []bool{false, true} {
 		pool := dbtest.New(t)
 		exec(t, pool, `create table receipts (scenario text, receipt text)`)
-		caller := connect(t, dbtest.URL(pool), func(c *pgxpool.Config) {
+		caller := connectPlain(t, dbtest.URL(pool), func(c *pgxpool.Config) {
 			for name, value := range dbtest.HostileSettings {
 				if hostile && !strings.HasSuffix(name, "_timeout") && name != "default_transaction_isolation" && name != "exit_on_error" {
 					c.ConnConfig.RuntimeParams[name] = value

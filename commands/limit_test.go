@@ -13,6 +13,7 @@ import (
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/migrations/dbtest"
 	"leat/projections"
 )
 
@@ -40,11 +41,12 @@ func (b broker) alter(patch commands.PolicyPatch) {
 // and in SQL. Each request is stored whole or refused whole. The same holds while a consumer makes room.
 func TestLimitHoldsExactly(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	other := serve(t, b.pool, commands.Config{})
-	const most = 500
-	b.declare("q", commands.Standard, limit(most))
-	b.declare("f", commands.FIFO, limit(most))
+	most := dbtest.Rounds(200, 500)
+	b.declare("q", commands.Standard, limit(int64(most)))
+	b.declare("f", commands.FIFO, limit(int64(most)))
 	for _, queue := range []string{"q", "f"} {
 		var stored atomic.Int64
 		fill := func() {
@@ -369,6 +371,7 @@ func TestRates(t *testing.T) {
 // with many messages does not hold up the others.
 func TestKeyConcurrency(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	other := serve(t, b.pool, commands.Config{})
 	b.declare("q", commands.Standard, commands.PolicyPatch{KeyConcurrency: new(2)})

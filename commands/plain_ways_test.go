@@ -68,6 +68,7 @@ func unlessBusy(t *testing.T, do func() error) {
 // last queue has accepted is acked once.
 func TestPlainWaysMeetChanges(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	brokers := []broker{b, serve(t, b.pool, commands.Config{})}
 	b.declare("copies", commands.Standard, commands.PolicyPatch{})

@@ -311,6 +311,7 @@ func TestF17CopiesAge(t *testing.T) {
 // exclude a ready message.
 func TestPollBoundsForgetNothing(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()

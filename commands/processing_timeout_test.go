@@ -12,6 +12,7 @@ import (
 
 func TestProcessingTimeout(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	slowRetry := commands.RetryPatch{BaseDelay: new(time.Hour), MaxDelay: new(time.Hour)}
 	extend := func(queue string, lease time.Duration, deliveries ...commands.Delivery) (commands.SettleResult, time.Time) {

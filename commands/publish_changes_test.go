@@ -56,6 +56,7 @@ func TestPublishStoresTheSame(t *testing.T) {
 // Two brokers and SQL callers publish messages. Meanwhile links come and go, and the
 // channel is deleted and declared again. No message is lost, or stored in a deleted channel.
 func TestPublishMeetsChanges(t *testing.T) {
+	periodic(t)
 	for _, kind := range []string{commands.Queue, commands.Stream} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()

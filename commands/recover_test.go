@@ -315,12 +315,12 @@ func TestF13TTLDoesNotTravelIntoTheDeadLetters(t *testing.T) {
 	t.Parallel()
 	modes(t, func(t *testing.T, b broker) {
 		b.publish("q",
-			commands.Message{RoutingKey: "a", Payload: []byte("1"), TTL: time.Second},
-			commands.Message{RoutingKey: "b", Payload: []byte("2"), TTL: time.Second})
+			commands.Message{RoutingKey: "a", Payload: []byte("1"), TTL: brief},
+			commands.Message{RoutingKey: "b", Payload: []byte("2"), TTL: brief})
 		got := b.receive("q", 2)
 		_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", got...), Action: commands.DeadLetterAction})
 		require.NoError(t, err)
-		require.Eventually(t, func() bool { return time.Since(got[0].PublishedAt) > 1500*time.Millisecond }, patience, 50*time.Millisecond)
+		require.Eventually(t, func() bool { return time.Since(got[0].PublishedAt) > brief+500*time.Millisecond }, patience, 50*time.Millisecond)
 		dead := b.dead()
 		require.Len(t, dead, 2)
 

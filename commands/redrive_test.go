@@ -121,6 +121,7 @@ func TestRedriveIntoWhatIsAboutToBeDeleted(t *testing.T) {
 // other. A dead letter must not cause a deadlock there.
 func TestDeadLettersOfWhatIsAboutToBeDeleted(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	_, _, err := b.DeclareChannel(ctx, "test", commands.ChannelSpec{Name: "x", Kind: commands.Exchange, Type: commands.Fanout})
 	require.NoError(t, err)

@@ -55,6 +55,7 @@ func TestSchedulesOverClockChanges(t *testing.T) {
 // times meanwhile, the log tells what was skipped.
 func TestScheduleAfterADowntime(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	for range 3 {
 		serve(t, b.pool, commands.Config{})
@@ -103,6 +104,7 @@ func TestScheduleAfterADowntime(t *testing.T) {
 // A schedule that cannot publish now says why, tries again, and does not hold up the others.
 func TestScheduleThatHasToWait(t *testing.T) {
 	t.Parallel()
+	periodic(t)
 	b := setup(t)
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})
 	tx, err := b.pool.Begin(ctx)

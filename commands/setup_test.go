@@ -19,15 +19,20 @@ import (
 // patience is how long a test waits for an expected event.
 const patience = time.Minute
 
+// brief is a lease or a TTL that has to outlast a few commands on a busy machine, and whose end the test then waits for.
+const brief = 5 * time.Second
+
 // broker is a running broker on a database of its own.
 type broker struct {
 	*commands.Broker
 	t    testing.TB
 	pool *pgxpool.Pool
 	stop func() // ends Run and waits for it; called at the end of the test
+
+	tasks *manualTasks // nil if the tasks run by themselves
 }
 
-// setup runs a broker until the end of the test.
+// setup runs a broker until the end of the test. See periodic for when its tasks run.
 func setup(t testing.TB) broker {
 	t.Helper()
 	return serve(t, dbtest.New(t), commands.Config{})
@@ -37,6 +42,11 @@ func setup(t testing.TB) broker {
 func serve(t testing.TB, pool *pgxpool.Pool, cfg commands.Config) broker {
 	t.Helper()
 	cfg.Pool, cfg.Logger = pool, slog.New(slog.DiscardHandler)
+	var tasks *manualTasks
+	if cfg.Tasks == nil && !isPeriodic(t) {
+		tasks = &manualTasks{}
+		cfg.Tasks = &eventstore.Tasks{Manual: tasks.add}
+	}
 	b := commands.New(cfg)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -56,7 +66,7 @@ func serve(t testing.TB, pool *pgxpool.Pool, cfg commands.Config) broker {
 		}
 	}
 	t.Cleanup(stop)
-	return broker{Broker: b, t: t, pool: pool, stop: stop}
+	return broker{Broker: b, t: t, pool: pool, stop: stop, tasks: tasks}
 }
 
 // declare makes a queue.
@@ -104,9 +114,10 @@ func (b broker) poll(req commands.PollRequest) []commands.Delivery {
 	return deliveries
 }
 
-// receive polls until it has n messages.
+// receive polls until it has n messages. It sweeps while it waits.
 func (b broker) receive(queue string, n int) []commands.Delivery {
 	b.t.Helper()
+	defer b.sweepMeanwhile()()
 	var got []commands.Delivery
 	deadline := time.Now().Add(patience)
 	for len(got) < n {
@@ -143,6 +154,13 @@ func payloads(deliveries []commands.Delivery) []string {
 	return out
 }
 
+// endLeases makes leases end now. The next sweep notices that.
+func (b broker) endLeases(queue string, deliveries ...commands.Delivery) {
+	b.t.Helper()
+	_, err := b.pool.Exec(ctx, `select leat.extend($1, $2, '1 microsecond')`, queue, receipts(deliveries))
+	require.NoError(b.t, err)
+}
+
 // states counts the messages of a queue by state, as "ready:2 dead:1".
 func (b broker) states(queue string) string {
 	b.t.Helper()
@@ -153,9 +171,10 @@ func (b broker) states(queue string) string {
 	return got
 }
 
-// waitStates waits until a queue's messages are in these states.
+// waitStates waits until a queue's messages are in these states. It sweeps while it waits.
 func (b broker) waitStates(queue, want string) {
 	b.t.Helper()
+	defer b.sweepMeanwhile()()
 	require.Eventually(b.t, func() bool { return b.states(queue) == want }, patience, 5*time.Millisecond,
 		"want %q, have %q", want, lazy(func() string { return b.states(queue) }))
 }

@@ -146,8 +146,7 @@ func TestG7RepeatableRead(t *testing.T) {
 
 // While a session holds an old snapshot, all versions of a stream's head stay. A publish
 // costs the same, because it finds the greatest offset at once.
-func TestF40HeldHorizonOfAStream(t *testing.T) {
-	t.Parallel()
+func TestF40HeldHorizonOfAStream(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	b.stop() // a sweeper would also read index entries
 	b.Broker = commands.New(commands.Config{Pool: b.pool})

@@ -22,9 +22,16 @@ func (b broker) kept(name string) (first eventstore.Offset, trimmed int64) {
 	return first, trimmed
 }
 
+// waitKept trims streams until one of them begins at an offset.
 func (b broker) waitKept(name string, want eventstore.Offset) {
 	b.t.Helper()
-	require.Eventually(b.t, func() bool { first, _ := b.kept(name); return first == want }, patience, 10*time.Millisecond)
+	require.Eventually(b.t, func() bool {
+		if b.tasks != nil {
+			b.runTask("streams")
+		}
+		first, _ := b.kept(name)
+		return first == want
+	}, patience, 50*time.Millisecond)
 }
 
 // The sweeper trims by each bound. The log and the view agree.
@@ -85,7 +92,7 @@ func TestStreamRetentionInPages(t *testing.T) {
 	s := b.stream("s", commands.PolicyPatch{})
 	b.link("x", "s", commands.Match{})
 	b.publishTexts("x", "", numbered(3000)...)
-	tx, err := b.pool.Begin(ctx) // the broker also trims when it sees the setting
+	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, `update leat.channels set retention_messages = 100 where id = $1`, s.ID)
 	require.NoError(t, err)

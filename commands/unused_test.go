@@ -81,6 +81,7 @@ func TestUseIsReported(t *testing.T) {
 	require.NoError(t, err)
 	exec(t, b.pool, `delete from leat.queue_uses`)
 	require.Eventually(t, func() bool {
+		b.runTask("consumers")
 		return len(texts(t, b.pool, `select used_until::text from leat.queue_uses`)) > 0
 	}, patience, 10*time.Millisecond)
 }

@@ -22,6 +22,7 @@ import (
 // listed runs a broker that the others find in leat.brokers.
 func listed(t *testing.T, pool *pgxpool.Pool) broker {
 	t.Helper()
+	periodic(t) // brokers learn of each other's consumers through a task
 	n := eventstore.NewNotifier(eventstore.NotifierConfig{URL: dbtest.URL(pool), Logger: slog.New(slog.DiscardHandler)})
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
