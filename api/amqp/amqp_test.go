@@ -12,6 +12,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/api/internal/servertest"
 )
 
 // What comes by AMQP is seen by HTTP, and the other way round.
@@ -153,6 +154,7 @@ func TestRequeueToAQuickConsumer(t *testing.T) {
 // A program retries by a cycle of dead letters, as often as it wants.
 func TestRetryByDeadLetters(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	ch := start(t).channel(t)
 	declare(t, ch, "work", rabbit.Table{"x-dead-letter-exchange": "later"}) // the exchange comes after the queue
 	require.NoError(t, ch.ExchangeDeclare("later", "fanout", true, false, false, false, nil))
@@ -224,6 +226,7 @@ func TestRefusals(t *testing.T) {
 
 func TestTemporaryQueues(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	b := start(t)
 	conn := b.dial(t)
 	ch := open(t, conn)

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"leat/api/internal/servertest"
 )
 
 var (
@@ -34,6 +36,7 @@ const (
 
 // The same random calls to RabbitMQ and to Leat get the same answers. Each round draws a new topology. make amqp runs it.
 func TestRandomCallsLikeRabbitMQ(t *testing.T) {
+	servertest.Periodic(t)
 	if *rabbitmq == "" {
 		t.Skip("needs a RabbitMQ: make amqp")
 	}

@@ -14,6 +14,8 @@ import (
 
 	rabbit "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
+
+	"leat/api/internal/servertest"
 )
 
 // A call is what a client asks the broker for.
@@ -154,6 +156,7 @@ func text(known []answered) string {
 // Leat answers as RabbitMQ did when the calls were recorded. To record again: -rabbitmq=URL -update -parallel=1.
 func TestLikeRabbitMQ(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	files, err := filepath.Glob("testdata/rabbitmq/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/api/internal/servertest"
 	"leat/migrations/dbtest"
 )
 
@@ -50,6 +51,7 @@ func TestUnusualNames(t *testing.T) {
 
 func TestDeclareOK(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	b := start(t)
 	conn := b.dial(t)
 	check := func(name string) (rabbit.Queue, error) {
@@ -89,6 +91,7 @@ func TestDeclareOK(t *testing.T) {
 
 func TestExclusiveQueueOfDeadBrokerIgnoresLongExpiry(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	pool, database := dbtest.NewURL(t)
 	b := serve(t, database)
 	ch := b.channel(t)

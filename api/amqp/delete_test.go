@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/api/internal/servertest"
 	"leat/migrations/dbtest"
 )
 
@@ -21,6 +22,7 @@ func ready(t *testing.T, b broker, queue string) int {
 
 func TestDeletionFollowsExpiry(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	pool, database := dbtest.NewURL(t)
 	b := serve(t, database)
 	ch := b.channel(t)
@@ -51,6 +53,7 @@ func TestExchangeBecomesInternalAtAnotherBroker(t *testing.T) {
 
 func TestDeletionsKeepConfirmedMessages(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	pool, database := dbtest.NewURL(t)
 	b := serve(t, database)
 
@@ -142,6 +145,7 @@ func TestDeclarationsAreWhole(t *testing.T) {
 
 func TestDeletionCancelsAConsumerWithoutRoom(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	b := start(t)
 	for _, shared := range []bool{false, true} {
 		ch := b.channel(t)

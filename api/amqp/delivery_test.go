@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/api/internal/servertest"
 	"leat/migrations/dbtest"
 )
 
@@ -92,6 +93,7 @@ func (s scene) expect(deliveries <-chan rabbit.Delivery, bodies ...string) (last
 
 func TestDeliveryOrder(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	b, run := scenes(t)
 	for _, name := range []string{"plain", "transaction"} {
 		run("across exchanges, "+name, func(t *testing.T, s scene) {
@@ -154,6 +156,7 @@ func TestDeliveryOrder(t *testing.T) {
 
 func TestDeliveryLimits(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	b, run := scenes(t)
 	run("a full queue starves no other", func(t *testing.T, s scene) {
 		s.queue("full", rabbit.Table{"x-max-length": 1, "x-overflow": "reject-publish"}, "events")
@@ -228,6 +231,7 @@ func TestDeliveryLimits(t *testing.T) {
 
 func TestDeliveryOfDeadLetters(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	_, run := scenes(t)
 	run("to a limited queue and a stream, with an empty key", func(t *testing.T, s scene) {
 		s.queue("newest", rabbit.Table{"x-max-length": 2}, "dlx")

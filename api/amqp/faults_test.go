@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api/amqp/internal/codec"
+	"leat/api/internal/servertest"
 	"leat/migrations/dbtest"
 )
 
@@ -109,6 +110,7 @@ func TestClientThatNeverReads(t *testing.T) {
 // While the database is away, publishes wait, and clients know it.
 func TestBlocked(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	pool, _ := dbtest.NewURL(t)
 	config := pool.Config().ConnConfig
 	network, address := pgconn.NetworkAddress(config.Host, config.Port)

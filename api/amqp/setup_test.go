@@ -1,9 +1,6 @@
 package amqp_test
 
 import (
-	"context"
-	"log/slog"
-	"net"
 	"os"
 	"testing"
 	"time"
@@ -12,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api/client"
+	"leat/api/internal/servertest"
 	"leat/api/server"
 	"leat/migrations/dbtest"
 )
@@ -33,25 +31,9 @@ func start(t *testing.T) broker {
 // serve runs a broker until the test ends.
 func serve(t *testing.T, database string) broker {
 	t.Helper()
-	listen := func() net.Listener {
-		listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		return listener
-	}
-	web, amqp := listen(), listen()
-	ctx, stop := context.WithCancel(context.Background())
-	ended, serving := make(chan error, 1), make(chan struct{})
-	config := server.Config{
-		Listener: web, AMQPListener: amqp, DatabaseURL: dbtest.SmallPool(database), Tail: server.TailNotify, Logger: slog.New(slog.DiscardHandler),
-		Serving: func() { close(serving) },
-	}
-	go func() { ended <- server.Run(ctx, config) }()
-	t.Cleanup(func() {
-		stop()
-		require.NoError(t, <-ended)
-	})
-	<-serving
-	leat, err := client.New("http://"+web.Addr().String(), client.Options{Client: "tester"})
+	amqp := servertest.Listen(t)
+	b := servertest.Start(t, server.Config{AMQPListener: amqp, DatabaseURL: database})
+	leat, err := client.New(b.URL, client.Options{Client: "tester"})
 	require.NoError(t, err)
 	t.Cleanup(leat.Close)
 	return broker{amqp.Addr().String(), leat}
@@ -80,7 +62,7 @@ func (b broker) channel(t *testing.T) *rabbit.Channel {
 	return open(t, b.dial(t))
 }
 
-const patience = 20 * time.Second
+const patience = time.Minute
 
 // next returns the next message of a consumer.
 func next(t *testing.T, deliveries <-chan rabbit.Delivery) rabbit.Delivery {

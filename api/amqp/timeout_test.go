@@ -10,11 +10,13 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/api/internal/servertest"
 	"leat/migrations/dbtest"
 )
 
 func TestHungConsumers(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	pool, database := dbtest.NewURL(t)
 	b := serve(t, database)
 

@@ -3,16 +3,14 @@ package client_test
 import (
 	"context"
 	"fmt"
-	"log/slog"
-	"net"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"leat/api/client"
+	"leat/api/internal/servertest"
 	"leat/api/server"
-	"leat/migrations/dbtest"
 )
 
 // setup runs a broker with the HTTP API, and returns a client.
@@ -24,18 +22,7 @@ func setup(t testing.TB) *client.Client {
 // startBroker runs a broker with its own database until the test ends, and returns its URL.
 func startBroker(t testing.TB) string {
 	t.Helper()
-	_, database := dbtest.NewURL(t)
-	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	ctx, stop := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	config := server.Config{Listener: listener, DatabaseURL: dbtest.SmallPool(database), Tail: server.TailNotify, Logger: slog.New(slog.DiscardHandler)}
-	go func() { ended <- server.Run(ctx, config) }()
-	t.Cleanup(func() {
-		stop()
-		require.NoError(t, <-ended)
-	})
-	return "http://" + listener.Addr().String()
+	return servertest.Start(t, server.Config{}).URL
 }
 
 func connect(t testing.TB, address string) *client.Client {
@@ -52,6 +39,7 @@ type demo struct {
 	ends []func()
 }
 
+func (*demo) Name() string                   { return "Example" }
 func (*demo) Helper()                        {}
 func (*demo) Context() context.Context       { return context.Background() }
 func (d *demo) Cleanup(end func())           { d.ends = append(d.ends, end) }

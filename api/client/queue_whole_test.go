@@ -13,6 +13,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/api/internal/servertest"
 	"leat/eventstore"
 )
 
@@ -28,8 +29,8 @@ type work struct {
 const (
 	workMessages = 300
 	workDelay    = 300 * time.Millisecond
-	workLease    = 3 * time.Second
-	workLong     = 0 // messages that need more time than their lease
+	workLease    = 6 * time.Second // only for workLong
+	workLong     = 0               // messages that need more time than their lease
 )
 
 // handle fails for every tenth message once, and for another tenth permanently.
@@ -57,7 +58,7 @@ func (w *work) handle(ctx context.Context, d api.Delivery) error {
 // the end.
 func (*work) long(ctx context.Context) bool {
 	select {
-	case <-time.After(workLease + 2*time.Second):
+	case <-time.After(workLease + time.Second):
 		return true
 	case <-ctx.Done():
 		return false
@@ -75,10 +76,11 @@ func (w *work) handled() int {
 // slow handler keeps its lease. Broken connections lose no message.
 func TestConsumeWhole(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	url := startBroker(t)
 	direct, p := connect(t, url), newProxy(t, url)
 	ctx := t.Context()
-	_, err := direct.DeclareChannel(ctx, "q", api.ChannelSpec{Policy: api.PolicyPatch{Lease: new(api.Duration(workLease))}})
+	_, err := direct.DeclareChannel(ctx, "q", api.ChannelSpec{Policy: api.PolicyPatch{Lease: new(api.Duration(time.Hour))}})
 	require.NoError(t, err)
 	publish := func(from, to int) (first eventstore.MessageID) {
 		var r client.Batch
@@ -96,8 +98,15 @@ func TestConsumeWhole(t *testing.T) {
 		require.Eventually(t, func() bool { return w.handled() > from/2 }, patience, time.Millisecond)
 		p.cut()
 	}
-	long := publish(workLong, workLong+1)
 	const dead = workMessages / 10
+	require.Eventually(t, func() bool { return w.handled() == workMessages-dead-1 }, patience, time.Millisecond)
+	require.NoError(t, stop())
+
+	// A short lease begins only now: on a busy machine, it could end while the consumer reconnects.
+	_, err = direct.AlterChannel(ctx, "q", api.ChannelPatch{Policy: api.PolicyPatch{Lease: new(api.Duration(workLease))}})
+	require.NoError(t, err)
+	stop = consume(t, direct, client.ConsumeConfig{Concurrency: 4}, w.handle)
+	long := publish(workLong, workLong+1)
 	require.Eventually(t, func() bool { return w.handled() == workMessages-dead }, patience, time.Millisecond)
 	require.NoError(t, stop())
 

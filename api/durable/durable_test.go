@@ -1,11 +1,9 @@
 package durable_test
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"os"
 	"strconv"
@@ -19,6 +17,7 @@ import (
 
 	"leat/api"
 	"leat/api/client"
+	"leat/api/internal/servertest"
 	"leat/api/server"
 	"leat/commands"
 	"leat/eventstore"
@@ -31,7 +30,7 @@ func TestMain(m *testing.M) {
 	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
 }
 
-const patience = 20 * time.Second
+const patience = time.Minute
 
 // broker is a broker whose streams the test uses in both ways.
 type broker struct {
@@ -43,26 +42,11 @@ type broker struct {
 // serve runs a broker until the test ends.
 func serve(t *testing.T, database string) broker {
 	t.Helper()
-	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(context.Background())
-	ended, serving := make(chan error, 1), make(chan struct{})
-	config := server.Config{
-		Listener: listener, DatabaseURL: dbtest.SmallPool(database), Tail: server.TailNotify, Logger: slog.New(slog.DiscardHandler),
-		Serving: func() { close(serving) },
-	}
-	go func() { ended <- server.Run(ctx, config) }()
-	stop := sync.OnceFunc(func() {
-		cancel()
-		require.NoError(t, <-ended)
-	})
-	t.Cleanup(stop)
-	<-serving
-	url := "http://" + listener.Addr().String()
-	leat, err := client.New(url, client.Options{Client: "tester"})
+	b := servertest.Start(t, server.Config{DatabaseURL: database})
+	leat, err := client.New(b.URL, client.Options{Client: "tester"})
 	require.NoError(t, err)
 	t.Cleanup(leat.Close)
-	return broker{url, leat, stop}
+	return broker{b.URL, leat, b.Stop}
 }
 
 // reply is an answer that was read to its end.
@@ -204,6 +188,7 @@ func TestProducersAtTwoBrokers(t *testing.T) {
 // A fork begins where its source begins, and the places of the source are valid in it.
 func TestForkOfTrimmedStream(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t)
 	pool, url := dbtest.NewURL(t)
 	b := serve(t, url)
 	const isText = "Content-Type: text/plain"

@@ -487,7 +487,7 @@ func TestConnectionsEnd(t *testing.T) {
 			user := admin.user(name, "application", may("#", "consume"))
 			user.t = t
 			if name == "expired" {
-				user.as = bearer(read[api.Token](admin.must(201, "POST", "/v1/users/expired/tokens", `{"ttl":"2s"}`)).Token)
+				user.as = bearer(read[api.Token](admin.must(201, "POST", "/v1/users/expired/tokens", `{"ttl":"8s"}`)).Token) // it has to outlast three connects
 			}
 			if name == "changed" {
 				admin.must(200, "PATCH", "/v1/users/changed", `{"password":"correct horse"}`)
@@ -510,6 +510,9 @@ func TestConnectionsEnd(t *testing.T) {
 
 			c.lose(user)
 			began := time.Now()
+			if name == "expired" {
+				began = began.Add(8 * time.Second)
+			}
 			for _, conn := range []*websocket.Conn{consumer, subscriber} {
 				frame := readFrame[api.ErrorFrame](t, conn)
 				require.Equal(t, c.code, frame.Problem.Code)

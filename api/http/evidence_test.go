@@ -4,7 +4,6 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
@@ -12,14 +11,14 @@ import (
 	"leat/eventstore/evidence"
 )
 
-func signingStore(tb testing.TB, pool *pgxpool.Pool) *eventstore.Store {
+// signingKey returns the file of a new key.
+func signingKey(tb testing.TB) string {
 	tb.Helper()
 	key, err := evidence.NewKey("leat")
 	require.NoError(tb, err)
-	store := eventstore.New(pool)
-	store.KeyFile = filepath.Join(tb.TempDir(), "signing.key")
-	require.NoError(tb, evidence.Keys{key}.Create(store.KeyFile))
-	return store
+	file := filepath.Join(tb.TempDir(), "signing.key")
+	require.NoError(tb, evidence.Keys{key}.Create(file))
+	return file
 }
 
 // A proof has a long history completely, and stays valid without what its reader may not see.

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/api/internal/servertest"
 )
 
 // exactPayloads would change if the server decoded and encoded their JSON. They contain
@@ -76,6 +77,7 @@ func TestExactBytesOfAnything(t *testing.T) {
 // HTTP headers, they are lower case.
 func TestHeaderNames(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t) // it waits for delays
 	s := setup(t)
 	s.declare("q", "")
 	s.publish("q", `{"payload":1,"headers":{"traceId":"1","TRACEID":"2","x-é":"3","n":1234567890123456789}}`)

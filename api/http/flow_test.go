@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/api/internal/servertest"
 )
 
 func TestChannels(t *testing.T) {
@@ -54,6 +55,7 @@ func TestChannels(t *testing.T) {
 
 func TestPublishPollSettle(t *testing.T) {
 	t.Parallel()
+	servertest.Periodic(t) // it waits for delays
 	s := setup(t)
 	s.declare("q", `{"policy":{"maxDeliveries":3,"retry":{"strategy":"fixed","baseDelay":"1ms","jitter":0}}}`)
 

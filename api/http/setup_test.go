@@ -2,36 +2,28 @@ package httpapi_test
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"io"
 	"log/slog"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
-	"golang.org/x/sync/errgroup"
 
 	"leat/api"
 	"leat/api/access"
-	httpapi "leat/api/http"
-	"leat/commands"
+	"leat/api/internal/servertest"
+	"leat/api/server"
 	"leat/eventstore"
 	"leat/migrations/dbtest"
-	"leat/projections"
-	"leat/projections/async"
-	"leat/queries"
-	"leat/replication"
 )
 
 func TestMain(m *testing.M) {
-	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
+	os.Exit(dbtest.Main(m, server.Functions()...))
 }
 
 // patience bounds the wait for an expected event.
@@ -43,8 +35,10 @@ type site struct {
 	pool  *pgxpool.Pool // nil without a database
 	url   string
 	as    header // credentials of all requests
-	close func() // waits for the running requests
-	stop  func() // ends answers that have no end
+	close func() // without a broker: waits for the running requests
+	stop  func() // stops the broker
+
+	runTask func(name string) // see servertest.Broker.RunTask
 }
 
 func setup(t testing.TB) site {
@@ -66,68 +60,9 @@ func setupOn(t testing.TB, pool *pgxpool.Pool, logger *slog.Logger) site {
 // setupIssuer is a broker that accepts the tokens of an issuer.
 func setupIssuer(t testing.TB, pool *pgxpool.Pool, logger *slog.Logger, issuer access.Issuer) site {
 	t.Helper()
-	points := replication.NewPoints(replication.PointsConfig{Pool: pool, Logger: logger})
-	notifier := eventstore.NewNotifier(eventstore.NotifierConfig{})
-	hub := replication.NewHub(replication.HubConfig{Pool: pool, Logger: logger, Points: points, Notifier: notifier})
-	head := eventstore.NewHead(eventstore.New(pool), notifier)
-	broker := commands.New(commands.Config{Pool: pool, Logger: logger, Notifier: notifier})
-	views := projections.New(pool, logger)
-	projector := async.New(async.Config{Pool: pool, Logger: logger, Look: 250 * time.Millisecond})
-	reader := queries.New(pool)
-	guard := access.New(access.Config{Commands: broker, Queries: reader, Logger: logger, Issuer: issuer})
-	require.NoError(t, guard.Refresh(t.Context()))
-	ctx, cancel := context.WithCancel(context.Background())
-	var parts errgroup.Group
-	for _, run := range []func(context.Context) error{broker.Run, hub.Run, points.Run, head.Run, projector.Run, guard.Run} {
-		parts.Go(func() error { return run(ctx) })
-	}
-	metrics := prometheus.NewRegistry()
-	metrics.MustRegister(broker.Metrics()...)
-	handler := httpapi.New(httpapi.Config{
-		Commands:    broker,
-		Queries:     reader,
-		Access:      guard,
-		Points:      points,
-		Views:       views,
-		Async:       projector,
-		Readiness:   always{},
-		Log:         &eventstore.Retention{Store: signingStore(t, pool)},
-		Head:        head,
-		Streams:     streamsAdapter{hub, broker},
-		Metrics:     metrics,
-		Logger:      logger,
-		DatabaseURL: "postgres://leat@localhost/leat",
-	})
-	server := httptest.NewServer(handler)
-	t.Cleanup(func() {
-		require.NoError(t, handler.Shutdown(context.Background()))
-		server.Close()
-		cancel()
-		require.NoError(t, parts.Wait())
-		http.DefaultTransport.(*http.Transport).CloseIdleConnections()
-	})
-	return site{t, pool, server.URL, nil, server.Close, func() { require.NoError(t, handler.Shutdown(t.Context())) }}
-}
-
-type always struct{}
-
-func (always) Ready(context.Context) []api.Check { return []api.Check{{Name: "database", OK: true}} }
-
-// streamsAdapter is what api/server does.
-type streamsAdapter struct {
-	hub    *replication.Hub
-	broker *commands.Broker
-}
-
-func (s streamsAdapter) Subscribe(ctx context.Context, request eventstore.SubscribeRequest) (api.Subscription, error) {
-	if err := s.broker.NoteRead(ctx, request.Actor, "subscribe", 0, request.Stream); err != nil {
-		return nil, err
-	}
-	subscription, err := s.hub.Subscribe(ctx, request)
-	if err != nil {
-		return nil, err
-	}
-	return subscription, nil
+	b := servertest.Start(t, server.Config{DatabaseURL: dbtest.URL(pool), Logger: logger, Issuer: issuer, SigningKey: signingKey(t)})
+	t.Cleanup(http.DefaultTransport.(*http.Transport).CloseIdleConnections) // a stop waits for connections that were never used
+	return site{t: t, pool: pool, url: b.URL, stop: b.Stop, runTask: b.RunTask}
 }
 
 // reply is an answer that was read to its end.

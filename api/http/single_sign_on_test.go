@@ -282,10 +282,10 @@ func TestTokenOfIssuerExpires(t *testing.T) {
 	t.Parallel()
 	admin, issuer := setupSingleSignOn(t)
 	admin.declare("q", `{}`)
-	soon := claims{"groups": "platform", "exp": time.Now().Add(-26 * time.Second).Unix()} // clocks may differ by 30 s
+	soon := claims{"groups": "platform", "exp": time.Now().Add(-22 * time.Second).Unix()} // clocks may differ by 30 s
 	person := admin.with(issuer.Token(soon))
 	ends := read[api.Session](person.must(201, "POST", "/v1/session", "")).ExpiresAt
-	require.Less(t, time.Until(*ends), 5*time.Second)
+	require.Less(t, time.Until(*ends), 9*time.Second)
 	ticket := read[api.Ticket](person.must(201, "POST", "/v1/tickets", "")).Ticket
 	byTicket := admin.connect("/v1/queues/q/consume?ticket="+ticket, nil)
 	readFrame[api.ConsumingFrame](t, byTicket)

@@ -2,12 +2,8 @@ package pubsub_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"log/slog"
 	"net"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"slices"
 	"sync"
@@ -17,17 +13,11 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
-	"golang.org/x/sync/errgroup"
 
-	"leat/api"
 	"leat/api/client"
-	httpapi "leat/api/http"
-	"leat/commands"
-	"leat/eventstore"
+	"leat/api/internal/servertest"
+	"leat/api/server"
 	"leat/migrations/dbtest"
-	"leat/projections"
-	"leat/queries"
-	"leat/replication"
 )
 
 func TestMain(m *testing.M) {
@@ -38,7 +28,7 @@ func TestMain(m *testing.M) {
 		goleak.IgnoreAnyFunction("github.com/ThreeDotsLabs/watermill/internal/subscriber.(*multiplier).Subscribe.func3"),
 		goleak.IgnoreAnyFunction("github.com/ThreeDotsLabs/watermill/pubsub/tests.TestReconnect.func2"),
 	}
-	os.Exit(dbtest.MainIgnoring(m, suites, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
+	os.Exit(dbtest.MainIgnoring(m, suites, server.Functions()...))
 }
 
 // patience bounds every wait.
@@ -52,86 +42,69 @@ func setup(t testing.TB) *client.Client {
 
 // broker is a broker that can start again.
 type broker struct {
-	pool   *pgxpool.Pool
-	server *httptest.Server
-	end    func() error
-	mu     sync.Mutex
+	t             testing.TB
+	database, url string
+
+	mu       sync.Mutex
+	listener *cuttingListener
+	stop     func()
 }
 
 func newBroker(t testing.TB, pool *pgxpool.Pool) *broker {
 	t.Helper()
-	b := &broker{pool: pool}
-	require.NoError(t, b.start("127.0.0.1:0"))
-	t.Cleanup(func() { require.NoError(t, b.end()) })
+	servertest.Periodic(t) // a nacked message comes again after a delay
+	b := &broker{t: t, database: dbtest.URL(pool)}
+	b.url = b.start(servertest.Listen(t))
 	return b
 }
 
-func (b *broker) start(address string) error {
-	logger := slog.New(slog.DiscardHandler)
-	points := replication.NewPoints(replication.PointsConfig{Pool: b.pool, Logger: logger})
-	notifier := eventstore.NewNotifier(eventstore.NotifierConfig{})
-	hub := replication.NewHub(replication.HubConfig{Pool: b.pool, Logger: logger, Points: points, Notifier: notifier})
-	commander := commands.New(commands.Config{Pool: b.pool, Logger: logger, Notifier: notifier})
-	var config net.ListenConfig
-	listener, err := config.Listen(context.Background(), "tcp", address)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	var parts errgroup.Group
-	for _, run := range []func(context.Context) error{commander.Run, hub.Run, points.Run} {
-		parts.Go(func() error { return run(ctx) })
-	}
-	handler := httpapi.New(httpapi.Config{
-		Commands: commander, Queries: queries.New(b.pool), Points: points, Streams: streams{hub},
-		Views: projections.New(b.pool, logger), Readiness: unready{}, Logger: logger,
-	})
-	b.server = &httptest.Server{Listener: listener, Config: &http.Server{Handler: handler, ReadHeaderTimeout: patience}}
-	b.server.Start()
-	b.end = func() error {
-		stopping, done := context.WithTimeout(context.Background(), patience)
-		defer done()
-		err := handler.Shutdown(stopping)
-		b.server.Close()
-		cancel()
-		return errors.Join(err, parts.Wait())
-	}
-	return nil
+func (b *broker) start(listener net.Listener) (url string) {
+	b.listener = &cuttingListener{Listener: listener}
+	running := servertest.Start(b.t, server.Config{Listener: b.listener, DatabaseURL: b.database})
+	b.stop = running.Stop
+	return running.URL
 }
 
 // restart breaks all connections, and serves again at the same address.
 func (b *broker) restart() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.server.CloseClientConnections()
-	if err := b.end(); err != nil {
-		return err
+	b.listener.cut()
+	b.stop()
+	listener, err := net.Listen("tcp", b.listener.Addr().String())
+	if err == nil {
+		b.start(listener)
 	}
-	return b.start(b.server.Listener.Addr().String())
+	return err
 }
 
 func (b *broker) client(t testing.TB) *client.Client {
 	t.Helper()
-	c, err := client.New(b.server.URL, client.Options{Client: "tester"})
+	c, err := client.New(b.url, client.Options{Client: "tester"})
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	return c
 }
 
-// streams and unready are what the program makes of its parts.
-type streams struct{ hub *replication.Hub }
-
-func (s streams) Subscribe(ctx context.Context, request eventstore.SubscribeRequest) (api.Subscription, error) {
-	subscription, err := s.hub.Subscribe(ctx, request)
-	if err != nil {
-		return nil, err
-	}
-	return subscription, nil
+// cuttingListener can close the connections that it has accepted.
+type cuttingListener struct {
+	net.Listener
+	accepted sync.Map
 }
 
-type unready struct{}
+func (l *cuttingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err == nil {
+		l.accepted.Store(conn, true)
+	}
+	return conn, err
+}
 
-func (unready) Ready(context.Context) []api.Check { return []api.Check{{Name: "always red"}} }
+func (l *cuttingListener) cut() {
+	for conn := range l.accepted.Range {
+		_ = conn.(net.Conn).Close()
+	}
+}
 
 // demo replaces the testing.TB that an example does not have.
 type demo struct {
@@ -139,6 +112,7 @@ type demo struct {
 	ends []func()
 }
 
+func (*demo) Name() string                   { return "Example" }
 func (*demo) Helper()                        {}
 func (*demo) Context() context.Context       { return context.Background() }
 func (d *demo) Cleanup(end func())           { d.ends = append(d.ends, end) }

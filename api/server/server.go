@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"leat/api/internal/manualtasks"
 	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/migrations/pgserver"
@@ -217,6 +218,7 @@ func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
 	}
 	defer telemetry.stop(context.WithoutCancel(ctx))
 	b := newBroker(pool, replica, config, private, telemetry)
+	b.tasks.Manual = manualtasks.From(ctx)
 	if err := b.continueIntoArchive(ctx, config.Archive); err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ func TestFS3DisconnectReleases(t *testing.T) {
 		for _, mode := range []string{commands.Standard, commands.FIFO} {
 			t.Run(name+" "+mode, func(t *testing.T) {
 				t.Parallel()
-				f := newFarm(t, dbtest.New(t), ws.Config{Ping: 200 * time.Millisecond, Pong: time.Second, Stuck: time.Second})
+				f := newFarm(t, dbtest.New(t), ws.Config{Ping: 200 * time.Millisecond, Pong: 5 * time.Second, Stuck: 5 * time.Second})
 				f.declare("q", mode, commands.PolicyPatch{Lease: new(time.Hour)})
 				f.publish("q", numbered(50)...)
 				p := f.consume("/q?prefetch=50")

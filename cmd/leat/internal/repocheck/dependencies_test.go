@@ -53,7 +53,7 @@ var homes = map[string][]string{
 	"github.com/parquet-go/":                 {"eventstore/archive"},
 	"github.com/minio/":                      {"eventstore/archive/internal/storage"},
 	"golang.org/x/term":                      {"cmd"},
-	"github.com/stretchr/":                   {"migrations/dbtest", "cmd/leat/internal/clitest"},
+	"github.com/stretchr/":                   {"migrations/dbtest", "api/internal/servertest", "cmd/leat/internal/clitest"},
 	"go.uber.org/goleak":                     {"migrations/dbtest"},
 	"github.com/rabbitmq/":                   {},
 	"pgregory.net/rapid":                     {},
@@ -117,6 +117,9 @@ func listPackages(t *testing.T) (list []goPackage) {
 func folder(path string) string {
 	if path == "api/server" {
 		return path // puts the others together
+	}
+	if path == "api/internal/servertest" {
+		return "api/server"
 	}
 	top, _, _ := strings.Cut(path, "/")
 	return top
