@@ -560,9 +560,24 @@ func TestG1G4G5G7Model(t *testing.T) {
 
 func checkModel(t *testing.T, sealed bool, actions []string) {
 	t.Helper()
-	pool := dbtest.NewYoung(t)
-	dbtest.Partitions(t, pool, modelPartition)
+	var (
+		pool          *pgxpool.Pool
+		tried, passed int
+	)
+	// A sealed log keeps its partitions, so each case makes the later ones slower. Only a full run has many on one log.
+	few := sealed && testing.Short()
 	rapid.Check(t, func(rt *rapid.T) {
+		if few && tried == passed && passed >= 5 { // after a failure, rapid needs every call to shrink the case
+			return
+		}
+		if few && tried > 0 {
+			pool.Close()
+		}
+		if few || tried == 0 {
+			pool = dbtest.NewYoung(t)
+			dbtest.Partitions(t, pool, modelPartition)
+		}
+		tried++
 		_, err := pool.Exec(context.Background(), `select leat_core.delete_channel(name, true, 'test') from leat.channels where deleted_at is null`)
 		require.NoError(rt, err)
 		m := &model{
@@ -631,5 +646,6 @@ func checkModel(t *testing.T, sealed bool, actions []string) {
 		}
 		m.check(rt)
 		m.checkPast(rt)
+		passed++
 	})
 }
