@@ -11,8 +11,7 @@ import (
 )
 
 // A page or the status of a queue does not read what other queues hold, nor a page the delayed messages behind it.
-func TestOtherMessagesCostNothing(t *testing.T) {
-	t.Parallel()
+func TestOtherMessagesCostNothing(t *testing.T) { // not parallel: it counts what the database reads
 	pool := dbtest.New(t)
 	run := func(sql string, args ...any) {
 		_, err := pool.Exec(t.Context(), fmt.Sprintf(sql, args...))

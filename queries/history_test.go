@@ -151,8 +151,7 @@ func TestHistoryInPages(t *testing.T) {
 }
 
 // The history of a settled or dead message does not get more expensive when the log grows.
-func TestHistoryStopsAtTheEnd(t *testing.T) {
-	t.Parallel()
+func TestHistoryStopsAtTheEnd(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})
 	acked := b.publish("q", numbered(1)...)[0]
@@ -183,8 +182,7 @@ func TestHistoryStopsAtTheEnd(t *testing.T) {
 // The history contains all events of the message: soon after its publish or millions of
 // positions later, in batches of its own or with messages of any age. The query reads no
 // other events, except batch events from the time of the message.
-func TestHistoryOfWhatIsLate(t *testing.T) {
-	t.Parallel()
+func TestHistoryOfWhatIsLate(t *testing.T) { // not parallel: it counts what the database reads
 	b := setup(t)
 	b.declare("q", commands.ChannelSpec{})
 	id := b.publish("q", numbered(1)...)[0]

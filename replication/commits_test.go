@@ -204,8 +204,7 @@ func TestF26NoCommitOfWhatIsNotThere(t *testing.T) {
 }
 
 // An old snapshot keeps all versions of a cursor's row. A commit costs the same anyway.
-func TestF40CommitsUnderHeldHorizon(t *testing.T) {
-	t.Parallel()
+func TestF40CommitsUnderHeldHorizon(t *testing.T) { // not parallel: it counts what the database reads
 	l := newLab(t)
 	l.publish(2000)
 	l.declare("p", earliest)

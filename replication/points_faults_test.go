@@ -104,7 +104,8 @@ func TestG9HeldPoint(t *testing.T) {
 	}
 	short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()
-	require.ErrorIs(t, held.Commit(short, map[int]eventstore.Offset{0: 7}), context.DeadlineExceeded)
+	// An abandoned commit may still land, so it names the same offset as the one that waits.
+	require.ErrorIs(t, held.Commit(short, map[int]eventstore.Offset{0: 6}), context.DeadlineExceeded)
 	require.Empty(t, waits)
 	release()
 	for range 2 {
