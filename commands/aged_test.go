@@ -178,6 +178,7 @@ func TestWholeLogTakesFewLocks(t *testing.T) {
 	for _, sql := range []string{
 		`select * from leat_core.verify_views(false)`,
 		`select * from leat_core.verify_catalog()`,
+		`select leat_core.take_snapshot() from generate_series(1, 12); select * from leat_core.verify_snapshots()`,
 		`select leat_core.rebuild_dedup(), leat_core.rebuild_keys(), leat_core.snapshot_catalog(1000), leat_core.trim_gaps()`,
 		`select * from leat_core.log_pins(), leat_core.log_base(1000), leat_core.plan_compaction(8388608)`,
 		`select leat_core.plan_republish(s, 'aged-fifo', null, null, null, null, null, null, null, 0, 'test') from unnest('{aged-stream,aged-done}'::text[]) s`,

@@ -6,6 +6,7 @@
 --   erase        1                    erases messages; shared: reads payloads for the chain or for a
 --                                     republish
 --   views        1                    fills the queue views, or writes them again
+--   snapshots    1                    takes or drops view snapshots
 --   publication  1                    makes the publication for streams
 --   topology     1                    declares a channel or a relay, changes links or the channels for
 --                                     dead letters, or applies a configuration
@@ -55,6 +56,7 @@ language sql immutable as $$
         when 'turn' then 13
         when 'filter' then 14
         when 'keys' then 15
+        when 'snapshots' then 20
         else ('no class of locks is named ' || name)::integer
     end
 $$;

@@ -287,6 +287,19 @@ func (r *Retention) droppable(state *logState, but ...string) (n int) {
 	return n
 }
 
+const takeSnapshotSQL = `-- eventstore.takeSnapshot
+select leat_core.take_snapshot($1) is not null`
+
+// takeSnapshots records what the queues held at a position, before the events that tell it are dropped.
+func (r *Retention) takeSnapshots(ctx context.Context, to Position) error {
+	for more := true; more; {
+		if err := r.Store.pool.QueryRow(ctx, takeSnapshotSQL, to).Scan(&more); err != nil {
+			return fmt.Errorf("take a view snapshot: %w", FromPg(err))
+		}
+	}
+	return nil
+}
+
 const snapshotCatalogSQL = `-- eventstore.snapshotCatalog
 select leat_core.snapshot_catalog($1)`
 
@@ -307,6 +320,9 @@ func (r *Retention) drop(ctx context.Context, state *logState, last *LogPartitio
 		if p.High > state.Begin && p.High <= last.High {
 			tables = append(tables, "leat."+p.Name)
 		}
+	}
+	if err := r.takeSnapshots(ctx, c.next.To); err != nil {
+		return 0, err
 	}
 	// A long reader or a vacuum would make the work useless.
 	err := awaitUsers(ctx, r.Store.pool, time.Now().Add(retentionWait), tables)

@@ -45,7 +45,7 @@ create aggregate leat_core.merged(jsonb) (sfunc = pg_catalog.jsonb_concat, stype
 -- Returns the rows of a catalog table at a position, as values by column. A row exists if nothing
 -- has removed it since it was last put.
 create function leat_core.fold_catalog(subject text, upto bigint default 9223372036854775807) returns table (state jsonb)
-language plpgsql stable set search_path = '' set work_mem = '64MB' set plan_cache_mode = force_custom_plan
+language plpgsql stable set search_path = '' set work_mem = '8MB' set plan_cache_mode = force_custom_plan
 set enable_nestloop = off set jit = off as $$
 declare
     snapshot record := leat_core.catalog_snapshot(upto);

@@ -1,7 +1,7 @@
 -- Returns the rows of a catalog table that differ from the log. A side is null if it lacks the row.
 -- The position of a mirror is not compared: its target knows it, and it moves without events.
 create function leat_core.catalog_differences(subject text) returns table (log jsonb, view jsonb)
-language plpgsql stable set search_path = '' set work_mem = '64MB' as $$
+language plpgsql stable set search_path = '' set work_mem = '8MB' as $$
 declare
     same text := (
         select string_agg(format('t.%1$I::text = f.state ->> %1$L', k), ' and ')

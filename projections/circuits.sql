@@ -301,8 +301,9 @@ $$;
 
 -- Returns the circuits that are not closed, as the log has them. The last event of a key decides.
 -- If the log has dropped that event, the log.dropped event has the state. probe_at comes from the
--- circuit.opened event. upto and channels mean the same as in leat_core.fold.
-create function leat_core.fold_circuits(upto bigint default null, channels integer[] default null) returns table (
+-- circuit.opened event. upto and channels mean the same as in leat_core.fold, and since is
+-- a snapshot with lists from which to start.
+create function leat_core.fold_circuits(upto bigint default null, channels integer[] default null, since leat.snapshots default null) returns table (
     channel_id  integer,
     routing_key text,
     state       text,
@@ -315,24 +316,47 @@ create function leat_core.fold_circuits(upto bigint default null, channels integ
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
     select l.channel_id, l.routing_key, l.state, l.message_id, l.last_reason, l.last_opened_at, l.changed_at, l.probe_at
     from (
-        select k.*, row_number() over (partition by k.channel_id, k.routing_key order by k.position desc) as back,
-            max(k.reason) over w as last_reason, max(k.opened_at) over w as last_opened_at
+        select k.*, max(k.reason) over w as last_reason, max(k.opened_at) over w as last_opened_at
+        from leat_core.circuit_changes(upto, channels, since) k
+        window w as (partition by k.channel_id, k.routing_key)
+    ) l
+    join leat.channels c on c.id = l.channel_id and (c.deleted_at is null or c.id = any (fold_circuits.channels))
+    where l.back = 1
+$$;
+
+-- Returns the last two changes of each circuit that is not closed at a position; back is 1 for the last. With since, it
+-- starts from the lists of that snapshot.
+create function leat_core.circuit_changes(upto bigint, channels integer[], since leat.snapshots) returns table (
+    "position" bigint, channel_id integer, routing_key text, message_id bigint, changed_at timestamptz, state text, reason text,
+    opened_at timestamptz, probe_at timestamptz, back bigint)
+language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
+    select l.position, l.channel_id, l.routing_key, l.message_id, l.changed_at, l.state, l.reason, l.opened_at, l.probe_at, l.back
+    from (
+        select k.*, row_number() over w as back, first_value(k.state) over w as last_state
         from (
             select e.position, e.channel_id, e.routing_key, e.message_ids[1] as message_id, e.at as changed_at,
                 case e.kind when 'circuit.opened' then 'open' when 'circuit.half_opened' then 'half_open' else 'closed' end as state,
                 case when e.kind = 'circuit.opened' then e.data ->> 'reason' end as reason,
                 case when e.kind = 'circuit.opened' then e.at end as opened_at,
                 case when e.kind = 'circuit.opened' then e.due_at end as probe_at
-            from leat_core.rare_log('{circuit.opened,circuit.half_opened,circuit.closed}', 0, fold_circuits.upto) e
+            from (
+                select * from leat_core.rare_log('{circuit.opened,circuit.half_opened,circuit.closed}', coalesce(since.position, 0), upto, channels)
+                union all
+                select *
+                from leat_core.closed_events(array(
+                    select p from unnest(since.circuit_events) p where p >= coalesce((select b.first_position from leat.log_begin b), 1)))
+                where since.circuit_events is not null
+            ) e
             union all
             select 0, d.channel_id, d.routing_key, d.message_id, d.changed_at, d.state, d.reason, d.opened_at, d.probe_at
             from jsonb_to_recordset((select s.data -> 'circuits' from leat_core.dropped_state() s)) d (channel_id integer, routing_key text, message_id bigint,
                 changed_at timestamptz, state text, reason text, opened_at timestamptz, probe_at timestamptz)
+            where since.position is null or (d.changed_at, coalesce(d.message_id, 0)) in (
+                select u.at, coalesce(u.id, 0) from unnest(since.circuit_times, since.circuit_messages) u (at, id))
         ) k
-        where (fold_circuits.channels is null or k.channel_id = any (fold_circuits.channels))
+        where (channels is null or k.channel_id = any (channels))
           and k.routing_key is not null -- otherwise it was erased
-        window w as (partition by k.channel_id, k.routing_key order by k.position rows between 1 preceding and current row)
+        window w as (partition by k.channel_id, k.routing_key order by k.position desc)
     ) l
-    join leat.channels c on c.id = l.channel_id and (c.deleted_at is null or c.id = any (fold_circuits.channels))
-    where l.back = 1 and l.state <> 'closed'
+    where channels is distinct from '{}' and l.back <= 2 and l.state <> 'closed' and l.last_state <> 'closed'
 $$;

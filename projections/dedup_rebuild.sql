@@ -23,7 +23,7 @@ $$;
 -- Returns the ids that differ: message_id and expires_at as the log has them, and held as the table has it.
 create function leat_core.dedup_differences() returns table (
     channel_id integer, dedup_id text, message_id bigint, expires_at timestamptz, held leat.dedup, certain boolean)
-language plpgsql stable set search_path = '' set work_mem = '256MB' set plan_cache_mode = force_custom_plan set enable_nestloop = off as $$
+language plpgsql stable set search_path = '' set work_mem = '4MB' set plan_cache_mode = force_custom_plan set enable_nestloop = off as $$
 #variable_conflict use_column
 declare
     now_ timestamptz := clock_timestamp(); -- after the snapshot, so what the sweeper has deleted is expired
@@ -74,7 +74,7 @@ $$;
 -- Makes leat.dedup equal to the log. Publishes go on meanwhile, and their rows win. The copies that
 -- links made of a message, and their deaths at an open circuit, have the time of its event.
 create function leat_core.rebuild_dedup() returns void
-language sql set search_path = '' set work_mem = '256MB' set enable_nestloop = off as $$
+language sql set search_path = '' set work_mem = '4MB' set enable_nestloop = off as $$
     with wrong as materialized (
         select w.* from leat_core.dedup_differences() w
     ), later as materialized (

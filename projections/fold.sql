@@ -6,6 +6,7 @@
 --   upto      computes the views as they were at this position; a later checkpoint is not used
 --   channels  computes only the views of these channels, even if a channel is deleted now
 --
+-- The low work_mem makes it spill to temporary files, so that its memory does not grow with the log.
 -- The function is in plpgsql so that PostgreSQL plans it for the given arguments. Without upto
 -- and channels, the plan is as good as if these parameters did not exist.
 create function leat_core.fold(use_checkpoint boolean default true, count boolean default false, upto bigint default null,
@@ -26,7 +27,7 @@ create function leat_core.fold(use_checkpoint boolean default true, count boolea
     origin      bigint, -- null: the message is its own origin
     headers     jsonb   -- these override the headers of the origin
 )
-language plpgsql stable set search_path = '' set work_mem = '256MB' set plan_cache_mode = force_custom_plan
+language plpgsql stable set search_path = '' set work_mem = '4MB' set plan_cache_mode = force_custom_plan
 -- The planner takes a log that was never analyzed for a small one, and would join it row by row.
 set enable_nestloop = off as $$
 #variable_conflict use_column

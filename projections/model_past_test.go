@@ -3,6 +3,7 @@ package projections_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -30,9 +31,9 @@ const viewNowSQL = `
 	order by r.channel_id, i.id`
 
 const viewThenSQL = `
-	select format('%s %s %s %s %s %s %s %s %s', f.channel_id, f.id, coalesce(f.origin, f.id), greatest(f.state, 1::smallint), f.deliveries,
-		f.delivery, f.owner, f.cause, f.died_at)
-	from leat_core.fold(true, false, $1, $2) f
+	select format('%s %s %s %s %s %s ', f.channel_id, f.id, coalesce(f.origin, f.id), greatest(f.state, 1::smallint), f.deliveries, f.delivery)
+		|| case when f.gone then 'gone' else format('%s %s %s', f.owner, f.cause, f.died_at) end
+	from leat_core.messages_at($1, null, $2) f
 	order by f.channel_id, f.id`
 
 const circuitsNowSQL = `
@@ -43,7 +44,7 @@ const circuitsNowSQL = `
 
 const circuitsThenSQL = `
 	select format('%s %s %s %s', f.channel_id, f.routing_key, f.state, f.message_id)
-	from leat_core.fold_circuits($1, $2) f
+	from leat_core.fold_circuits($1, $2, leat_core.lists_before($1)) f
 	order by f.channel_id, f.routing_key`
 
 func (m *model) texts(t *rapid.T, sql string, args ...any) []string {
@@ -63,9 +64,17 @@ func (m *model) remember(t *rapid.T) {
 	m.past = append(m.past, r)
 }
 
-// checkPast computes the state at some of these positions from the log, and compares it
-// with the stored content.
+// snapshot takes the snapshots that are due, and one more that may lie within a transaction.
+func (m *model) snapshot(t *rapid.T) {
+	require.NoError(t, m.views.Snapshot(context.Background(), 0))
+	m.exec(t, `select leat_core.take_snapshot(leat_core.settled_position() - $1)`, rapid.IntRange(0, 12).Draw(t, "positions before the end"))
+}
+
+// checkPast computes the state at some of these positions from the snapshots, and compares it with the
+// stored content and with a full replay. Of a message whose events retention has dropped, only the state is known.
 func (m *model) checkPast(t *rapid.T) {
+	m.snapshot(t)
+	require.Empty(t, m.texts(t, `select d::text from leat_core.verify_snapshots() d`))
 	for range min(3, len(m.past)) {
 		r := rapid.SampledFrom(m.past).Draw(t, "position")
 		_, _, err := queries.New(m.pool).Circuits(context.Background(), queries.CircuitsFilter{AsOf: &queries.Moment{Position: eventstore.Position(r.position)}})
@@ -73,7 +82,14 @@ func (m *model) checkPast(t *rapid.T) {
 			continue
 		}
 		require.NoError(t, err)
-		require.Equal(t, r.runs, m.texts(t, viewThenSQL, r.position, r.queues), "messages as of %d", r.position)
+		then := m.texts(t, viewThenSQL, r.position, r.queues)
+		require.Len(t, then, len(r.runs), "messages as of %d", r.position)
+		for i, message := range then {
+			if known, gone := strings.CutSuffix(message, "gone"); !gone || !strings.HasPrefix(r.runs[i], known) {
+				require.Equal(t, r.runs[i], message, "as of %d", r.position)
+			}
+		}
+		require.Empty(t, m.texts(t, snapshotErrorsSQL, r.position), "as of %d", r.position)
 		require.Equal(t, r.circuits, m.texts(t, circuitsThenSQL, r.position, r.queues), "circuits as of %d", r.position)
 	}
 }

@@ -636,6 +636,7 @@ func checkModel(t *testing.T, sealed bool, actions []string) {
 				m.exec(rt, `select leat_core.make_partitions($1), leat_core.close_partitions()`, modelPartition)
 			case "checkpoint":
 				m.exec(rt, `select leat_core.checkpoint(0)`)
+				m.snapshot(rt)
 			default:
 				m.settle(rt, action)
 			}

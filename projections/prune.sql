@@ -42,7 +42,7 @@ begin
     )
     select greatest((select count(*) from minutes), (select count(*) from failures), (select count(*) from consumers),
         (select count(*) from flows), (select count(*) from counters)) into removed;
-    return removed >= page;
+    return leat_core.prune_snapshots(page) or removed >= page;
 end
 $$;
 

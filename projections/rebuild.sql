@@ -5,7 +5,7 @@
 -- One statement reads the log and clears leat.unplaced, with the same snapshot. So the statement
 -- finds a publish in the log, or the publish stays in leat.unplaced for later.
 create function leat_core.rebuild_views() returns bigint
-language plpgsql set search_path = '' set work_mem = '256MB' as $$
+language plpgsql set search_path = '' set work_mem = '4MB' as $$
 declare
     held   bigint;
     by_key integer[];
@@ -120,7 +120,7 @@ create function leat_core.verify_views(use_checkpoint boolean default false) ret
     log        jsonb,
     view       jsonb
 )
-language plpgsql set search_path = '' set work_mem = '256MB' as $$
+language plpgsql set search_path = '' set work_mem = '4MB' as $$
 begin
     perform leat_core.need_views();
     return query

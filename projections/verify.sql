@@ -18,7 +18,7 @@ $$;
 -- A checkpoint copies the views with their faults, which a rebuild would then bring back. This drops a
 -- checkpoint that differs from the log, unless the log has gaps: then only the checkpoint has some messages.
 create function leat_core.drop_wrong_checkpoint() returns void
-language plpgsql set search_path = '' set work_mem = '256MB' as $$
+language plpgsql set search_path = '' set work_mem = '4MB' as $$
 begin
     if not exists (select from leat.checkpoints) or exists (select from leat.log_gaps) then
         return;

@@ -201,7 +201,7 @@ $$;
 -- Returns leat.stream_keys as the log has it, or only its tombstones, which log.dropped events carry on. Those of
 -- messages after upto may then be missing.
 create function leat_core.fold_keys(only_tombstones boolean default false, upto bigint default null) returns setof leat.stream_keys
-language plpgsql stable set search_path = '' set work_mem = '64MB' set jit = off as $$
+language plpgsql stable set search_path = '' set work_mem = '8MB' set jit = off as $$
 declare
     s record;
 begin
@@ -251,7 +251,7 @@ $$;
 
 -- Compares leat.stream_keys and leat.spent_versions with the log. If the log has gaps, only the tables may know a version.
 create function leat_core.verify_keys() returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
-language sql stable set search_path = '' set work_mem = '64MB' as $$
+language sql stable set search_path = '' set work_mem = '8MB' as $$
     select coalesce(f.message_id, k.message_id, 0), coalesce(f.channel_id, k.channel_id),
         case when f.version is not null then to_jsonb(f) || '{"table": "stream_keys"}' end, to_jsonb(k) || '{"table": "stream_keys"}'
     from leat_core.fold_keys() f

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -23,6 +24,7 @@ type Views struct {
 	pool   *pgxpool.Pool
 	logger *slog.Logger
 	sizes  sizeChecks
+	idleAt atomic.Pointer[snapshotLag] // when Snapshot last found nothing to do
 }
 
 // New makes Views for the pool's database. The pool may go through a transaction pooler.
@@ -32,6 +34,7 @@ func New(pool *pgxpool.Pool, logger *slog.Logger) *Views {
 
 // Difference is a message or a circuit whose view differs from the log. With MessageID 0 it
 // is a stream, a replication point or a row of the catalog. A side is nil if it does not have the object at all.
+// For a view snapshot, the member snapshot of each side has its position.
 type Difference struct {
 	MessageID eventstore.MessageID
 	ChannelID eventstore.ChannelID
@@ -76,6 +79,10 @@ func (v *Views) Verify(ctx context.Context, fromCheckpoint bool, limit int) ([]D
 	}
 	if fromCheckpoint || len(differences) == limit {
 		return differences, nil
+	}
+	snapshots, err := v.verifySnapshots(ctx, limit-len(differences))
+	if differences = append(differences, snapshots...); err != nil || len(differences) == limit {
+		return differences, err
 	}
 	counts, err := async.Verify(ctx, v.pool, limit)
 	for _, d := range counts[:min(len(counts), limit-len(differences))] {
@@ -179,6 +186,9 @@ func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) 
 	}
 	if _, err := v.pool.Exec(ctx, restoreDedupSQL); err != nil {
 		return 0, fmt.Errorf("restore dedup ids: %w", err)
+	}
+	if err := v.repairSnapshots(ctx); err != nil {
+		return 0, fmt.Errorf("repair view snapshots: %w", err)
 	}
 	return messages, async.Repair(ctx, v.pool)
 }

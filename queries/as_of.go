@@ -55,9 +55,9 @@ func (q *Queries) MomentAt(ctx context.Context, p eventstore.Position) (m Moment
 	return m, wrap(err, "find position %d", p)
 }
 
+// The result is 0 if the time is before the first event.
 const lastUntilSQL = `-- queries.lastUntil
-select e.position
-from leat_core.events_before($1, 1, $2) e`
+select coalesce(leat_core.position_until($1, $2), 0)`
 
 // MomentOf returns the moment of a time, which is after the last event that is not later.
 // It refuses times in the future, and times before the beginning of the log. Like ReadLog,
@@ -78,9 +78,6 @@ func (q *Queries) MomentOf(ctx context.Context, at time.Time) (m Moment, err err
 	if err == nil {
 		err = q.pool.QueryRow(ctx, lastUntilSQL, end-1, at).Scan(&m.Position)
 	}
-	if errors.Is(err, pgx.ErrNoRows) {
-		err = nil // the time is before the first event
-	}
 	if err == nil {
 		err = q.begun(ctx, m.Position)
 	}
@@ -98,30 +95,32 @@ func (q *Queries) now(ctx context.Context) (settled, drawn eventstore.Position, 
 	return settled, drawn, now, err
 }
 
-// livingSQL says that a channel c existed at the position $1. Only the log has the position
-// of its deletion. The index events_rare finds it there, unless it has left the log.
-const livingSQL = `c.epoch <= $1::bigint
-  and (c.deleted_at is null or c.id in (select x.channel_id from leat_core.rare_log('{channel.deleted}', $1) x))`
+// livingSQL says that a channel c is $2, or that it existed at the position $1 if $2 is null.
+const livingSQL = `c.id = any ((select leat_core.channels_at($1, $2))::integer[])`
 
-// reachesSQL reports whether leat_core.fold can compute queues. The log must have all events since the
-// queues were declared. Or a checkpoint must replace the part that the log has lost.
+// reachesSQL reports whether the content of queues can be computed. Snapshots may know it. Otherwise the log must have all
+// events since the queues were declared, or a checkpoint must replace the part that the log has lost.
 const reachesSQL = `-- queries.reaches
 with queues as materialized (
-    select c.epoch
+    select c.id, c.epoch
     from leat.channels c
     where ` + livingSQL + `
       and c.kind = 'queue'
-      and ($2::integer is null or c.id = $2)
 )
-select (not exists (select from leat.log_begin b join queues q on q.epoch < b.first_position)
-        and not exists (select from leat.log_gaps g join queues q on q.epoch <= g.high where g.low <= $1))
+select leat_core.replay_base($1, array(select q.id from queues q)) is not null
+       or (not exists (select from leat.log_begin b join queues q on q.epoch < b.first_position)
+           and not exists (select from leat.log_gaps g join queues q on q.epoch <= g.high where g.low <= $1))
        or exists (
            select
            from leat.checkpoints c
            where c.position <= $1
              and $1 >= all (c.included)
-             and not exists (select from leat.log_gaps g where g.high > c.position and g.low <= $1)),
-       coalesce((select max(c.position) from leat.checkpoints c), 0)`
+             and not exists (select from leat.log_gaps g where g.high > c.position and g.low <= $1))`
+
+const knownFromSQL = `-- queries.knownFrom
+select coalesce(least(
+    (select max(c.position) from leat.checkpoints c),
+    (select coalesce((leat_core.snapshot_before(null)).known_from, b.event) from leat.log_begin b where not exists (select from leat.log_gaps))), 0)`
 
 // reaches refuses a moment at which queues held messages that have left the log. With a
 // channel it checks only that queue.
@@ -130,7 +129,10 @@ func (q *Queries) reaches(ctx context.Context, m Moment, channel *eventstore.Cha
 		all   bool
 		first eventstore.Position
 	)
-	if err := q.pool.QueryRow(ctx, reachesSQL, m.Position, channel).Scan(&all, &first); err != nil || all {
+	if err := q.pool.QueryRow(ctx, reachesSQL, m.Position, channel).Scan(&all); err != nil || all {
+		return err
+	}
+	if err := q.pool.QueryRow(ctx, knownFromSQL).Scan(&first); err != nil {
 		return err
 	}
 	e := eventstore.NewError(eventstore.EventsGone,
@@ -140,19 +142,24 @@ func (q *Queries) reaches(ctx context.Context, m Moment, channel *eventstore.Cha
 }
 
 const settingsSQL = `-- queries.settings
+with older as materialized (
+    select c.id
+    from leat.log_begin b
+    join leat.channels c on c.epoch < b.first_position
+    where ` + livingSQL + `
+      and c.kind <> 'stream'
+), changed as (
+    select o.id
+    from older o
+    where o.id not in (select d.channel_id from leat_core.last_events('{channel.declared,channel.altered}', array(table older), $1) d)
+)
 select coalesce(max(x.position), 0)
-from leat.log_begin b
-join leat.channels c on c.epoch < b.first_position
-join (
-    select e.channel_id, min(e.position) as position
-    from leat_core.rare_log('{channel.declared,channel.altered}', channels => array(
-        select o.id from leat.channels o, leat.log_begin l where o.epoch < l.first_position and ($2::integer is null or o.id = $2))) e
-    group by 1
-) x on x.channel_id = c.id
-where x.position > $1
-  and ` + livingSQL + `
-  and c.kind <> 'stream'
-  and ($2::integer is null or c.id = $2)`
+from (
+    select min(e.position) as position
+    from leat_core.rare_log('{channel.declared,channel.altered}', $1, channels => array(table changed)) e
+    where exists (table changed)
+    group by e.channel_id
+) x`
 
 // hasSettings refuses a moment at which a channel had settings that have left the log, and
 // that were changed since. With a channel it checks only that channel.
@@ -171,7 +178,8 @@ const channelAtSQL = `-- queries.channelAt
 select c.id, c.kind
 from leat.channels c
 where c.name = $2
-  and ` + livingSQL
+  and c.epoch <= $1::bigint
+  and (c.deleted_at is null or c.id = any ((select leat_core.channels_at($1))::integer[]))`
 
 // channelAt returns the channel that had the name at the moment.
 func (q *Queries) channelAt(ctx context.Context, name string, m Moment) (found, error) {
@@ -195,47 +203,46 @@ func (q *Queries) queueAt(ctx context.Context, name string, m Moment) (eventstor
 	return c.ID, err
 }
 
-// channelsAtSQL lists the channels of the moment with their settings. It leaves out
+// channelsAsOfSQL lists the channels of the moment with their settings. It leaves out
 // streams, which keep their own past.
-const channelsAtSQL = `
+const channelsAsOfSQL = `-- queries.channelsAsOf
 with chosen as materialized (
     select c.id
     from leat.channels c
     where ` + livingSQL + `
       and c.kind <> 'stream'
-      and ($3::integer is null or c.id = $3)
 ), living as materialized (
     select (jsonb_populate_record(c, coalesce(d.data, '{}'))).*
     from leat.channels c
     left join leat_core.last_events('{channel.declared,channel.altered}', array(table chosen), $1) d on d.channel_id = c.id
-    where c.id in (table chosen)
+    where c.id = any (array(table chosen))
 ), folded as (
     select f.*,
-           f.state = 0 or (f.state = 1 and f.due_at <= $2) as is_ready
-    from leat_core.fold(true, false, $1, array(select c.id from living c where c.kind = 'queue')) f
+           f.state = 0 or (f.state = 1 and f.due_at <= $3) as is_ready
+    from leat_core.counts_at($1, array(select c.id from living c where c.kind = 'queue')) f
 ), counts as materialized (
     select f.channel_id,
-           count(*) filter (where f.is_ready) as ready,
-           count(*) filter (where f.state = 1 and not f.is_ready) as delayed,
-           count(*) filter (where f.state = 2) as in_flight,
-           count(*) filter (where f.state = 3) as dead,
+           sum(f.messages) filter (where f.is_ready) as ready,
+           sum(f.messages) filter (where f.state = 1 and not f.is_ready) as delayed,
+           sum(f.messages) filter (where f.state = 2) as in_flight,
+           sum(f.messages) filter (where f.state = 3) as dead,
            min(f.id) filter (where f.is_ready) as oldest,
            min(f.delivery) filter (where f.state = 2) as oldest_delivery
     from folded f
     group by f.channel_id
 ), open as materialized (
     select k.channel_id, count(*) as circuits
-    from leat_core.fold_circuits($1, array(select c.id from living c where c.mode = 'fifo')) k
+    from leat_core.fold_circuits($1, array(select c.id from living c where c.mode = 'fifo'), leat_core.lists_before($1)) k
     group by k.channel_id
 )
 select ` + channelColumnsSQL + `,
-       coalesce(n.ready, 0),
-       coalesce(n.delayed, 0),
-       coalesce(n.in_flight, 0),
-       coalesce(n.dead, 0),
+       coalesce(n.ready, 0)::bigint,
+       coalesce(n.delayed, 0)::bigint,
+       coalesce(n.in_flight, 0)::bigint,
+       coalesce(n.dead, 0)::bigint,
        coalesce(o.circuits, 0),
-       greatest($2 - e.at, interval '0'),
-       greatest($2 - v.at, interval '0'),
+       greatest($3 - e.at, interval '0'),
+       greatest($3 - v.at, interval '0'),
        null, null, 0, 0, 0, 0, false
 from living c
 left join leat.channels d on d.id = c.dead_letter_to
@@ -244,8 +251,6 @@ left join open o on o.channel_id = c.id
 left join lateral leat_core.next_event(n.oldest) e on true
 left join lateral leat_core.event(n.oldest_delivery) v on true
 order by c.name`
-
-const channelsAsOfSQL = `-- queries.channelsAsOf` + channelsAtSQL
 
 // ChannelsAsOf lists the queues and exchanges that existed at the moment, by name, with the
 // numbers of their messages.
@@ -257,7 +262,7 @@ func (q *Queries) ChannelsAsOf(ctx context.Context, m Moment) ([]ChannelStatus, 
 	if err != nil {
 		return nil, wrap(err, "list channels as of %d", m.Position)
 	}
-	channels, err := past(ctx, q, scanChannel, channelsAsOfSQL, m.Position, m.At, nil)
+	channels, err := past(ctx, q, scanChannel, channelsAsOfSQL, m.Position, nil, m.At)
 	return channels, wrap(err, "list channels as of %d", m.Position)
 }
 
@@ -276,51 +281,11 @@ func (q *Queries) ChannelAsOf(ctx context.Context, name string, m Moment) (c Cha
 	if err != nil {
 		return c, wrap(err, "look at channel %q as of %d", name, m.Position)
 	}
-	channels, err := past(ctx, q, scanChannel, channelsAsOfSQL, m.Position, m.At, found.ID)
+	channels, err := past(ctx, q, scanChannel, channelsAsOfSQL, m.Position, found.ID, m.At)
 	if err != nil {
 		return c, wrap(err, "look at channel %q as of %d", name, m.Position)
 	}
 	return channels[0], nil
-}
-
-const messagesAsOfSQL = `-- queries.messagesAsOf
-with page as (
-    select f.*
-    from (
-        select f.id, coalesce(f.origin, f.id) as origin, f.routing_key, f.rank, f.state, f.deliveries, f.due_at, f.expires_at,
-            f.delivery, f.owner, f.cause, f.died_at, f.headers,
-            case when f.state = 1 and f.due_at <= $12 then 0 else f.state end as shown
-        from leat_core.fold(true, false, $11, array[$1::integer]) f
-        where f.id > $2
-          and ($10::text is null or f.routing_key = $10)
-    ) f
-    where ($4::smallint is null or f.shown = $4)
-      and ` + causeSQL + `
-      and ($8::timestamptz is null or f.died_at >= $8)
-      and ($9::timestamptz is null or f.died_at < $9)
-    order by f.id
-    limit $3
-)` + shownMessagesSQL
-
-func (q *Queries) messagesAsOf(
-	ctx context.Context, queue string, f MessagesFilter, after cursor, limit int, state *int16,
-) ([]sized[Message], error) {
-	m := *f.AsOf
-	channel, err := q.queueAt(ctx, queue, m)
-	if err == nil {
-		err = q.reaches(ctx, m, &channel)
-	}
-	if err != nil {
-		return nil, err
-	}
-	rows, err := past(ctx, q, withTotal(scanMessage), messagesAsOfSQL, channel, after, limit+1, state, f.Payload, pageBytes,
-		f.cause(), optionalTime(f.DiedAfter), optionalTime(f.DiedBefore), f.RoutingKey, m.Position, m.At)
-	for _, r := range rows {
-		if r.row.PublishedAt.Unix() == 0 { // the message was in the queue then, but its payload has left the log since
-			return nil, errors.Join(err, q.stillThere(ctx, eventstore.Position(r.row.OriginID)))
-		}
-	}
-	return rows, err
 }
 
 const circuitsAsOfSQL = `-- queries.circuitsAsOf
@@ -339,8 +304,7 @@ from leat_core.fold_circuits($1, array(
     select c.id
     from leat.channels c
     where ` + livingSQL + `
-      and c.mode = 'fifo'
-      and ($2::integer is null or c.id = $2))) r
+      and c.mode = 'fifo'), leat_core.lists_before($1)) r
 join leat.channels c on c.id = r.channel_id
 where ($3::text is null or r.routing_key = $3)
   and ($4::text is null or r.state = $4)
@@ -364,26 +328,34 @@ func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after mark
 		after.number, after.text, limit+1)
 }
 
+// The lock keeps retention from dropping events that the snapshot of a later statement still counts on.
 const timeoutSQL = `-- queries.timeout
-select set_config('statement_timeout', $1, true)`
+select set_config('statement_timeout', $1, true), set_config('jit', 'off', true), (select true from only leat.events limit 1)`
 
-// past is collect for statements that read the log up to a position. It runs one of them at
-// a time, because each may need a processor and hundreds of megabytes. It also bounds their
-// time.
+// past is collect for statements about the past.
 func past[T any](ctx context.Context, q *Queries, scan pgx.RowToFunc[T], sql string, args ...any) (list []T, err error) {
+	err = q.readPast(ctx, func(tx pgx.Tx) (err error) {
+		list, err = collect(ctx, tx, scan, sql, args...)
+		return err
+	})
+	return list, err
+}
+
+// readPast runs statements that replay the log. It runs one such query at a time, and bounds the time of each
+// statement, because a replay is long while an old log is still getting its snapshots.
+func (q *Queries) readPast(ctx context.Context, read func(pgx.Tx) error) error {
 	select {
 	case q.folding <- struct{}{}:
 		defer func() { <-q.folding }()
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return ctx.Err()
 	}
-	err = q.fromLog(ctx, func(q *Queries) error {
+	return q.fromLog(ctx, func(q *Queries) error {
 		err := pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 			if _, err := tx.Exec(ctx, timeoutSQL, strconv.FormatInt(asOfWithin.Milliseconds(), 10)); err != nil {
 				return err
 			}
-			list, err = collect(ctx, tx, scan, sql, args...)
-			return err
+			return read(tx)
 		})
 		if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code == "57014" && ctx.Err() == nil {
 			slow := eventstore.NewError(eventstore.Busy, "Reading the log up to this moment takes longer than %s.", asOfWithin)
@@ -392,7 +364,6 @@ func past[T any](ctx context.Context, q *Queries, scan pgx.RowToFunc[T], sql str
 		}
 		return err
 	})
-	return list, err
 }
 
 const trimmedAtSQL = `-- queries.trimmedAt

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -131,7 +132,7 @@ func TestG1AsOfIsWhatWasThen(t *testing.T) {
 			_, err := b.pool.Exec(t.Context(), `select leat.recover_all($1)`, queue)
 			require.NoError(t, err)
 		case 8:
-			_, err := b.pool.Exec(t.Context(), `select leat.close_circuit('f', 'k1', true), leat_core.checkpoint(0)`)
+			_, err := b.pool.Exec(t.Context(), `select leat.close_circuit('f', 'k1', true), leat_core.take_snapshot(leat_core.settled_position() - 1)`)
 			require.NoError(t, err)
 		default:
 			if step%3 == 0 {
@@ -232,34 +233,58 @@ func TestAsOfAtTheEdges(t *testing.T) {
 	require.Equal(t, queries.Delayed, one.State)
 }
 
-// The pages of a queue's past contain all its messages.
+// The pages of a queue's past contain all its messages, before and after the log has got its snapshots.
 func TestAsOfInPages(t *testing.T) {
 	t.Parallel()
-	b := setup(t)
+	b := setupOn(t, dbtest.NewYoung(t))
+	ctx := t.Context()
 	b.declare("q", commands.ChannelSpec{})
-	stir(b, "q")
-	all, _, err := b.Messages(t.Context(), "q", queries.MessagesFilter{Limit: queries.MaxLimit})
-	require.NoError(t, err)
-	settled, err := eventstore.New(b.pool).SettledPosition(t.Context())
+	for range 4 {
+		messages := numbered(900)
+		messages[800].RoutingKey = "rare"
+		b.publish("q", messages...)
+	}
+	b.nack("q", b.poll("q", 3), "deadLetter", "no")
+	b.ack("q", b.poll("q", 900))
+	b.poll("q", 2)
+	b.publish("q", numbered(5)...)
+	pages := func(m *queries.Moment) (all [][]eventstore.MessageID) {
+		for _, f := range []queries.MessagesFilter{{Limit: 700}, {Limit: 2, State: queries.Dead}, {Limit: 1, RoutingKey: new("rare")}} {
+			f.AsOf = m
+			for more := true; more; more = f.Cursor != "" {
+				page, next, err := b.Messages(ctx, "q", f)
+				require.NoError(t, err)
+				all, f.Cursor = append(all, ids(page)), next
+			}
+		}
+		return all
+	}
+	want := pages(nil)
+	held := b.picture(nil, nil).Channels
+	settled, err := eventstore.New(b.pool).SettledPosition(ctx)
 	require.NoError(t, err)
 	b.ack("q", b.poll("q", 5))
-	m, err := b.MomentAt(t.Context(), settled)
+	m, err := b.MomentAt(ctx, settled)
 	require.NoError(t, err)
-	var seen []eventstore.MessageID
-	for f := (queries.MessagesFilter{AsOf: &m, Limit: 7}); ; {
-		page, next, err := b.Messages(t.Context(), "q", f)
+	require.Equal(t, want, pages(&m))
+
+	backfills := func(sql string) []queries.Backfill {
+		_, err := b.pool.Exec(ctx, sql)
 		require.NoError(t, err)
-		seen = append(seen, ids(page)...)
-		if f.Cursor = next; next == "" {
-			break
-		}
+		status, err := b.Status(ctx)
+		require.NoError(t, err)
+		return slices.DeleteFunc(status.Backfills, func(b queries.Backfill) bool { return b.Name != "view snapshots" })
 	}
-	require.Equal(t, ids(all), seen)
+	require.Equal(t, []queries.Backfill{{Name: "view snapshots", Progress: queries.Progress{Done: 3601, Total: 500000}}},
+		backfills(`select leat_core.take_snapshot(3601), setval('leat.position_seq', 500000)`))
+	require.Empty(t, backfills(`select leat_core.take_snapshot() from generate_series(1, 2)`))
+	require.Equal(t, want, pages(&m))
+	require.Equal(t, held, b.picture(&m, nil).Channels)
 }
 
-// If old partitions have left the log, the past is known from the checkpoint on. For a
-// younger channel, it is known from its declaration on. For earlier times, the queries
-// return events_gone.
+// If old partitions have left the log, the past is known from its beginning on. If they left before it had snapshots, the
+// past is known from the checkpoint on, and for a younger channel from its declaration on. For earlier times, the
+// queries return events_gone.
 func TestAsOfWhereTheLogIsGone(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -292,6 +317,9 @@ func TestAsOfWhereTheLogIsGone(t *testing.T) {
 
 	early, err := b.MomentAt(ctx, then)
 	require.NoError(t, err)
+	_, err = b.ChannelsAsOf(ctx, early)
+	require.NoError(t, err)
+	exec(`select leat_core.drop_snapshots(0)`)
 	_, err = b.ChannelAsOf(ctx, "q", early)
 	require.Equal(t, eventstore.EventsGone, code(err))
 	_, _, err = b.Messages(ctx, "q", queries.MessagesFilter{AsOf: &early})

@@ -15,7 +15,15 @@ type Backfill struct {
 
 // backfills lists the possible backfills. Each statement returns done and total, in positions of the log, while its
 // backfill is behind. It returns no row if only the usual lag behind the end of the log remains.
-var backfills = []struct{ name, sql string }{}
+var backfills = []struct{ name, sql string }{
+	{"view snapshots", snapshotBackfillSQL},
+}
+
+// The usual lag is less than twice the weight of a span, in positions (leat_core.span_end).
+const snapshotBackfillSQL = `-- queries.snapshotBackfill
+select coalesce(s.position, 0), l.settled
+from leat_core.snapshot_before(null) s, leat_core.settled_position() l (settled)
+where l.settled - coalesce(s.position, 0) > 4 * (32768 << coalesce(s.stretch, 0))`
 
 // backfills returns those that are behind.
 func (q *Queries) backfills(ctx context.Context) (behind []Backfill, err error) {

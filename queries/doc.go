@@ -45,8 +45,8 @@
 //	                       bisection over the primary key; events of a message come
 //	                       from its history
 //	Find                   leat.events from its end, and origins of copies by id
-//	...AsOf, AsOf          leat_core.fold and leat_core.fold_circuits up to a position, for the
-//	                       channels that existed then (index events_rare)
+//	...AsOf, AsOf          the last view snapshot before the moment, and the events since
+//	                       (projections/snapshots_read.sql)
 //	Status                 the server, the sequence, pg_stat_activity
 //
 // The queries about messages find events through a source (source.go): the live log, an archive (archived.go), or both

@@ -66,6 +66,7 @@ func TestBrokerLeavesOldPartitionsAlone(t *testing.T) {
 	caughtUp := func() {
 		require.NoError(t, pool.QueryRow(t.Context(), `select max(position)::text from leat_core.active_events() where kind = 'message.published'`).Scan(&recent))
 		eventually(t, pool, `(select min(position) from leat.projections where state = 'live') >= `+recent+
+			` and (select max(position) from leat.snapshots) >= leat_core.active_from() - 1`+
 			` and (select max(last_position) from leat.tree_segments) >= `+recent)
 	}
 	call(200, "POST", "/v1/channels/aged-done/messages", `{"messages": [{"payload": 0}]}`)

@@ -29,6 +29,8 @@ func (b *broker) maintenance(config Config) []task {
 			_, err := b.views.Checkpoint(ctx)
 			return err
 		}},
+		// The limit and the pause leave half of the time to other work while an old log gets its snapshots.
+		{"snapshots", 5 * time.Second, func(ctx context.Context) error { return b.views.Snapshot(ctx, 5*time.Second) }},
 		{"sizes", time.Minute, b.views.MendSizes},
 	}
 	if config.Seal > 0 {

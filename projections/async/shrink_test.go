@@ -18,7 +18,7 @@ import (
 var (
 	// Traffic fills these. The test shows that they shrink again.
 	shrinking = strings.Fields(`channel_flows channel_minutes checkpoint_runs circuits closed_partitions consumer_activity dedup events failing_keys
-		lanes message_causes pending_messages queue_runs republishes stream_spans`)
+		lanes message_causes pending_messages queue_runs republishes snapshot_chunks snapshots stream_spans`)
 
 	// These have a fixed number of rows for each object that exists now, or in all.
 	bounded = strings.Fields(`access archive_erasures archive_restore archiver brokers checkpoints configuration consumer_orders format1_log home lease_heartbeats
@@ -87,7 +87,7 @@ func TestEveryTableShrinks(t *testing.T) {
 			from (select distinct on (channel_id) to_jsonb(m) as row, minute from leat.channel_minutes m) m, generate_series(1, 20) n,
 			    jsonb_populate_record(null::leat.channel_minutes, m.row || jsonb_build_object('minute', m.minute - make_interval(days => 1, mins => n))) r`)
 		rollOver()
-		do(t, pool, `select leat_core.checkpoint(0)`)
+		do(t, pool, `select leat_core.checkpoint(0); select leat_core.take_snapshot() from generate_series(1, 10)`)
 		full := count()
 
 		do(t, pool, `update leat.dedup set expires_at = now(); update leat.lanes set due_at = now() where state = 3`) // as time would

@@ -13,7 +13,7 @@ import (
 )
 
 // queueTables hold the state of queues. Only SQL in projections changes them.
-var queueTables = []string{"queue_runs", "lanes", "circuits", "unplaced", "views_alive", "checkpoints", "checkpoint_runs", "queue_sizes", "queue_floors"}
+var queueTables = []string{"queue_runs", "lanes", "circuits", "unplaced", "views_alive", "checkpoints", "checkpoint_runs", "snapshots", "snapshot_chunks", "queue_sizes", "queue_floors"}
 
 // sqlExceptions are uses that the arrows deny, as "file what".
 var sqlExceptions = []string{
@@ -26,6 +26,7 @@ var sqlExceptions = []string{
 	"eventstore/retention.go prune_causes",
 	"eventstore/retention.go prune_history",
 	"eventstore/retention.go snapshot_catalog",
+	"eventstore/retention.go take_snapshot",
 	"eventstore/archive/restore_finish.go finish_erasures",
 	"queries/relays.go relay_rows",
 	// A transaction moves a point together with its other work.

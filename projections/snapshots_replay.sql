@@ -1,0 +1,133 @@
+-- Returns the last snapshot up to a position, or a row of nulls. One before the beginning of the log counts only
+-- if it was computed from the events that retention has left.
+create function leat_core.snapshot_before(upto bigint) returns leat.snapshots
+language sql stable set search_path = '' set enable_seqscan = off as $$
+    select s.*
+    from (select * from leat.snapshots s where s.position <= coalesce(upto, 9223372036854775807) order by s.position desc limit 1) s
+    where not exists (select from leat.log_begin b where s.position < b.first_position - 1 and s.known_from <> b.event)
+$$;
+
+-- Returns the messages of a chunk.
+create function leat_core.unpack(c leat.snapshot_chunks) returns table (
+    id bigint, origin bigint, copied bigint, changed bigint, delivered bigint, recovered bigint, due_at timestamptz, attempts integer,
+    priority smallint, until bigint)
+language sql immutable as $$
+    select c.first_id + u.n - 1 + u.skip, c.first_id + u.n - 1 + u.skip - u.origin, u.copied, u.changed, u.delivered, u.recovered, u.due_at,
+        coalesce(u.attempts, 0), u.priority, least(u.until, c.until)
+    from unnest(c.skips, c.origins, c.copied, c.changed, c.delivered, c.recovered, c.due_ats, c.attempts, c.priorities, c.untils)
+        with ordinality u (skip, origin, copied, changed, delivered, recovered, due_at, attempts, priority, until, n)
+$$;
+
+-- Returns the chunks of a queue that a snapshot uses, and that may have some ids. The conditions are those of the index.
+create function leat_core.chunks_at(snapshot bigint, queue integer, ids int8range) returns table (tid tid, state smallint, first_id bigint, skips integer[])
+language sql stable as $$ -- runs under its callers' settings
+    select c.ctid, c.state, c.first_id, c.skips
+    from leat.snapshot_chunks c
+    where int4range(c.channel_id, c.channel_id, '[]') @> queue and int8range(c.since, c.until) @> snapshot and int8range(c.first_id, c.last_id, '[]') && ids
+    offset 0
+$$;
+
+-- Returns the events of queues in a range of the log that concern some ids. due_at is null if a message arrives without a delay.
+create function leat_core.queue_events(after bigint, upto bigint, channels integer[], ids int8range) returns table (
+    "position" bigint, channel_id integer, kind leat.event_kind, due_at timestamptz, priority smallint, died_of_age boolean,
+    message_ids bigint[], message_ranges int8multirange, origin_ids bigint[])
+language sql stable as $$ -- runs under its callers' settings
+    select *
+    from leat_core.walk($q$
+        select e.position, e.channel_id, e.kind, case when e.due_at > e.at or e.kind not in ('message.published', 'message.copied') then e.due_at end,
+            e.priority, e.kind = 'message.dead_lettered' and e.data ->> 'reason' = 'expired', e.message_ids, e.message_ranges, e.origin_ids
+        from leat.events e
+        where e.position >= $1 and e.position < $2 and e.stream_offset is null and ($3 is null or e.channel_id = any ($3)) and $q$
+        || case when upper(ids) <= after + 1 then 'e.message_ids is not null' -- then the index events_batches has them all
+            else format($q$(e.message_ids is not null or e.kind = 'message.published' and e.position < %s)$q$, coalesce(upper(ids), 9223372036854775807)) end,
+        leat_core.parts(after, upto), channels)
+        e (position bigint, channel_id integer, kind leat.event_kind, due_at timestamptz, priority smallint, died_of_age boolean,
+            message_ids bigint[], message_ranges int8multirange, origin_ids bigint[])
+$$;
+
+-- Applies the events up to a position to the snapshot at base, or to nothing if that is 0. It follows leat.effects as
+-- leat_core.fold does, but returns the positions of events in place of their content. The result has these messages:
+--
+--   - those of the snapshot that are in one of the states. This needs channels;
+--   - those of the snapshot that the events have changed, also if they have left their queue;
+--   - those that came later, and are still there.
+create function leat_core.replay(base bigint, upto bigint, channels integer[] default null, ids int8range default '(,)', states smallint[] default '{0,1,2,3}')
+returns setof leat.snapshot_message
+language plpgsql stable set search_path = '' set work_mem = '8MB' set plan_cache_mode = force_custom_plan
+set enable_seqscan = off set enable_bitmapscan = off set enable_nestloop = off set enable_mergejoin = off as $$
+#variable_conflict use_column
+declare
+    forgotten int8multirange := leat_core.forgotten(base + 1);
+    low       bigint := coalesce(lower(ids), 0); -- comparing numbers is much faster than asking the range
+    high      bigint := coalesce(upper(ids), 9223372036854775807);
+    begins    bigint := (select b.first_position from leat.log_begin b);
+    -- No event of a message precedes its id, or the declaration of its channel.
+    after     bigint := greatest(base, lower(ids) - 1, (select min(c.epoch) from leat.channels c where c.id = any (channels)));
+begin
+    if channels = '{}' or isempty(ids) then
+        return;
+    end if;
+    return query
+    with events as materialized (
+        select * from leat_core.queue_events(after, upto, channels, ids)
+    ), batches as materialized (
+        select e.*, x.state::smallint, x.attempts from events e join leat.effects x on x.kind = e.kind where e.message_ids is not null
+    ), named as not materialized (
+        select b.position, b.channel_id, b.kind, b.attempts, b.priority, b.died_of_age, unnest(b.message_ids) as id from batches b
+        union all
+        select b.position, b.channel_id, b.kind, b.attempts, b.priority, b.died_of_age, generate_series(lower(r), upper(r) - 1)
+        from batches b, unnest(b.message_ranges * int8multirange(ids)) r
+    ), recovered as materialized (
+        select n.id, max(n.position) as position from named n where n.attempts is null group by n.id
+    ), touched as materialized (
+        select t.*, b.channel_id, b.state, b.due_at
+        from (
+            select n.id, max(n.position) as changed, max(r.position) as recovered,
+                sum(n.attempts) filter (where r.position is null or r.position < n.position)::integer as attempts,
+                max(n.position) filter (where n.kind = 'message.delivered') as delivered,
+                (max(array[n.position, n.priority]) filter (where n.priority is not null))[2]::smallint as priority,
+                min(n.position) = min(n.position) filter (where n.died_of_age) as torn
+            from named n
+            left join recovered r on r.id = n.id
+            where n.id >= low and n.id < high
+            group by n.id
+        ) t
+        join batches b on b.position = t.changed
+    ), chunks as (
+        select c.tid from unnest(channels) q (id), leat_core.chunks_at(base, q.id, ids) c where states <> '{}' and c.state = any (states)
+        union
+        select c.tid
+        from (select distinct t.channel_id, t.id >> 10 << 10 as first from touched t where t.id <= base and not states @> '{0,1,2,3}') t,
+            leat_core.chunks_at(base, t.channel_id, int8range(t.first, t.first + 1024)) c
+    ), known as (
+        select m.id, m.origin, m.copied, m.changed, m.delivered, m.recovered, m.due_at, c.channel_id, m.attempts, c.state, m.priority, c.ctid as chunk, m.until
+        from leat.snapshot_chunks c, leat_core.unpack(c) m
+        where c.ctid = any (array(table chunks)) and m.until > base and m.id >= low and m.id < high
+        union all
+        select e.id, e.origin, e.copied, null, null, null, e.due_at, e.channel_id, 0, (e.due_at is not null)::integer::smallint, null, null, null
+        from (
+            select e.position as id, null::bigint as origin, null::bigint as copied, e.due_at, e.channel_id from events e where e.kind = 'message.published'
+            union all
+            select unnest(e.message_ids), unnest(e.origin_ids), e.position, e.due_at, e.channel_id from events e where e.kind = 'message.copied'
+        ) e
+        where e.id >= low and e.id < high and (coalesce(e.copied, e.id) < begins and forgotten @> e.id) is not true
+          and e.channel_id in (select c.id from leat.channels c where c.id = any (array(select distinct x.channel_id from events x)) and c.kind = 'queue')
+    ), torn as materialized (
+        -- An expired message becomes a dead letter by a second event. A snapshot between the two lacks the message.
+        select t.channel_id, t.id from touched t where t.torn and base > 0
+    )
+    select k.id, k.origin, k.copied, coalesce(t.changed, k.changed),
+        case when coalesce(t.state, k.state) = 2 then coalesce(t.delivered, k.delivered) end, coalesce(t.recovered, k.recovered),
+        case when t.id is null then k.due_at when t.state = 1 then t.due_at end, k.channel_id,
+        case when t.recovered is null then k.attempts else 0 end + coalesce(t.attempts, 0),
+        case when t.id is null then k.state else t.state end, coalesce(t.priority, k.priority), k.chunk, k.until
+    from known k
+    left join touched t on t.id = k.id
+    where case when k.chunk is null then t.id is null or t.state is not null else t.id is not null or k.state = any (states) end
+    union all
+    select r.id, r.origin, r.copied, r.changed, r.delivered, r.recovered, r.due_at, r.channel_id, r.attempts, r.state, r.priority, null, null
+    from (select t.channel_id, int8range(min(t.id), max(t.id), '[]') as ids from torn t group by t.channel_id) t,
+        leat_core.replay(coalesce((leat_core.snapshot_before(base - 1)).position, 0), upto, array[t.channel_id], t.ids, '{}') r
+    where r.state is not null and r.id in (select t.id from torn t);
+end
+$$;

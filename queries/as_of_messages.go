@@ -1,0 +1,65 @@
+package queries
+
+import (
+	"context"
+	"errors"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+const pageEndSQL = `-- queries.pageEnd
+select leat_core.page_end($1, $2, $3, $4, $5)`
+
+// messagesAsOfSQL has the messages of a page that have ids up to $13. A filter cannot judge a message whose events
+// are gone, so that one is listed, with an origin that the log does not have.
+const messagesAsOfSQL = `-- queries.messagesAsOf
+with page as (
+    select f.id, case when f.gone then 0 else coalesce(f.origin, f.id) end as origin, f.routing_key, f.rank, f.deliveries, f.due_at,
+        f.expires_at, f.delivery, f.owner, f.cause, f.died_at, f.headers, f.shown
+    from leat_core.messages_at($11, $12, array[$1::integer], int8range($2, $13, '(]'), $4,
+        case when num_nonnulls(variadic $7::text[]) + num_nonnulls($8::timestamptz, $9::timestamptz, $10::text) = 0 then $3::bigint end) f
+    where f.gone or (
+      ($10 is null or f.routing_key = $10)
+      and ` + causeSQL + `
+      and ($8 is null or f.died_at >= $8)
+      and ($9 is null or f.died_at < $9))
+    order by f.id
+    limit $3
+)` + shownMessagesSQL
+
+// messagesAsOf replays only a range of ids after the cursor, and widens it until the page is full. So all pages together
+// cost what the queue held.
+func (q *Queries) messagesAsOf(
+	ctx context.Context, queue string, f MessagesFilter, after cursor, limit int, state *int16,
+) (rows []sized[Message], err error) {
+	m := *f.AsOf
+	channel, err := q.queueAt(ctx, queue, m)
+	if err == nil {
+		err = q.reaches(ctx, m, &channel)
+	}
+	if err != nil {
+		return nil, err
+	}
+	after = min(after, cursor(m.Position))
+	err = q.readPast(ctx, func(tx pgx.Tx) error {
+		for wanted := int64(limit + 1); ; wanted *= 4 {
+			var end *eventstore.MessageID
+			err := tx.QueryRow(ctx, pageEndSQL, m.Position, channel, after, state, wanted).Scan(&end)
+			if err == nil {
+				rows, err = collect(ctx, tx, withTotal(scanMessage), messagesAsOfSQL, channel, after, limit+1, state, f.Payload, pageBytes,
+					f.cause(), optionalTime(f.DiedAfter), optionalTime(f.DiedBefore), f.RoutingKey, m.Position, m.At, end)
+			}
+			if err != nil || end == nil || len(rows) > 0 && rows[0].total > limit {
+				return err
+			}
+		}
+	})
+	for _, r := range rows {
+		if r.row.PublishedAt.Unix() == 0 { // the message was in the queue then, but its payload has left the log since
+			return nil, errors.Join(err, q.stillThere(ctx, eventstore.Position(r.row.OriginID)))
+		}
+	}
+	return rows, err
+}
