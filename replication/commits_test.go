@@ -259,7 +259,8 @@ func (l lab) holdFlush(group *sync.WaitGroup) {
 	require.Eventually(l.t, func() bool {
 		var waits bool
 		err := l.pool.QueryRow(ctx, `
-			select exists (select from pg_locks where relation = 'leat.point_cursors'::regclass and not granted)`).Scan(&waits)
+			select exists (select from pg_locks where relation = 'leat.point_cursors'::regclass and not granted
+				and database = (select oid from pg_database where datname = current_database()))`).Scan(&waits)
 		return err == nil && waits
 	}, patience, time.Millisecond)
 }

@@ -66,7 +66,8 @@ func TestStopIsBounded(t *testing.T) {
 		var waiting int
 		assert.NoError(t, pool.QueryRow(t.Context(), `
 			select count(*) from pg_locks
-			where relation = 'leat.queue_runs'::regclass and not granted`).Scan(&waiting))
+			where relation = 'leat.queue_runs'::regclass and not granted
+				and database = (select oid from pg_database where datname = current_database())`).Scan(&waiting))
 		return waiting >= 3
 	}, patience, 10*time.Millisecond)
 
