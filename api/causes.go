@@ -22,7 +22,7 @@ func FormatCauses(ids []domain.MessageID) string { return string(domain.AppendCa
 // Flow is a page of the messages that are connected to a message by causes and copies.
 type Flow struct {
 	MessageID  domain.MessageID `json:"messageId"`
-	Messages   []FlowMessage    `json:"messages" nullable:"false" doc:"in the order of their ids, so each comes after its causes and its parent"`
+	Messages   []FlowMessage    `json:"messages" nullable:"false" doc:"in the order of their ids; the first page has the message and those nearest to it"`
 	NextCursor string           `json:"nextCursor,omitempty" doc:"absent on the last page; a page before that may be short or empty"`
 	Truncated  bool             `json:"truncated" doc:"messages may be missing from all pages, because the flow exceeds a limit, or the projection causes is far behind"`
 }

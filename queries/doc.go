@@ -86,6 +86,6 @@
 // replication). To follow the log, wait at eventstore.Head.
 //
 // Reading order: queries.go, replica.go, channels.go, messages.go, dead_letters.go, stream.go, durable.go,
-// beginning.go, history.go, message.go, lineage.go, family.go, pauses.go, events.go, log_reader.go, chunk.go,
+// beginning.go, history.go, message.go, lineage.go, family.go, flow.go, flow_walk.go, pauses.go, events.go, log_reader.go, chunk.go,
 // span.go, find.go, words.go, as_of.go, republish.go, access.go, chain.go, status.go, examine.go.
 package queries

@@ -1,9 +1,10 @@
 package queries
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"slices"
-	"strconv"
 	"time"
 
 	"leat/eventstore"
@@ -11,21 +12,14 @@ import (
 
 // Scopes of a flow. Each includes the message itself.
 const (
-	FlowAll         = "all" // the ancestors, and everything that descends from them
+	FlowAll         = "all"    // the ancestors, and everything that descends from them
+	FlowDirect      = "direct" // the ancestors and the descendants, without other relatives
 	FlowAncestors   = "ancestors"
 	FlowDescendants = "descendants"
 )
 
 // FlowScopes lists the scopes.
-func FlowScopes() []string { return []string{FlowAll, FlowAncestors, FlowDescendants} }
-
-// Bounds of a flow, besides maxAncestors. A page walks the pages before it again.
-const (
-	flowMessages = 10_000 // of all pages
-	flowDepth    = 1000   // generations below the ancestors
-)
-
-const flowPrefix = "f."
+func FlowScopes() []string { return []string{FlowAll, FlowDirect, FlowAncestors, FlowDescendants} }
 
 // FlowFilter selects a page of a flow.
 type FlowFilter struct {
@@ -34,11 +28,14 @@ type FlowFilter struct {
 	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit
 	// Allow gets the channel of the message before anything else is read. Its error ends the query. nil allows all.
 	Allow func(channel string) error
+	// Visible selects the channels whose messages fill the page. The flow also leads through the others. nil selects all.
+	Visible func(channel string) bool
 }
 
-// Flow is a page of the messages that are connected to a message by causes and copies.
+// Flow is a page of the messages that are connected to a message by causes and copies. Pages go outward: first the message, then
+// its ancestors, its descendants, and the other descendants of its ancestors, each from near to far.
 type Flow struct {
-	Messages  []FlowMessage // in the order of their ids, so each is after its causes and its parent
+	Messages  []FlowMessage // in the order of their ids, so each is after those of its causes that the page has
 	Next      string        // cursor of the next page; "" on the last one
 	Truncated bool          // messages may be missing from all pages
 }
@@ -56,7 +53,7 @@ type FlowMessage struct {
 
 // Flow returns a page of the flow of a message. It leaves out messages that have left the log.
 func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilter) (flow Flow, err error) {
-	page, err := f.page()
+	after, err := f.check()
 	if err != nil {
 		return flow, err
 	}
@@ -73,214 +70,47 @@ func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilte
 				return err
 			}
 		}
-		w := newFlowWalk(q, b, page.end+1) // one more shows whether there is a next page
-		if err := w.run(ctx, f.Scope); err != nil {
-			return err
-		}
-		flow = w.page(page)
-		return nil
+		flow, err = newFlowWalk(q, f, after).read(ctx, b)
+		return err
 	})
 	return flow, wrap(err, "read the flow of message %d", id)
 }
 
-// flowPage is the messages after an id among the first end ones of a flow.
-type flowPage struct {
-	after      eventstore.MessageID
-	end, limit int
-}
-
-func (f *FlowFilter) page() (p flowPage, err error) {
+// check applies the default limit, and returns the place after which the page begins.
+func (f *FlowFilter) check() (after flowPlace, err error) {
 	if f.Scope != "" && !slices.Contains(FlowScopes(), f.Scope) {
-		return p, invalid("scope", "must be all, ancestors or descendants")
+		return after, invalid("scope", "must be all, direct, ancestors or descendants")
 	}
-	if p.limit, err = checkLimit(f.Limit); err != nil || f.Cursor == "" {
-		p.end = p.limit
-		return p, err
+	if f.Limit, err = checkLimit(f.Limit); err != nil || f.Cursor == "" {
+		return after, err
 	}
-	from, err := parseMark(flowPrefix, f.Cursor)
-	passed, _ := strconv.Atoi(from.text)
-	if err != nil || passed < 1 || passed >= flowMessages {
-		return p, invalid("cursor", "must be the nextCursor of an earlier page")
+	m, err := parseMark(flowPrefix, f.Cursor)
+	after.id = eventstore.MessageID(m.number)
+	_, _ = fmt.Sscanf(m.text, "%d.%d", &after.branch, &after.generation) // the comparison below finds a failure
+	if err != nil || after.id < 1 || after.branch < 0 || after.generation < 0 || after.cursor() != f.Cursor {
+		return after, invalid("cursor", "must be the nextCursor of an earlier page")
 	}
-	p.after, p.end = eventstore.MessageID(from.number), min(passed+p.limit, flowMessages)
-	return p, nil
+	return after, nil
 }
 
-// flowWalk finds the messages of a flow that have the lowest ids. An effect and a copy have greater ids than what they
-// come from. So nothing that descends from the other messages can be among them.
-type flowWalk struct {
-	family
-	wanted    int
-	ids       []eventstore.MessageID              // the lowest ones that were found; sorted after each generation
-	found     map[eventstore.MessageID]*beginning // nil: it is not read yet, or the log does not have it
-	pending   []eventstore.MessageID              // their histories are not read yet
-	missing   map[eventstore.MessageID]bool       // from the log
-	truncated bool
+const flowPrefix = "o."
+
+// flowPlace orders the messages of a flow, from near to far. All edges that lead to a message exist from its beginning. So it
+// keeps its place while the flow grows, and no page repeats or skips it.
+type flowPlace struct {
+	// Branch 0 is the message with its ancestors, and branch 1 its descendants. Branch n+1 has the further descendants of the nth
+	// generation of ancestors.
+	branch     int
+	generation int // steps from the beginning of the branch
+	id         eventstore.MessageID
 }
 
-func newFlowWalk(q *Queries, start *beginning, wanted int) *flowWalk {
-	w := &flowWalk{
-		family: family{queries: q, members: map[eventstore.MessageID]*relative{}, left: flowMessages}, wanted: wanted,
-		found: map[eventstore.MessageID]*beginning{}, missing: map[eventstore.MessageID]bool{},
-	}
-	w.add(start.ID, start)
-	return w
+func (p flowPlace) follows(other flowPlace) bool {
+	return cmp.Or(cmp.Compare(p.branch, other.branch), cmp.Compare(p.generation, other.generation), cmp.Compare(p.id, other.id)) > 0
 }
 
-// add notes a message, unless it is known. b may be nil.
-func (w *flowWalk) add(id eventstore.MessageID, b *beginning) {
-	if _, known := w.found[id]; !known {
-		w.found[id], w.ids, w.pending = b, append(w.ids, id), append(w.pending, id)
-	}
-}
-
-func (w *flowWalk) run(ctx context.Context, scope string) error {
-	if scope != FlowDescendants {
-		if err := w.ascend(ctx); err != nil {
-			return err
-		}
-	}
-	if scope == FlowAncestors {
-		_, err := w.visit(ctx, w.nextGeneration())
-		return err
-	}
-	return w.descend(ctx)
-}
-
-// ascend adds the ancestors, the nearest first.
-func (w *flowWalk) ascend(ctx context.Context) error {
-	for generation := slices.Clone(w.ids); len(generation) > 0; {
-		begun, err := w.begin(ctx, generation)
-		if err != nil {
-			return err
-		}
-		generation = nil
-		for _, b := range begun {
-			for _, id := range append([]eventstore.MessageID{b.Parent}, b.CausedBy...) {
-				switch _, known := w.found[id]; {
-				case id == 0 || known:
-				case len(w.ids) > maxAncestors:
-					w.truncated = true
-				default:
-					w.add(id, nil)
-					generation = append(generation, id)
-				}
-			}
-		}
-	}
-	return nil
-}
-
-// descend adds the copies, corrections and effects of the messages, generation by generation.
-func (w *flowWalk) descend(ctx context.Context) error {
-	effectsOf, complete, err := w.queries.source.effectIndex(ctx)
-	if err != nil {
-		return err
-	}
-	w.truncated = w.truncated || !complete
-	for depth := 0; ; depth++ {
-		generation := w.nextGeneration()
-		if len(generation) == 0 {
-			return nil
-		}
-		if depth > flowDepth {
-			w.truncated = true
-			return nil
-		}
-		members, err := w.visit(ctx, generation)
-		if err != nil {
-			return err
-		}
-		copies, err := w.copies(ctx, members, 0)
-		if err != nil {
-			return err
-		}
-		for i := range copies {
-			w.add(copies[i].ID, &copies[i])
-		}
-		effects, err := effectsOf(ctx, generation, w.wanted) // also of messages that have left the log
-		if err != nil {
-			return err
-		}
-		for _, r := range members {
-			if r.correction != 0 {
-				effects = append(effects, r.correction)
-			}
-			w.truncated = w.truncated || r.NextCopies != "" || r.State == ""
-			r.NextCopies = ""
-		}
-		for _, id := range effects {
-			w.add(id, nil)
-		}
-	}
-}
-
-// nextGeneration takes the pending messages that are among the wanted ones.
-func (w *flowWalk) nextGeneration() []eventstore.MessageID {
-	slices.Sort(w.ids)
-	w.ids = w.ids[:min(len(w.ids), w.wanted)]
-	generation := slices.DeleteFunc(w.pending, func(id eventstore.MessageID) bool { return id > w.ids[len(w.ids)-1] })
-	w.pending = nil
-	return generation
-}
-
-// begin returns the beginnings of those messages that the log has.
-func (w *flowWalk) begin(ctx context.Context, ids []eventstore.MessageID) (begun []beginning, err error) {
-	unread := slices.DeleteFunc(slices.Clone(ids), func(id eventstore.MessageID) bool { return w.found[id] != nil || w.missing[id] })
-	if len(unread) > 0 {
-		read, err := w.queries.source.beginnings(ctx, unread)
-		if err != nil {
-			return nil, err
-		}
-		for i := range read {
-			w.found[read[i].ID] = &read[i]
-		}
-	}
-	for _, id := range ids {
-		if b := w.found[id]; b != nil {
-			begun = append(begun, *b)
-		} else {
-			w.missing[id] = true
-		}
-	}
-	return begun, nil
-}
-
-// visit reads the histories of messages.
-func (w *flowWalk) visit(ctx context.Context, ids []eventstore.MessageID) ([]*relative, error) {
-	begun, err := w.begin(ctx, ids)
-	if err != nil {
-		return nil, err
-	}
-	members := w.enter(begun)
-	for some := range slices.Chunk(members, DefaultLimit) { // the bounds of readEvents are shared by its messages
-		if err := w.readEvents(ctx, some); err != nil {
-			return nil, err
-		}
-	}
-	return members, nil
-}
-
-func (w *flowWalk) page(p flowPage) Flow {
-	flow := Flow{Truncated: w.truncated}
-	first, listed := slices.BinarySearch(w.ids, p.after)
-	if listed {
-		first++
-	}
-	end := min(len(w.ids), p.end, first+p.limit)
-	for _, id := range w.ids[min(first, end):end] {
-		if r := w.members[id]; r != nil {
-			flow.Messages = append(flow.Messages, r.inFlow())
-		}
-	}
-	switch {
-	case end == len(w.ids):
-	case end == flowMessages:
-		flow.Truncated = true
-	default:
-		flow.Next = mark{int64(max(p.after, w.ids[end-1])), strconv.Itoa(end)}.cursor(flowPrefix)
-	}
-	return flow
+func (p flowPlace) cursor() string {
+	return mark{int64(p.id), fmt.Sprintf("%d.%d", p.branch, p.generation)}.cursor(flowPrefix)
 }
 
 func (r *relative) inFlow() FlowMessage {

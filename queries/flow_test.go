@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"os"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -155,14 +156,56 @@ func TestLongChains(t *testing.T) {
 	found := runaway()
 	require.Equal(t, queries.Runaway{Last: chain[1009], Steps: 100, Took: found.Took, Channels: []string{"q"}}, *found)
 
-	ids, flow := f.page(chain[1009], queries.FlowFilter{Limit: 3, Scope: queries.FlowAncestors})
-	require.Equal(t, chain[9:12], ids)
+	ids, flow := f.page(chain[1009], queries.FlowFilter{Limit: 3})
+	require.Equal(t, chain[1007:], ids)
+	ids, flow = f.page(chain[1009], queries.FlowFilter{Limit: 1000, Cursor: flow.Next, Scope: queries.FlowAncestors})
+	require.Equal(t, chain[9:1007], ids)
 	require.True(t, flow.Truncated)
+	require.Empty(t, flow.Next)
 	ids, flow = f.page(chain[0], queries.FlowFilter{Limit: 3})
 	require.Equal(t, chain[:3], ids)
 	require.False(t, flow.Truncated)
 	ids, _ = f.page(chain[0], queries.FlowFilter{Limit: 3, Cursor: flow.Next})
 	require.Equal(t, chain[3:6], ids)
+}
+
+// A job causes many invoices. The flow of the last one's mail begins with its own story, and reads the other invoices last.
+func TestFlowGoesOutward(t *testing.T) {
+	t.Parallel()
+	f := newFlows(t)
+	job := f.chain(0, 1)[0]
+	dbtest.Age(t, f.pool, 1)
+	var siblings []eventstore.MessageID
+	require.NoError(t, f.pool.QueryRow(t.Context(), `select leat.publish_batch('q', array_fill('x'::text, '{150}'), caused_by => array[$1::bigint])`, job).Scan(&siblings))
+	dbtest.Age(t, f.pool, 4)
+	invoice := f.chain(job, 1)[0]
+	booking, story := f.chain(invoice, 2), f.chain(invoice, 3)
+	mail := story[0]
+	var report eventstore.MessageID // two ways lead to it
+	require.NoError(t, f.pool.QueryRow(t.Context(), `select leat.publish('q', 'x', caused_by => $1)`, []eventstore.MessageID{siblings[0], mail}).Scan(&report))
+	direct := []eventstore.MessageID{mail, invoice, job, story[1], report, story[2]}
+	outward := slices.Concat(direct, booking, siblings)
+	f.project()
+
+	for _, limit := range []int{1, 2, 3, 4, 5, 6, 7, 8, 9, 120} {
+		ids, flow := f.page(mail, queries.FlowFilter{Limit: limit})
+		require.Equal(t, slices.Sorted(slices.Values(outward[:limit])), ids, limit)
+		end := min(2*limit, len(outward))
+		ids, flow = f.page(mail, queries.FlowFilter{Limit: limit, Cursor: flow.Next})
+		require.Equal(t, slices.Sorted(slices.Values(outward[limit:end])), ids, limit)
+		require.Equal(t, end == len(outward), flow.Next == "", limit)
+		require.False(t, flow.Truncated)
+	}
+
+	_, first := f.page(mail, queries.FlowFilter{Limit: 10})
+	late := f.chain(story[2], 1) // the projection does not have it
+	ids, _ := f.page(mail, queries.FlowFilter{Limit: 5, Cursor: first.Next})
+	require.Equal(t, outward[10:15], ids, "a nearer message moves no other one to the next page")
+
+	dbtest.BlockPartition(t, f.pool, 2) // that of the other invoices
+	ids, flow := f.page(mail, queries.FlowFilter{Scope: queries.FlowDirect})
+	require.ElementsMatch(t, slices.Concat(direct, late), ids)
+	require.Equal(t, queries.Flow{Messages: flow.Messages}, flow, "it is complete")
 }
 
 // BenchmarkFlow reads a chain of 20 acked messages from its middle, at the beginning and at the end of a log of

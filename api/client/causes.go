@@ -12,12 +12,13 @@ import (
 
 // FlowFilter selects a page of a flow.
 type FlowFilter struct {
-	Scope  string // ancestors or descendants; "" is all: the ancestors, and everything that descends from them
+	Scope  string // ancestors, descendants, or direct for both; "" is all: the ancestors, and everything that descends from them
 	Cursor string // NextCursor of the previous page
 	Limit  int    // 1 to 1000; 0 is the server's default
 }
 
-// Flow returns a page of the messages that are connected to a message by causes and copies.
+// Flow returns a page of the messages that are connected to a message by causes and copies. Pages go outward: first the message,
+// then its ancestors, its descendants, and other relatives. Each page is in the order of ids.
 func (c *Client) Flow(ctx context.Context, id domain.MessageID, f FlowFilter) (api.Flow, error) {
 	v := url.Values{}
 	set(v, "scope", f.Scope)

@@ -29,9 +29,10 @@ func (s *server) causeGuard(c *call, messages []commands.Message) func(channel s
 
 var getFlowDoc = operation{
 	id: "getFlow", summary: "Get the flow of a message: what caused it and what it caused, through copies too",
-	about: "Messages of channels that the user may not read are left out.",
+	about: "Pages go outward: first the message, then its ancestors, its descendants, and other relatives, each from near to far. " +
+		"Messages of channels that the user may not read are left out.",
 	query: paging(query[string]("scope",
-		"ancestors or descendants of the message; default all: its ancestors, and everything that descends from them")),
+		"ancestors or descendants of the message, or direct for both; default all: its ancestors, and everything that descends from them")),
 	answers: ok[api.Flow]("A page of the flow."),
 }
 
@@ -46,6 +47,9 @@ func (s *server) getFlow(c *call) error {
 		return q.err
 	}
 	filter.Allow = func(channel string) error { return s.allowFound(c, access.Read, channel) }
+	if !s.may(c, access.Read, "") {
+		filter.Visible = func(channel string) bool { return s.may(c, access.Read, channel) }
+	}
 	flow, err := s.Queries.Flow(c.ctx(), id, filter)
 	if err != nil {
 		return err
@@ -53,9 +57,8 @@ func (s *server) getFlow(c *call) error {
 	answer := api.Flow{MessageID: id, Messages: []api.FlowMessage{}, NextCursor: flow.Next, Truncated: flow.Truncated}
 	var channels []string
 	for i := range flow.Messages {
-		if m := &flow.Messages[i]; s.may(c, access.Read, m.Channel) {
-			answer.Messages, channels = append(answer.Messages, flowMessageOf(m)), append(channels, m.Channel)
-		}
+		m := &flow.Messages[i]
+		answer.Messages, channels = append(answer.Messages, flowMessageOf(m)), append(channels, m.Channel)
 	}
 	if err := s.allowRead(c, id, channels...); err != nil {
 		return err

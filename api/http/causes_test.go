@@ -183,9 +183,11 @@ func TestFlow(t *testing.T) {
 		for _, id := range whole[:6] {
 			require.Equal(t, whole, s.flowIDs(id, ""))
 		}
-		require.Equal(t, whole, s.flowIDs(mailed, "limit=2"))
+		require.Equal(t, ids{order, mailed, billed.MessageID, booked, invoice, correction, report}, s.flowIDs(mailed, "limit=2"))
+		require.Equal(t, ids{order, billed.MessageID, invoice, correction, report}, s.flowIDs(invoice, "scope=direct"))
+		require.Equal(t, ids{correction, billed.MessageID, invoice, order, report}, s.flowIDs(correction, "scope=direct&limit=1"))
 		require.Equal(t, whole[4:], s.flowIDs(invoice, "scope=descendants&limit=1"))
-		require.Equal(t, ids{order, billed.MessageID, invoice, other, correction, report}, s.flowIDs(report, "scope=ancestors&limit=4"))
+		require.Equal(t, ids{billed.MessageID, other, correction, report, order, invoice}, s.flowIDs(report, "scope=ancestors&limit=4"))
 		require.Equal(t, ids{other, report}, s.flowIDs(other, ""))
 	}
 	check()
@@ -235,6 +237,9 @@ func TestLimitedUsersAndCauses(t *testing.T) {
 	seen := reader.flowIDs(input, "limit=1")
 	require.Equal(t, ids{input, output, last}, append(seen[:2], seen[3]), "the third is the copy of the second secret")
 	require.Len(t, seen, 4)
+	page := reader.flow(last, "scope=ancestors&limit=2")
+	require.Len(t, page.Messages, 2, "hidden messages take no room on a page")
+	require.Empty(t, reader.flow(last, "scope=ancestors&limit=1&cursor="+page.NextCursor).NextCursor, "the last ancestor is hidden")
 	reader.must(403, "GET", fmt.Sprintf("/v1/messages/%d/flow", secret), "")
 	admin.awaitCauses()
 	require.Len(t, read[api.ObservedFlows](admin.must(200, "GET", "/v1/flows", "")).Flows, 3)

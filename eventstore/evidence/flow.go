@@ -35,6 +35,10 @@ type VerifiedFlow struct {
 	Truncated  bool              `json:"truncated,omitempty"` // as the proof claims
 	Messages   []VerifiedMessage `json:"messages"`            // by ascending id
 	Proofs     []Verified        `json:"proofs"`
+	// How many of the published messages neither led to the message nor follow from it.
+	Relatives int `json:"relatives"`
+	// The messages that the proof lacks, although its events show that they led to the message. Unlike Truncated, this is no claim.
+	MissingCauses []domain.MessageID `json:"missingCauses,omitempty"`
 	// The message.erased events that the older checkpoint does not cover; nil without one.
 	ErasuresSince *int `json:"erasuresSinceCheckpoint,omitempty"`
 }
@@ -145,6 +149,7 @@ func (p *FlowProof) Verify(keys *Trusted, older *Checkpoint) (VerifiedFlow, erro
 		return VerifiedFlow{}, fmt.Errorf("no event connects message %d with the flow of message %d", p.Proofs[i].MessageID, flow.MessageID)
 	}
 	slices.SortFunc(flow.Messages, func(a, b VerifiedMessage) int { return cmp.Compare(a.MessageID, b.MessageID) })
+	flow.Relatives, flow.MissingCauses = directLine(parts)
 	if older != nil {
 		flow.ErasuresSince = new(p.erasuresSince(older.Size))
 	}
@@ -168,6 +173,7 @@ func (p *FlowProof) erasuresSince(size int64) int {
 type part struct {
 	proof    *Proof
 	messages []VerifiedMessage
+	parents  map[domain.MessageID]domain.MessageID // of the copies whose events name one besides the origin
 }
 
 // unsignedPart is for whoever makes a proof, and has no key.
@@ -186,14 +192,21 @@ func partOf(proof *Proof, events []VerifiedEvent) part {
 	for i := range events {
 		all[i] = &events[i].Event
 	}
-	p, relatives := part{proof: proof}, family.Of(proof.MessageID, all)
+	p, relatives := part{proof: proof, parents: map[domain.MessageID]domain.MessageID{}}, family.Of(proof.MessageID, all)
 	for i := range events {
 		switch e := &events[i]; e.Kind {
 		case "message.published":
 			p.messages = append(p.messages, publishedBy(e))
 		case "message.copied":
+			var data struct {
+				Parents []domain.MessageID `json:"parents"`
+			}
+			_ = json.Unmarshal(e.Data, &data) // it may be absent or withheld
 			for n := range min(len(e.Messages), len(e.Origins)) {
 				p.messages = append(p.messages, VerifiedMessage{MessageID: e.Messages[n], Channel: e.Channel, At: e.At, CopyOf: e.Origins[n]})
+				if n < len(data.Parents) && relatives.Has(e.Messages[n]) {
+					p.parents[e.Messages[n]] = data.Parents[n]
+				}
 			}
 		}
 	}

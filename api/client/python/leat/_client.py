@@ -156,9 +156,10 @@ class AsyncClient(EventStore):
             self._publishers[channel] = Publisher(self, channel, on_idle=self._publishers.pop)
         return await self._publishers[channel].publish(line, key or "", repeatable=dedup_id != "")
 
-    async def flow(self, message: int | Message, *, scope: Literal["all", "ancestors", "descendants"] = "all") -> Flow:
+    async def flow(self, message: int | Message, *, scope: Literal["all", "direct", "ancestors", "descendants"] = "all") -> Flow:
         """Returns the messages that led to a message and those that followed from them, by ascending id.
 
+        The scope direct has its ancestors and descendants, and all also has whatever else descends from the ancestors.
         It reads as many pages as necessary. To read a very large flow page by page, use call.
         """
         path, id = "/v1/messages/{id}/flow", id_of("flow", message)
@@ -168,6 +169,7 @@ class AsyncClient(EventStore):
             page = await self.call("GET", path, id=id, scope=scope, limit=1000, cursor=cursor)
             flow["messages"] += page["messages"]
             flow["truncated"] |= page["truncated"]
+        flow["messages"].sort(key=lambda m: m["messageId"])  # pages go outward from the message
         return flow
 
     async def request(

@@ -777,7 +777,7 @@ class Finding(TypedDict):
 class Flow(TypedDict):
     messageId: int
     messages: list[FlowMessage]
-    """in the order of their ids, so each comes after its causes and its parent"""
+    """in the order of their ids; the first page has the message and those nearest to it"""
     nextCursor: NotRequired[str]
     """absent on the last page; a page before that may be short or empty"""
     truncated: bool

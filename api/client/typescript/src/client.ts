@@ -69,8 +69,10 @@ export class Client extends EventStore {
   /**
    * Returns the messages that led to a message and those that followed from them, by ascending id. It reads as many pages as
    * necessary. To read a very large flow page by page, use call.
+   *
+   * The scope direct has its ancestors and descendants, and all also has whatever else descends from the ancestors.
    */
-  async flow(id: number, { scope }: { scope?: 'all' | 'ancestors' | 'descendants' } = {}): Promise<Schemas['Flow']> {
+  async flow(id: number, { scope }: { scope?: 'all' | 'direct' | 'ancestors' | 'descendants' } = {}): Promise<Schemas['Flow']> {
     const flow: Schemas['Flow'] = { messageId: id, messages: [], truncated: false }
     let cursor: string | undefined
     do {
@@ -79,6 +81,7 @@ export class Client extends EventStore {
       flow.truncated ||= page.truncated
       cursor = page.nextCursor
     } while (cursor)
+    flow.messages.sort((a, b) => a.messageId - b.messageId) // pages go outward from the message
     return flow
   }
 

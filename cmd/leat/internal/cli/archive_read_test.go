@@ -160,7 +160,7 @@ func TestBrokerContinuesIntoItsArchive(t *testing.T) {
 	overHTTP := func(p *clitest.Process) map[string]string {
 		all := answers(p, ids, to)
 		for _, id := range ids {
-			for _, path := range []string{"", "/flow", "/history?lineage=false", "/history?lineage=false&limit=2"} {
+			for _, path := range []string{"", "/flow", "/flow?scope=direct&limit=2", "/history?lineage=false", "/history?lineage=false&limit=2"} {
 				all[id+path] = string(p.Get("/v1/messages/" + id + path))
 			}
 			all[id+" proof"] = (&audited{Process: p, key: a.key, older: a.older}).proven(id)

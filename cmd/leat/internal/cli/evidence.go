@@ -160,6 +160,9 @@ func verifyProof(cmd *cobra.Command, p printer, file string, t trust) error {
 	}
 	return p.show(v, func(table *table) {
 		table.row(fmt.Sprintf("the proof of message %d is valid", v.MessageID))
+		if v.Truncated {
+			table.row("it is truncated: it lacks some events of the message's lineage")
+		}
 		t.rows(table, &v.Checkpoint, v.ErasuresSince)
 		table.row("")
 		provenEvents(table, v.Events)

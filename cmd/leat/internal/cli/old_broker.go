@@ -12,6 +12,8 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/literal"
+	"leat/queries"
 )
 
 // oldBrokerError says that the broker lacks what a command has asked for.
@@ -32,7 +34,7 @@ func (e *oldBrokerError) versions() string {
 	return fmt.Sprintf("it runs %s, and this program is %s", plain(e.version), version)
 }
 
-// blameOldBroker returns an *oldBrokerError if a broker of an earlier release did not know a route or a field, and otherwise err.
+// blameOldBroker returns an *oldBrokerError if a broker of an earlier release did not know a route, a field or a scope, and otherwise err.
 func (c *call) blameOldBroker(err error) error {
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok {
@@ -42,6 +44,10 @@ func (c *call) blameOldBroker(err error) error {
 	noRoute := p.Code == eventstore.MethodNotAllowed ||
 		p.Code == eventstore.NotFound && strings.HasPrefix(p.Detail, "There is nothing at ") ||
 		p.Code == eventstore.UnknownField && strings.HasSuffix(p.Detail, "it takes none")
+	if c.refusesDirectScope(p) {
+		status, _ := c.broker.Status(c.ctx()) // the user may not be allowed to read it
+		return &oldBrokerError{what: "--scope direct", version: status.Version, err: err}
+	}
 	if !noRoute && p.Code != eventstore.UnknownField {
 		return err
 	}
@@ -65,6 +71,13 @@ func (c *call) blameOldBroker(err error) error {
 	}
 	old.version = status.Version
 	return old
+}
+
+// refusesDirectScope reports whether a problem is that of a broker before 1.4.0 with leat trace --scope direct.
+func (c *call) refusesDirectScope(p *api.Problem) bool {
+	scope := c.cmd.Flags().Lookup("scope")
+	return scope != nil && literal.Keyword(scope.Value.String(), queries.FlowDirect) == queries.FlowDirect &&
+		p.Code == eventstore.InvalidField && len(p.Errors) > 0 && p.Errors[0].Field == "scope"
 }
 
 // invocation returns the command with the names of the flags that it was given, apart from the global ones.

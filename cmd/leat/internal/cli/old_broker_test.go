@@ -34,7 +34,7 @@ func refusingBroker(t *testing.T, reported string, problem *api.Problem) string 
 	return server.URL
 }
 
-// The problems are those of release 1.2.0.
+// The problems are those of releases 1.2.0 and 1.3.0.
 func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 	t.Parallel()
 	unknown := func(field, detail string) *api.Problem {
@@ -44,6 +44,8 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 	}
 	noRoute := api.NewProblem(eventstore.NotFound, "There is nothing at /v1/queues/q/consumers/disconnect. GET /openapi.json lists all addresses.")
 	noQuery := unknown("scope", "is not a query parameter here; it takes none")
+	noScope := unknown("scope", "must be all, ancestors or descendants")
+	noScope.Code = eventstore.InvalidField
 	const old, noField = "a1b2c3d4e5f6", "is not a field here; the fields are a, b"
 	for _, c := range []struct {
 		args, reported string
@@ -52,6 +54,8 @@ func TestAnOldBrokerIsNamedAsTheCause(t *testing.T) {
 		want           string
 	}{
 		{"trace 1 --flow", old, noQuery, exitFailed, `^leat: the broker is too old for leat trace --flow: it runs a1b2c3d4e5f6, .*\n  upgrade`},
+		{"trace 1 --flow --scope direct --proof", "1.3.0", noScope, exitFailed, `^leat: the broker is too old for --scope direct: it runs 1.3.0`},
+		{"trace 1 --flow --scope up", "1.3.0", noScope, exitFailed, `^leat: invalid_field`},
 		{"disconnect q bob", old, noRoute, exitFailed, `too old for leat disconnect:`},
 		{"disconnect q bob", "", noRoute, exitFailed, `too old for leat disconnect: this program is`},
 		{"publish q 1 --key a --caused-by 1", old, unknown("causedBy", noField), exitFailed, `too old for --caused-by:`},

@@ -21,19 +21,22 @@ func traceCommand(c *cli) *cobra.Command {
 		Long: "Show what happened to a message, to its origin and to every copy, with one event in each line. Copies are\n" +
 			"indented, and come after the message that they were made from. A run of lease extensions takes one line;\n" +
 			"-o json has each of them.\n\n" +
-			"With --flow, draw the messages that led to this one and all that followed from them, each below its cause.\n\n" +
+			"With --flow, draw the messages that led to this one and all that followed from them, each below its cause. A limit\n" +
+			"cuts the most distant ones. --scope direct keeps to the message's own ancestors and descendants: use it for a proof,\n" +
+			"which discloses the payload of each message.\n\n" +
 			"With --proof, write these events with inclusion proofs and a signed checkpoint, to a file or to standard output.\n" +
 			"leat verify --proof checks them without a broker.",
 		Example: `  leat trace 4711
   leat trace 4711 --flow
-  leat trace 4711 --proof > proof.json`,
+  leat trace 4711 --proof > proof.json
+  leat trace 4711 --flow --scope direct --proof > proof.json`,
 	}
 	var cursor string
 	var limit int
 	cmd.Flags().StringVar(&cursor, "cursor", "", "continue with the messages that an earlier trace has left out")
 	cmd.Flags().IntVarP(&limit, "limit", "n", 1000, "show at most this many messages, 1 to 1000")
 	flow := cmd.Flags().Bool("flow", false, "follow causes and effects, too")
-	scope := cmd.Flags().String("scope", "all", "with --flow: all, ancestors or descendants")
+	scope := cmd.Flags().String("scope", "all", "with --flow: all, ancestors, descendants, or direct for both without other relatives")
 	proof := cmd.Flags().Bool("proof", false, "write a proof for leat verify --proof")
 	checkpoint := cmd.Flags().String("checkpoint", "", "with --proof: file with an older checkpoint; also prove that the log has only grown since")
 	cmd.RunE = c.remoteOrArchive(cmd, func(c *call) error {
@@ -136,6 +139,9 @@ func familyTable(t *table, family api.Lineage) {
 		}
 	}
 	for _, m := range family.Messages {
+		if family.Truncated && m.Depth == 0 && m.ParentMessageID != 0 {
+			t.row(fmt.Sprintf("the lineage begins earlier: leat trace %d", m.ParentMessageID))
+		}
 		if m.NextEvents != "" {
 			t.row(fmt.Sprintf("there are more events: leat log --message %d --cursor %s", m.MessageID, m.NextEvents))
 		}

@@ -12,7 +12,7 @@ import (
 	"leat/eventstore"
 )
 
-// readFlow reads pages until it has the filter's limit of messages, or all of them.
+// readFlow reads pages until it has the filter's limit of messages, or all of them. It returns them in the order of their ids.
 func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow, error) {
 	flow := api.Flow{MessageID: id, Messages: []api.FlowMessage{}}
 	for {
@@ -23,6 +23,7 @@ func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow,
 		flow.Messages, flow.NextCursor = append(flow.Messages, page.Messages...), page.NextCursor
 		flow.Truncated = flow.Truncated || page.Truncated
 		if f.Cursor, f.Limit = page.NextCursor, f.Limit-len(page.Messages); f.Cursor == "" || f.Limit <= 0 {
+			slices.SortFunc(flow.Messages, func(a, b api.FlowMessage) int { return cmp.Compare(a.MessageID, b.MessageID) })
 			return flow, nil
 		}
 	}
@@ -36,7 +37,7 @@ func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter) error {
 	return c.show(flow, func(t *table) {
 		flowTable(t, flow)
 		if flow.NextCursor != "" {
-			t.row("there are more messages: run the command again with --cursor " + flow.NextCursor)
+			t.row("there are more distant messages: run the command again with --cursor " + flow.NextCursor)
 		}
 		if flow.Truncated {
 			t.row("the flow is too large to follow to all its ends: trace one of its outer messages")

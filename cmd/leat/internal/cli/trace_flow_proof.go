@@ -47,12 +47,27 @@ func (c *call) writeFlowProof(id eventstore.MessageID, scope, checkpoint string)
 		c.cmd.PrintErrln("leat: the proof lacks a part of the flow: it is very large, no checkpoint covers that part, " +
 			"or the causes that lead to it are withheld, dropped or in channels that you may not read")
 	}
+	relatives, err := proof.Relatives()
+	if err != nil {
+		return err
+	}
+	if relatives > 0 {
+		c.cmd.PrintErrf("leat: the proof discloses %s; --scope direct leaves those out\n", otherMessages(relatives, id))
+	}
 	withheld := 0
 	for _, part := range proof.Proofs {
 		withheld += withholding(*part)
 	}
 	return c.saveProof(proof, withheld)
 }
+
+// otherMessages describes the relatives of a message.
+func otherMessages(n int, of eventstore.MessageID) string {
+	return fmt.Sprintf("%s that neither led to message %d nor followed from it", quantity(n, "other message"), of)
+}
+
+// shownCauses bounds the missing causes that the verifier names in a table.
+const shownCauses = 10
 
 func verifyFlowProof(p printer, text []byte, t trust) error {
 	proof, err := evidence.ParseFlowProof(text)
@@ -65,6 +80,17 @@ func verifyFlowProof(p printer, text []byte, t trust) error {
 	}
 	return p.show(v, func(table *table) {
 		table.row(fmt.Sprintf("the proof of the flow of message %d is valid", v.MessageID))
+		if v.Truncated {
+			table.row("it is truncated: it lacks a part of the flow")
+		}
+		if n := len(v.MissingCauses); n > shownCauses {
+			table.row(fmt.Sprintf("it lacks messages that led to this one: %s and %d more", idList(v.MissingCauses[:shownCauses]), n-shownCauses))
+		} else if n > 0 {
+			table.row("it lacks messages that led to this one: " + idList(v.MissingCauses))
+		}
+		if v.Relatives > 0 {
+			table.row("it discloses " + otherMessages(v.Relatives, v.MessageID))
+		}
 		t.rows(table, &v.Checkpoint, v.ErasuresSince)
 		table.row("it cannot show that the flow has no further messages")
 		table.row("")

@@ -55,7 +55,7 @@ func TestFlowAndItsProof(t *testing.T) {
 	require.Regexp(t, tree, a.Leat("trace", invoice, "--flow"))
 	require.Equal(t, invoice+"\n"+mail+"\n", a.Leat("trace", invoice, "--flow", "--scope", "descendants", "--field", "messageId"))
 	first := clitest.Value[api.Flow](a.Process, "trace", mail, "--flow", "--limit", "4")
-	require.Equal(t, mail+"\n", a.Leat("trace", mail, "--flow", "--cursor", first.NextCursor, "--field", "messageId"))
+	require.Equal(t, a.ada+"\n", a.Leat("trace", mail, "--flow", "--cursor", first.NextCursor, "--field", "messageId"))
 
 	prove := func(id string) string {
 		return a.Exits(0, "", "trace", id, "--flow", "--proof", "--checkpoint", a.older).Out
@@ -84,6 +84,46 @@ func TestFlowAndItsProof(t *testing.T) {
 	require.Contains(t, shown, "caused by "+a.correction+" (as an erasure has left it)")
 	require.Contains(t, shown, "erasures since that checkpoint: 1")
 	mutateFlowProof(t, a, erased)
+}
+
+// A job causes the invoices of three customers. The proof for one of them need not show the others.
+func TestWhatAFlowProofDisclosesAndLacks(t *testing.T) {
+	t.Parallel()
+	a := newAudited(t, "")
+	publish := func(payload string, args ...string) string {
+		return strings.TrimSpace(a.Leat(append([]string{"publish", "shop", payload, "--field", "messageId"}, args...)...))
+	}
+	job := publish("job")
+	publish("for Grace", "--caused-by", job)
+	publish("for Heidi", "--caused-by", job)
+	invoice := publish("for Ivan", "--caused-by", job)
+	mail := publish("to Ivan", "--caused-by", invoice)
+	prove := func(scope string) clitest.Result {
+		return a.Exits(0, "", "trace", invoice, "--flow", "--scope", scope, "--proof", "--checkpoint", a.older)
+	}
+
+	wide, disclosed := prove("all"), "discloses 2 other messages that neither led to message "+invoice
+	require.Contains(t, wide.Out, "Grace")
+	require.Contains(t, wide.Errs, disclosed)
+	require.Contains(t, a.verify(0, wide.Out, "--proof", "-"), disclosed)
+
+	direct := prove("direct")
+	require.NotRegexp(t, "Grace|Heidi", direct.Out)
+	require.NotContains(t, direct.Errs, "discloses")
+	shown := a.verify(0, direct.Out, "--proof", "-")
+	require.Contains(t, shown, "└─ "+mail)
+	require.NotRegexp(t, "discloses|truncated|lacks", shown)
+
+	changed := func(change func(p *evidence.FlowProof) any) string {
+		p := clitest.Decode[evidence.FlowProof](t, []byte(direct.Out))
+		text, err := json.Marshal(change(&p))
+		require.NoError(t, err)
+		return a.verify(0, string(text), "--proof", "-")
+	}
+	require.Contains(t, changed(func(p *evidence.FlowProof) any { p.Truncated = true; return p }), "it is truncated")
+	require.Contains(t, changed(func(p *evidence.FlowProof) any { p.Proofs[0].Truncated = true; return p.Proofs[0] }), "it is truncated")
+	require.Contains(t, changed(func(p *evidence.FlowProof) any { p.Proofs = slices.Delete(p.Proofs, 1, 2); return p }),
+		"it lacks messages that led to this one: "+job+"\n", "without the mark, the sealed causes still show the gap")
 }
 
 // Whoever has the key can sign a fork of the log. So the checkpoints of a flow's proofs must be shown to extend each other.

@@ -1,0 +1,247 @@
+package queries
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"leat/eventstore"
+)
+
+// Bounds of a flow with all its pages, besides maxAncestors.
+const (
+	flowMessages    = 10_000
+	flowGenerations = 1000 // below the message and its ancestors, in all branches together
+)
+
+// flowWalk goes outward from a message, in the order of flowPlace, until it has a page. It passes the earlier pages again, but reads
+// a history only if the message is on the page, or if the walk continues to its copies.
+type flowWalk struct {
+	family
+	filter FlowFilter
+	after  flowPlace
+	page   []flowPlace // one beyond the limit shows that there is a next page
+
+	found       map[eventstore.MessageID]bool       // the messages that have a place
+	begun       map[eventstore.MessageID]*beginning // those that were looked up; nil if the source does not have it
+	generations int                                 // that the walk has descended
+	effectsOf   effectFinder
+	truncated   bool
+	exhausted   bool // a bound leaves no room for further descendants
+}
+
+func newFlowWalk(q *Queries, f FlowFilter, after flowPlace) *flowWalk {
+	return &flowWalk{
+		family: family{queries: q, members: map[eventstore.MessageID]*relative{}, left: flowMessages}, filter: f, after: after,
+		found: map[eventstore.MessageID]bool{}, begun: map[eventstore.MessageID]*beginning{},
+	}
+}
+
+// read returns the page of a message's flow.
+func (w *flowWalk) read(ctx context.Context, start *beginning) (flow Flow, err error) {
+	w.begun[start.ID] = start
+	line, err := w.ascend(ctx, start.ID)
+	if err == nil && !w.full() && w.filter.Scope != FlowAncestors {
+		err = w.branchOut(ctx, line)
+	}
+	if err != nil {
+		return flow, err
+	}
+	if flow.Truncated = w.truncated; w.full() {
+		w.page = w.page[:w.filter.Limit]
+		flow.Next = w.page[len(w.page)-1].cursor()
+	}
+	ids := make([]eventstore.MessageID, len(w.page))
+	for i, p := range w.page {
+		ids[i] = p.id
+	}
+	slices.Sort(ids)
+	members, err := w.visit(ctx, ids)
+	for _, r := range members {
+		flow.Messages = append(flow.Messages, r.inFlow())
+	}
+	return flow, err
+}
+
+func (w *flowWalk) full() bool { return len(w.page) > w.filter.Limit }
+
+// ascend adds the message and its ancestors, and returns them by generation.
+func (w *flowWalk) ascend(ctx context.Context, id eventstore.MessageID) (line [][]eventstore.MessageID, err error) {
+	for ids := []eventstore.MessageID{id}; len(ids) > 0; {
+		if err := w.add(ctx, flowPlace{generation: len(line)}, ids); err != nil {
+			return nil, err
+		}
+		if line = append(line, ids); w.full() || w.filter.Scope == FlowDescendants {
+			break
+		}
+		begun, err := w.begin(ctx, ids)
+		if err != nil {
+			return nil, err
+		}
+		var parents []eventstore.MessageID
+		for _, b := range begun {
+			parents = append(append(parents, b.Parent), b.CausedBy...)
+		}
+		var cut bool
+		ids, cut = w.newOf(parents, 1+maxAncestors-len(w.found))
+		w.truncated = w.truncated || cut
+	}
+	return line, nil
+}
+
+// branchOut adds the descendants of the message, and then those of each generation of its ancestors if the scope has them.
+func (w *flowWalk) branchOut(ctx context.Context, line [][]eventstore.MessageID) error {
+	effectsOf, complete, err := w.queries.source.effectIndex(ctx)
+	if err != nil {
+		return err
+	}
+	w.effectsOf, w.truncated = effectsOf, w.truncated || !complete
+	if cmp.Or(w.filter.Scope, FlowAll) != FlowAll {
+		return w.descend(ctx, 1, line[0])
+	}
+	_, err = w.visit(ctx, slices.Concat(line...)) // together, because a long chain would take a query for each ancestor
+	for up := 0; err == nil && up < len(line); up++ {
+		err = w.descend(ctx, up+1, line[up])
+	}
+	return err
+}
+
+// descend adds a branch: what follows from some messages, generation by generation.
+func (w *flowWalk) descend(ctx context.Context, branch int, ids []eventstore.MessageID) (err error) {
+	for at := (flowPlace{branch: branch, generation: 1}); !w.full() && !w.exhausted; at.generation++ {
+		if ids, err = w.children(ctx, ids, w.needed(at)); err != nil {
+			return err
+		}
+		room := flowMessages - len(w.found)
+		if w.generations == flowGenerations {
+			room = 0
+		}
+		ids, w.exhausted = w.newOf(ids, room)
+		if w.truncated = w.truncated || w.exhausted; len(ids) == 0 {
+			return nil
+		}
+		if err := w.add(ctx, at, ids); err != nil {
+			return err
+		}
+		w.generations++
+	}
+	return nil
+}
+
+// needed returns how many effects are enough for a generation: they fill the page or the flow, even if they include all messages
+// that have a place already.
+func (w *flowWalk) needed(generation flowPlace) int {
+	if w.filter.Visible != nil || !generation.follows(w.after) { // any number of them may not count for the page
+		return flowMessages + 1
+	}
+	return len(w.found) + w.filter.Limit + 1 - len(w.page)
+}
+
+// children returns the copies and corrections of messages, and their first effects.
+func (w *flowWalk) children(ctx context.Context, ids []eventstore.MessageID, effects int) ([]eventstore.MessageID, error) {
+	members, err := w.visit(ctx, ids)
+	if err != nil {
+		return nil, err
+	}
+	copies, err := w.copies(ctx, members, 0)
+	if err != nil {
+		return nil, err
+	}
+	children, err := w.effectsOf(ctx, ids, effects) // also of messages that have left the log
+	for i := range copies {
+		children, w.begun[copies[i].ID] = append(children, copies[i].ID), &copies[i]
+	}
+	for _, r := range members {
+		children = append(children, r.correction)
+		w.truncated = w.truncated || r.NextCopies != "" || r.State == ""
+		r.NextCopies = ""
+	}
+	return children, err
+}
+
+// newOf returns the lowest of the ids that have no place yet, and whether there were more than room. It ignores the id 0.
+func (w *flowWalk) newOf(ids []eventstore.MessageID, room int) (_ []eventstore.MessageID, cut bool) {
+	slices.Sort(ids)
+	ids = slices.DeleteFunc(slices.Compact(ids), func(id eventstore.MessageID) bool { return id == 0 || w.found[id] })
+	return ids[:min(len(ids), room)], len(ids) > room
+}
+
+// add gives messages their places in a generation, and puts those after the cursor on the page.
+func (w *flowWalk) add(ctx context.Context, at flowPlace, ids []eventstore.MessageID) error {
+	var later []eventstore.MessageID
+	for _, at.id = range ids {
+		if w.found[at.id] = true; at.follows(w.after) {
+			later = append(later, at.id)
+		}
+	}
+	for some := range slices.Chunk(later, DefaultLimit) {
+		if w.full() {
+			break
+		}
+		visible, err := w.visible(ctx, some)
+		if err != nil {
+			return err
+		}
+		for _, at.id = range visible {
+			w.page = append(w.page, at)
+		}
+	}
+	return nil
+}
+
+// visible returns those of some messages that count for the page.
+func (w *flowWalk) visible(ctx context.Context, ids []eventstore.MessageID) (visible []eventstore.MessageID, err error) {
+	if w.filter.Visible == nil {
+		return ids, nil
+	}
+	begun, err := w.begin(ctx, ids)
+	for _, b := range begun {
+		if w.filter.Visible(b.Channel) {
+			visible = append(visible, b.ID)
+		}
+	}
+	return visible, err
+}
+
+// begin returns the beginnings of those messages that the source has, in the same order.
+func (w *flowWalk) begin(ctx context.Context, ids []eventstore.MessageID) (begun []beginning, err error) {
+	var unread []eventstore.MessageID
+	for _, id := range ids {
+		if _, known := w.begun[id]; !known {
+			w.begun[id], unread = nil, append(unread, id)
+		}
+	}
+	if len(unread) > 0 {
+		read, err := w.queries.source.beginnings(ctx, unread)
+		if err != nil {
+			return nil, err
+		}
+		for i := range read {
+			w.begun[read[i].ID] = &read[i]
+		}
+	}
+	for _, id := range ids {
+		if b := w.begun[id]; b != nil {
+			begun = append(begun, *b)
+		}
+	}
+	return begun, nil
+}
+
+// visit is begin with the histories of the messages.
+func (w *flowWalk) visit(ctx context.Context, ids []eventstore.MessageID) (members []*relative, err error) {
+	begun, err := w.begin(ctx, ids)
+	if err != nil {
+		return nil, err
+	}
+	unread := slices.DeleteFunc(slices.Clone(begun), func(b beginning) bool { return w.members[b.ID] != nil })
+	for some := range slices.Chunk(w.enter(unread), DefaultLimit) { // the bounds of readEvents are shared by its messages
+		if err := w.readEvents(ctx, some); err != nil {
+			return nil, err
+		}
+	}
+	for _, b := range begun {
+		members = append(members, w.members[b.ID])
+	}
+	return members, nil
+}
