@@ -96,7 +96,13 @@ func (r *Retention) State(ctx context.Context) (LogState, error) { return r.Stor
 // LogState returns the partitions of the log, and what keeps each of them under the
 // settings of a retention.
 func (s *Store) LogState(ctx context.Context, r *Retention) (LogState, error) {
-	state, err := s.logState(ctx, r, nil)
+	state, err := s.logState(ctx, r, nil, true)
+	return state.LogState, err
+}
+
+// BriefLogState is LogState without the pins of messages and dedup IDs, which cost as much as the backlog.
+func (s *Store) BriefLogState(ctx context.Context, r *Retention) (LogState, error) {
+	state, err := s.logState(ctx, r, nil, false)
 	return state.LogState, err
 }
 
@@ -106,12 +112,12 @@ type step struct {
 	digests int  // how many partitions get theirs
 }
 
-func (s *Store) logState(ctx context.Context, r *Retention, next *step) (state logState, err error) {
+func (s *Store) logState(ctx context.Context, r *Retention, next *step, messages bool) (state logState, err error) {
 	err = pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
 		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt, &state.archivedTo); err != nil {
 			return err
 		}
-		rows, err := tx.Query(ctx, logPinsSQL, next == nil) // after pinnedAt was read
+		rows, err := tx.Query(ctx, logPinsSQL, messages) // after pinnedAt was read
 		if err != nil {
 			return err
 		}
@@ -230,10 +236,10 @@ func (r *Retention) dropSome(ctx context.Context) (Position, error) {
 	if err := r.Store.pool.QueryRow(ctx, dueSQL, r.Age).Scan(&expired, &next.held); err != nil || (!expired && next.held) {
 		return 0, FromPg(err)
 	}
-	state, err := r.Store.logState(ctx, r, next)
+	state, err := r.Store.logState(ctx, r, next, false)
 	if err == nil && state.chained && !slices.ContainsFunc(state.Partitions, func(p LogPartition) bool { return p.Digest != nil }) {
 		next.digests = math.MaxInt32 // after a restore, seals may end elsewhere than partitions
-		state, err = r.Store.logState(ctx, r, next)
+		state, err = r.Store.logState(ctx, r, next, false)
 	}
 	if err != nil || state.archivedTo != nil && *state.archivedTo < state.Begin-1 { // a new archive is copying the kept events
 		return 0, err
@@ -242,7 +248,7 @@ func (r *Retention) dropSome(ctx context.Context) (Position, error) {
 		if _, err := r.Store.pool.Exec(ctx, renewCheckpointSQL); err != nil {
 			return 0, fmt.Errorf("renew the checkpoint of the queue views: %w", FromPg(err))
 		}
-		if state, err = r.Store.logState(ctx, r, next); err != nil {
+		if state, err = r.Store.logState(ctx, r, next, false); err != nil {
 			return 0, err
 		}
 	}

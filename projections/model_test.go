@@ -520,6 +520,9 @@ func (m *model) check(t *rapid.T) {
 	differences, err := m.views.Verify(context.Background(), true, 5)
 	require.NoError(t, err)
 	require.Empty(t, differences, "the log and the views")
+	sample, err := m.views.Sample(context.Background())
+	require.NoError(t, err)
+	require.Zero(t, sample.Different, "the log and a sample of the views")
 	rows, err := m.pool.Query(context.Background(),
 		`select channel, message_id, origin_message_id, case when state in ('ready', 'delayed') then 'waiting' else state end, attempts from leat.queue_messages`)
 	require.NoError(t, err)

@@ -25,17 +25,59 @@ type Backlog struct {
 	ProcessingTimeout              time.Duration
 }
 
+const backlogsSQL = `-- queries.Backlogs
+with runs as (select r.* from leat.queue_runs r),` + backlogsOfRunsSQL
+
+// This takes the first runs of each priority and state, the newest dead letters, and in a FIFO queue the first runs of the keys that
+// are next, in flight or delayed.
+const backlogFrontsSQL = `-- queries.BacklogFronts
+with runs as (
+    select r.*
+    from leat.channels c
+    cross join lateral (
+        with held as materialized (
+            (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = 2 and r.first_id > 0 order by r.delivery limit 100)
+            union all
+            (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = 1 and r.first_id > 0 order by r.first_id limit 100)
+        )
+        select r.* from held r where r.state = 2 or not r.fifo
+        union all
+        (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = 3 and r.died_at is not null order by r.died_at desc limit 100)
+        union all
+        select r.*
+        from generate_series(least(0, 9 - c.max_priority), 9) p (rank)
+        cross join lateral (
+            select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = 0 and not r.fifo and r.rank = p.rank::smallint
+            order by r.first_id limit 100
+        ) r
+        where c.mode <> 'fifo'
+        union all
+        select r.*
+        from (
+            select h.routing_key from held h where h.fifo
+            union
+            (select l.routing_key from leat.lanes l where l.channel_id = c.id and l.state = 0 order by l.head_id limit 100)
+        ) k
+        cross join lateral (
+            select r.* from leat.queue_runs r
+            where r.channel_id = c.id and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key = k.routing_key
+            order by r.rank, r.first_id limit 10
+        ) r
+    ) r
+    where c.kind = 'queue' and c.deleted_at is null
+),` + backlogsOfRunsSQL
+
 // A run keeps its due_at when it becomes ready. The messages of a delay queue do not wait for a consumer: it forwards
 // them when they expire, and has never had one. A full join cannot be a nested loop, whose cost would be the
 // square of the queues; coalesce keeps the planner from making it a left join.
-const backlogsSQL = `-- queries.Backlogs
-with counts as materialized (
+const backlogsOfRunsSQL = `
+counts as materialized (
     select r.channel_id, ` + countsSQL + `,
            sum(cardinality(r.ids)) filter (where r.state = 3 and r.died_at > statement_timestamp() - $1::interval) as new_dead,
            min(r.first_id) filter (where r.state = 0 and r.due_at is null) as first_ready,
            min(array[(date_part('epoch', r.due_at) * 1000)::bigint, r.first_id])
                filter (where r.state <= 1 and r.due_at <= statement_timestamp()) as first_due
-    from leat.queue_runs r
+    from runs r
     group by r.channel_id
 )
 select c.name,
@@ -75,12 +117,22 @@ where coalesce(c.id, 0) > 0
 order by c.id`
 
 // Backlogs describes all queues, the oldest first. A dead letter is new for the time recent.
-func (q *Queries) Backlogs(ctx context.Context, recent time.Duration) (list []Backlog, err error) {
+func (q *Queries) Backlogs(ctx context.Context, recent time.Duration) ([]Backlog, error) {
+	return q.backlogs(ctx, backlogsSQL, recent)
+}
+
+// BacklogFronts is Backlogs at a bounded cost for each queue. It reads only the messages that have waited longest, so the numbers
+// of messages are lower bounds.
+func (q *Queries) BacklogFronts(ctx context.Context, recent time.Duration) ([]Backlog, error) {
+	return q.backlogs(ctx, backlogFrontsSQL, recent)
+}
+
+func (q *Queries) backlogs(ctx context.Context, sql string, recent time.Duration) (list []Backlog, err error) {
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, aggregatePlansSQL); err != nil {
 			return err
 		}
-		list, err = collect(ctx, tx, pgx.RowToStructByPos[Backlog], backlogsSQL, recent)
+		list, err = collect(ctx, tx, pgx.RowToStructByPos[Backlog], sql, recent)
 		return err
 	})
 	return list, wrap(err, "read the backlogs of queues")

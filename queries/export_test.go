@@ -34,7 +34,7 @@ func Statements() []string {
 		brokersSQL, consumersSQL, failuresSQL, statisticsSQL, totalStatisticsSQL, projectionsSQL, livePositionSQL, historySQL, horizonSQL, keyMessagesSQL, linkSQL, linksSQL, lockTimeoutSQL, lockViewsSQL, messagesSQL, plansSQL, pausesSQL, pointsSQL, pointOutcomeSQL, declaredPointsSQL, allPointsSQL, timeOfSQL, firstSinceSQL, relaySQL, relaysSQL, mirrorSQL, mirrorsSQL, mirrorsOfSQL, scheduleSQL, schedulesSQL, sessionsSQL,
 		declaredChannelsSQL, declaredLinksSQL, declaredRelaysSQL, configurationSQL, configuredSQL, pastPlansSQL, revisionsSQL, channelStatesSQL, outdatedSQL,
 		recentCausesSQL, causedSQL, observedFlowsSQL, latestEffectsSQL,
-		keySQL, keysSQL, backlogsSQL, edgesSQL,
+		keySQL, keysSQL, backlogsSQL, backlogFrontsSQL, edgesSQL,
 		archivedToSQL, erasedSinceSQL, orphansSQL, eventAtSQL, channelThenSQL,
 		accessVersionSQL, tokensSQL, userSessionsSQL, usersSQL, vhostsSQL,
 		republishSQL, republishesSQL, statusSQL, streamIDSQL, streamMessagesSQL, streamSQL, viewsAliveSQL, windowSQL,

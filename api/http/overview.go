@@ -21,7 +21,7 @@ var getOverviewDoc = operation{
 }
 
 func (s *server) getOverview(c *call) error {
-	state, err := alerts.Read(c.ctx(), s.Queries)
+	state, err := alerts.Read(c.ctx(), s.Queries, false)
 	if err != nil {
 		return err
 	}

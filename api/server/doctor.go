@@ -159,22 +159,24 @@ func (d *doctor) schema(ctx context.Context) bool {
 	return err == nil && state.From == state.To
 }
 
-// queueViews looks for lost views, and for differences from the log since the last checkpoint.
+// queueViews looks for lost views, and compares a sample of them with the log. The console polls the doctor, so comparing all is
+// left to leat verify.
 func (d *doctor) queueViews(ctx context.Context) {
 	alive, err := d.views.Alive(ctx)
-	var differences []projections.Difference
+	var sample projections.Sample
 	if alive {
-		differences, err = d.views.Verify(ctx, true, 1)
+		sample, err = d.views.Sample(ctx)
 	}
 	switch {
 	case err != nil:
 		d.wrong("views", "", "the queue views cannot be compared with the log: %v", err)
 	case !alive:
 		d.wrong("views", "leat rebuild", "the queue views are lost, as after an interrupted rebuild: polls and acks fail until a broker has rebuilt them")
-	case len(differences) > 0:
-		d.wrong("views", "leat rebuild", "the queue views differ from the log, so consumers get wrong messages; leat verify shows where")
+	case sample.Different != 0:
+		d.wrong("views", "leat rebuild", "the queue views differ from the log at message %d, so consumers get wrong messages; "+
+			"leat verify shows all differences", sample.Different)
 	default:
-		d.ok("views", "")
+		d.ok("views", "sampled messages that agree with the log: %d; leat verify compares everything", sample.Messages)
 	}
 }
 

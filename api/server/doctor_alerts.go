@@ -8,9 +8,22 @@ import (
 	"leat/api/internal/alerts"
 )
 
+// scannedBytes is the size up to which the doctor reads all runs and dedup IDs. Its cost must not grow with the backlog.
+const scannedBytes = 1 << 20
+
+const backlogBytesSQL = `-- server.backlogBytes
+select pg_relation_size('leat.queue_runs') + pg_relation_size('leat.dedup')`
+
 // observe reads what the alert rules look at, apart from the disk.
 func (d *doctor) observe(ctx context.Context) {
-	state, err := alerts.Read(ctx, d.queries)
+	var (
+		bytes int64
+		state *alerts.State
+	)
+	err := d.pool.QueryRow(ctx, backlogBytesSQL).Scan(&bytes)
+	if err == nil {
+		state, err = alerts.Read(ctx, d.queries, bytes > scannedBytes)
+	}
 	if err != nil {
 		d.wrong("alerts", "", "the alert rules cannot be evaluated: %v", err)
 		return

@@ -16,7 +16,11 @@ func (d *doctor) retention(ctx context.Context) {
 		return // the check of the views reports this
 	}
 	settings := cmp.Or(d.retained, &eventstore.Retention{Age: time.Nanosecond})
-	state, err := d.store.LogState(ctx, settings)
+	read := d.store.LogState
+	if d.state.Partial {
+		read = d.store.BriefLogState
+	}
+	state, err := read(ctx, settings)
 	if err != nil {
 		d.wrong("retention", "", "%v", err)
 		return
@@ -34,6 +38,9 @@ func (d *doctor) retention(ctx context.Context) {
 		notes = append(notes, "kept beyond retention: "+kept)
 	}
 	notes = append(notes, oldestPins(state.Partitions)...)
+	if d.state.Partial {
+		notes = append(notes, "leat log partitions shows what messages and dedup IDs hold")
+	}
 	d.ok("retention", "%s", strings.Join(notes, "; "))
 }
 

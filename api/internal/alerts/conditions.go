@@ -43,7 +43,7 @@ func unattendedQueues(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if d := QueueUnattended(&b); d > unattendedFor {
 			found = append(found, finding{
-				ofQueue(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, many(b.Ready, "ready message"), span(d)),
+				ofQueue(&b), d.Seconds(), fmt.Sprintf("queue %s has %s, and has had no consumer for %s", b.Queue, s.messages(b.Ready, "ready message"), span(d)),
 				command("consumers", b.Queue),
 			})
 		}
@@ -92,7 +92,7 @@ func newDeadLetters(s *State) (found []finding) {
 	for _, b := range s.Queues {
 		if b.NewDead > 0 {
 			found = append(found, finding{
-				ofQueue(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, many(b.NewDead, "dead letter"), span(NewDeadLetter)),
+				ofQueue(&b), float64(b.NewDead), fmt.Sprintf("queue %s has %s from the last %s", b.Queue, s.messages(b.NewDead, "dead letter"), span(NewDeadLetter)),
 				command("dead-letters count", b.Queue),
 			})
 		}

@@ -19,6 +19,7 @@ type State struct {
 	Status      queries.Status
 	Queues      []queries.Backlog
 	Rebuilding  error // why Queues is empty, while the queue views are lost
+	Partial     bool  // the numbers of messages in Queues are lower bounds
 	Points      []eventstore.Point
 	Mirrors     []queries.Mirror
 	Relays      []queries.Relay
@@ -30,13 +31,14 @@ type State struct {
 	Disk  api.Disk
 }
 
-// Read reads the state of a database.
-func Read(ctx context.Context, q *queries.Queries) (*State, error) {
-	var (
-		s    State
-		errs [7]error
-	)
-	if s.Queues, errs[0] = q.Backlogs(ctx, NewDeadLetter); errors.Is(errs[0], &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
+// Read reads the state of a database. With partial, it reads only the fronts of the queues.
+func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error) {
+	var errs [7]error
+	s, backlogs := State{Partial: partial}, q.Backlogs
+	if partial {
+		backlogs = q.BacklogFronts
+	}
+	if s.Queues, errs[0] = backlogs(ctx, NewDeadLetter); errors.Is(errs[0], &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
 		s.Rebuilding, errs[0] = errs[0], nil
 	}
 	if errs[0] != nil {
@@ -49,6 +51,14 @@ func Read(ctx context.Context, q *queries.Queries) (*State, error) {
 	s.Projections, errs[5] = q.Projections(ctx)
 	s.Status, errs[6] = q.Status(ctx)
 	return &s, cmp.Or(errs[:]...)
+}
+
+// messages returns a number of messages in Queues with its noun.
+func (s *State) messages(n int64, noun string) string {
+	if s.Partial {
+		return "at least " + many(n, noun)
+	}
+	return many(n, noun)
 }
 
 // finding is something to which a rule applies.

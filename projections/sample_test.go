@@ -1,0 +1,76 @@
+package projections_test
+
+import (
+	"log/slog"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/migrations/dbtest"
+	"leat/projections"
+)
+
+func TestSample(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.NewYoung(t)
+	exec(t, pool, `
+		select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test'), leat_core.declare_channel('f', 'queue', 'fifo', '{}', 'test');
+		select leat.publish_batch(q, '{1,2,3,4,5}'::text[], '{a,b,c,d,e}') from unnest('{s,f}'::text[]) q;
+		create table public.before as select * from leat.queue_runs;
+		select leat.ack(q, array(select receipt from leat.poll(q, 1))) from unnest('{s,f}'::text[]) q;
+		select leat.nack(q, array(select receipt from leat.poll(q, 1)), 'deadLetter') from unnest('{s,f}'::text[]) q;
+		select leat.poll(q, 1, '1 hour') from unnest('{s,f}'::text[]) q`)
+	sample, err := projections.New(pool, slog.New(slog.DiscardHandler)).Sample(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, projections.Sample{Messages: 10}, sample)
+
+	conn, err := pool.Acquire(t.Context())
+	require.NoError(t, err)
+	defer conn.Release()
+	agrees := func(change, comparison string) (same bool) {
+		_, err := conn.Exec(t.Context(), "begin; "+change)
+		require.NoError(t, err, change)
+		require.NoError(t, conn.QueryRow(t.Context(), `select bool_and(agrees) from `+comparison).Scan(&same), change)
+		_, err = conn.Exec(t.Context(), "rollback")
+		require.NoError(t, err)
+		return same
+	}
+	for _, damage := range []string{
+		`delete from leat.queue_runs where state = 0 and fifo`,
+		`delete from leat.queue_runs where state = 0 and not fifo`,
+		`delete from leat.queue_runs where state = 2`,
+		`delete from leat.queue_runs where state = 3`,
+		`delete from leat.lanes where routing_key = 'e'`,
+		`insert into leat.queue_runs select * from public.before where routing_key = 'a'`, // an acked message is back
+		`insert into leat.queue_runs select * from public.before where routing_key = 'e'`, // a waiting one is there twice
+		`update leat.queue_runs set deliveries = 3 where state = 2`,
+		`update leat.queue_runs set state = 0 where state = 3`,
+		`update leat.queue_runs set due_at = now() + interval '1 day' where state = 2`,
+		`update leat.queue_runs set rank = 8 where not fifo`,
+	} {
+		require.False(t, agrees(damage, `leat_core.sample_views()`), damage)
+	}
+
+	// Events long after their messages, and a run that begins far before the window, behind others.
+	require.True(t, agrees(`
+		select setval('leat.position_seq', nextval('leat.position_seq') + 20000);
+		select leat.ack('s', array(select receipt from leat.poll('s', 2)))`,
+		`leat_core.compare_window((select id from leat.channels where name = 's'), false, 1, 500, null)`))
+	require.True(t, agrees(`
+		select leat.publish('s', 'x') from generate_series(1, 5);
+		select setval('leat.position_seq', 30000), leat.publish('s', 'x');
+		delete from leat.queue_runs where first_id > 30000;
+		update leat.queue_runs set ids = ids || 30001::bigint, keys = keys || ''::text where state = 0 and keys is not null`,
+		`leat_core.compare_window((select id from leat.channels where name = 's'), false, 30000, 30500, null)`))
+}
+
+// The sample reads as much in a backlog of ten times the size.
+func TestSampleIsBounded(t *testing.T) {
+	pool := dbtest.NewYoung(t)
+	exec(t, pool, `select leat_core.declare_channel('s', 'queue', 'standard', '{}', 'test')`)
+	measure := func(messages int) dbtest.Cost {
+		exec(t, pool, `select leat.publish_batch('s', array_fill(repeat('x', 200), '{10}')) from generate_series(1, $1::integer / 10)`, messages)
+		return dbtest.Measure(t, pool, ``, `select count(*) from leat_core.sample_views(20)`)
+	}
+	dbtest.RequireFlat(t, "sample", measure(1000), measure(9000))
+}
