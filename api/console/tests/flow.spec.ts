@@ -71,13 +71,30 @@ test('a part of a large flow has the message of the page, and names no slowest s
 
   await page.goto(`/messages/${effects.at(-1)}`)
   const flow = page.getByRole('region', { name: 'Flow', exact: true })
-  await expect(flow).toContainText('These are 201 messages of a larger flow')
+  await expect(flow).toContainText('These are 200 messages of a larger flow')
   await expectLoaded(page)
   await expect(flow.locator('.node[aria-current]')).toBeInViewport()
   await expect(flow).not.toContainText('slowest')
   const timeline = flow.getByRole('list', { name: 'Timeline' })
   await timeline.evaluate((list) => list.scrollIntoView())
   await expect(timeline.getByText(`#${effects.at(-1)}`, { exact: true })).toBeInViewport()
+
+  await page.getByLabel('Part of the flow').selectOption('What led to it and followed from it')
+  await expect(timeline.getByRole('listitem')).toContainText([`#${first}`, `#${effects.at(-1)}`])
+  await expect(timeline.getByRole('listitem')).toHaveCount(2)
+})
+
+test('a message with more ancestors than a picture holds is in its own flow', async ({ page, broker }) => {
+  await broker.api('POST', '/v1/config/apply', { channels: { 'flow-deep': {} } })
+  const hundred = (causedBy: number[]) =>
+    broker.publish('flow-deep', ...Array.from({ length: 100 }, (_, i) => ({ payload: 1, causedBy: causedBy.slice(i, i + 1) })))
+  const causes = await hundred(await hundred(await hundred([])))
+  const [last] = await broker.publish('flow-deep', { payload: 1, causedBy: causes })
+
+  await page.goto(`/messages/${last}`)
+  const flow = page.getByRole('region', { name: 'Flow', exact: true })
+  await expect(flow).toContainText('These are 200 messages of a larger flow')
+  await expect(flow.getByRole('list', { name: 'Timeline' }).getByRole('listitem').last()).toContainText(`#${last}`)
 })
 
 test('no arrow passes behind a node, where it would seem to begin', async ({ page, broker }) => {

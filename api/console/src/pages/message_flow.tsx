@@ -12,7 +12,7 @@ import { beginOf, endOf, type Step, stepsOf, unfinished } from './message_flow_s
 const FlowGraph = lazy(() => import('./message_flow_graph'))
 
 type Flow = Schemas['Flow']
-type Scope = 'all' | 'ancestors' | 'descendants'
+type Scope = 'all' | 'direct' | 'ancestors' | 'descendants'
 
 const most = 200 // messages in a picture
 
@@ -25,11 +25,7 @@ async function readFlow(id: number, scope: Scope, signal: AbortSignal): Promise<
     flow.truncated ||= page.truncated
     flow.nextCursor = page.nextCursor
   } while (flow.nextCursor && flow.messages.length < most)
-  if (scope === 'all' && !flow.messages.some((m) => m.messageId === id)) {
-    // The first messages of a large flow may not reach the one that the page is about.
-    const { messages } = await readFlow(id, 'ancestors', signal)
-    flow.messages.push(...messages.filter((m) => !flow.messages.some((known) => known.messageId === m.messageId)))
-  }
+  flow.messages.sort((a, b) => a.messageId - b.messageId) // pages go outward from the message
   return flow
 }
 
@@ -58,6 +54,7 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
   const scopes = (
     <select aria-label="Part of the flow" value={scope} onChange={(e) => setScope(e.currentTarget.value as Scope)}>
       <option value="all">The whole flow</option>
+      <option value="direct">What led to it and followed from it</option>
       <option value="ancestors">What led to this message</option>
       <option value="descendants">What followed from it</option>
     </select>
@@ -67,8 +64,8 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
       {flow.isPlaceholderData && <p class="loading old">Loading…</p>}
       {partial && (
         <Note>
-          These are {count(messages.length)} messages of a larger flow. Choose a part of it, or run{' '}
-          <code>leat trace {id} --flow</code>.
+          These are {count(messages.length)} messages of a larger flow: this one and those nearest to it. Choose a part of the
+          flow, or run <code>leat trace {id} --flow</code>.
         </Note>
       )}
       {steps.length > 0 && (
