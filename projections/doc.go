@@ -11,6 +11,8 @@
 //     both in one snapshot.
 //   - G1: a fold up to an earlier position equals the views at that position, even for channels
 //     that are deleted now (TestG1G4G5G7Model).
+//   - G1: so does a replay from a view snapshot, and a forged snapshot is found (TestSnapshotsAreVerifiedAndRepaired,
+//     TestSnapshotsFollowRetention).
 //   - G1: the catalog equals a fold of the log, and a rebuild restores it from empty tables
 //     (TestG1CatalogModel, TestG1TheLogWins, TestCatalogOutlivesRetention).
 //   - G2: the views survive a crash of PostgreSQL, and so does each delivery (TestDurableViewsSurviveACrash,
@@ -18,5 +20,5 @@
 //
 // # Reading order
 //
-// runs.sql, claim.sql, pick_standard.sql, settle.sql, fail.sql, write.sql, fold.sql.
+// runs.sql, claim.sql, pick_standard.sql, settle.sql, fail.sql, write.sql, fold.sql, snapshots.sql.
 package projections

@@ -129,6 +129,10 @@ func (q *Queries) reaches(ctx context.Context, m Moment, channel *eventstore.Cha
 		all   bool
 		first eventstore.Position
 	)
+	// Retention may have passed the moment since it was found. Then not even its channels are known.
+	if err := q.begun(ctx, m.Position); err != nil {
+		return err
+	}
 	if err := q.pool.QueryRow(ctx, reachesSQL, m.Position, channel).Scan(&all); err != nil || all {
 		return err
 	}

@@ -314,6 +314,8 @@ func TestAsOfWhereTheLogIsGone(t *testing.T) {
 	require.Equal(t, eventstore.EventsGone, code(err))
 	_, err = b.MomentOf(ctx, time.Now().Add(-time.Hour))
 	require.Equal(t, eventstore.EventsGone, code(err))
+	_, _, err = b.Circuits(ctx, queries.CircuitsFilter{AsOf: &queries.Moment{}})
+	require.Equal(t, eventstore.EventsGone, code(err), "a moment that was found before the drop")
 
 	early, err := b.MomentAt(ctx, then)
 	require.NoError(t, err)
