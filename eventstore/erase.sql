@@ -51,11 +51,14 @@ end
 $$;
 
 -- Applies the edits that a message.erased event has recorded, as erasure.Edit.Apply does in an archive. So
--- whatever a broker changes in the log is on record there.
+-- whatever a broker changes in the log is on record there. The key index loses the hashes of what they remove.
 create function leat_core.apply_edits(erasure bigint) returns void
 language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
-    d record;
+    edited bigint[] := array(
+        select distinct p::bigint from leat_core.event(erasure) e, jsonb_path_query(e.data, '$.edits[*].events[*]') p order by 1);
+    before leat.key_pages[] := leat_core.entries_at(edited);
+    d      record;
 begin
     perform set_config('leat.editing', 'on', true); -- for the trigger append_only
     for d in
@@ -94,6 +97,7 @@ begin
         where e.position = any (d.events) and e.position between d.events[1] and d.events[cardinality(d.events)];
     end loop;
     perform set_config('leat.editing', '', true);
+    perform leat_core.forget_entries(edited, before);
 end
 $$;
 
@@ -134,6 +138,9 @@ begin
     if (name = 'events' or not filled) and has_table_privilege('pg_catalog.pg_statistic', 'delete') then
         delete from pg_catalog.pg_statistic s where s.starelid = sampled;
     elsif filled then
+        if name like 'events\_%' then -- a tenth of the usual sample, 3,000 blocks, is enough for these columns
+            perform set_config('default_statistics_target', '10', true);
+        end if;
         execute format('analyze %s (%s)', sampled, columns);
     end if;
 end

@@ -30,6 +30,7 @@
 --   seal         seals the log
 --   drop         drops partitions of the log
 --   checkpoint   copies the queue views
+--   index        changes the key index; only a rebuild waits for it, with no other lock than erase
 --   place        moves messages from leat.unplaced into the queue views
 --   sizes        corrects the sizes of queues with a limit
 --   turn         delivers messages of a routing key, in a queue with key_concurrency; its numbers are
@@ -57,6 +58,7 @@ language sql immutable as $$
         when 'filter' then 14
         when 'keys' then 15
         when 'snapshots' then 20
+        when 'index' then 16
         else ('no class of locks is named ' || name)::integer
     end
 $$;

@@ -88,6 +88,13 @@ func (v *Views) Verify(ctx context.Context, fromCheckpoint bool, limit int) ([]D
 	for _, d := range counts[:min(len(counts), limit-len(differences))] {
 		differences = append(differences, Difference{ChannelID: d.Channel, Log: d.Log, View: d.View})
 	}
+	if err != nil {
+		return nil, err
+	}
+	spans, err := v.wrongSpans(ctx, limit-len(differences))
+	for _, s := range spans {
+		differences = append(differences, Difference{Log: s.Log, View: s.View})
+	}
 	return differences, err
 }
 
@@ -189,6 +196,10 @@ func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) 
 	}
 	if err := v.repairSnapshots(ctx); err != nil {
 		return 0, fmt.Errorf("repair view snapshots: %w", err)
+		return 0, err
+	}
+	if err := v.repairKeyIndex(ctx); err != nil {
+		return 0, err
 	}
 	return messages, async.Repair(ctx, v.pool)
 }

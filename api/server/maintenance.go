@@ -31,6 +31,7 @@ func (b *broker) maintenance(config Config) []task {
 		}},
 		// The limit and the pause leave half of the time to other work while an old log gets its snapshots.
 		{"snapshots", 5 * time.Second, func(ctx context.Context) error { return b.views.Snapshot(ctx, 5*time.Second) }},
+		{"key index", time.Second, b.views.IndexKeys},
 		{"sizes", time.Minute, b.views.MendSizes},
 	}
 	if config.Seal > 0 {

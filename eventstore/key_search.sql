@@ -1,0 +1,195 @@
+-- How statements find events through the key index (key_index.sql).
+--
+-- The functions return pieces of the log, from the position first to last. A piece with positions has no matching event
+-- apart from these. A piece without is not indexed, and the caller has to scan it. Either way the caller checks its own
+-- conditions, because different keys may have the same term.
+
+-- Returns pieces that cover the positions from low on, below high, in any order. This suits many terms with few events each.
+create function leat_core.index_pieces(terms integer[], low bigint, high bigint) returns table (first bigint, last bigint, positions bigint[])
+language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
+    with spans as materialized (
+        select s, s.low, s.high from leat.key_spans s where s.low < index_pieces.high and s.high > index_pieces.low and index_pieces.low < index_pieces.high
+    )
+    select min(f.position), max(f.position), array_agg(distinct f.position)
+    from spans s, unnest(terms) t (term), lateral (
+        select leat_core.entry_position(unnest(leat_core.term_entries(s.s, t.term, int8range(index_pieces.low, index_pieces.high), false, null)), s.high)
+    ) f (position)
+    having count(*) > 0
+    union all
+    select lower(r), upper(r) - 1, null
+    from unnest(int8multirange(int8range(least(low, high), high)) - (select coalesce(range_agg(int8range(s.low, s.high)), '{}') from spans s)) r
+$$;
+
+-- Returns the terms under which the index has the copies and failures of some messages.
+create function leat_core.message_terms(ids bigint[]) returns integer[]
+language sql immutable as $$
+    select array(select distinct leat_core.message_term(i) from unnest(ids) i)
+$$;
+
+-- Returns the terms of the messages with a dedup id up to a position, and of their copies, which do not repeat the id.
+create function leat_core.dedup_terms(dedup_id text, upto bigint) returns integer[]
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan as $$
+declare
+    piece   record;
+    origins bigint[];
+begin
+    for piece in select * from leat_core.index_pieces(array[leat_core.dedup_term(dedup_id)], 1, upto + 1) loop
+        origins := origins || coalesce(piece.positions, array(
+            select w.position
+            from leat_core.walk($q$
+                select e.position from leat.events e where e.position >= $1 and e.position < $2 and e.data ->> 'dedupId' = $3
+            $q$, leat_core.parts(piece.first - 1, piece.last), dedup_id) w (position bigint)));
+    end loop;
+    return leat_core.dedup_term(dedup_id) || leat_core.message_terms(origins);
+end
+$$;
+
+-- Returns the next piece of the positions from low to high, or the last one if backwards, for a search by a dedup id, a
+-- routing key, or some channels; what is null or empty does not count. The piece has at most enough positions, in the order of the
+-- search, and they lie in a few partitions. Without a condition, the piece is the whole range.
+create function leat_core.search_index(
+    routing_key text, dedup_id text, channels integer[], low bigint, high bigint, backwards boolean, enough integer,
+    out first bigint, out last bigint, out positions bigint[]
+)
+language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
+declare
+    whole int8range := int8range(low, high + 1);
+    rest  int8range := whole; -- not searched yet
+    span  leat.key_spans := leat_core.key_span_at(case when backwards then high else low end);
+    most  integer := enough; -- entries of each term at a time
+    terms integer[] := case
+        when span.low is null then null
+        when dedup_id <> '' then leat_core.dedup_terms(dedup_id, least(high, (select s.high - 1 from leat.key_spans s order by s.low desc limit 1)))
+        when routing_key <> '' then array[leat_core.key_term(routing_key)]
+        else nullif(channels, '{}') end;
+    hits  record;
+    other record;
+begin
+    if terms is null then
+        first := greatest(low, (select s.high from leat.key_spans s where backwards and span.low is null and s.low <= search_index.high order by s.low desc limit 1));
+        last := least(high, (select min(s.low) - 1 from leat.key_spans s where not backwards and span.low is null and s.low > search_index.low));
+        return;
+    end if;
+    positions := '{}';
+    while span.low is not null and cardinality(positions) < enough loop
+        hits := leat_core.search_span(span, terms, channels, rest, backwards, most);
+        rest := rest - hits.searched;
+        positions := positions || hits.positions;
+        if rest && int8range(span.low, span.high) and cardinality(positions) < enough then
+            -- The key is frequent in other channels. If these channels have far fewer events, it is cheaper to read those.
+            if terms <> channels and cardinality(channels) <= 100 then
+                other := leat_core.search_span(span, channels, channels, rest, backwards, enough);
+                if cardinality(other.positions) * 240.0 / (upper(other.searched) - lower(other.searched))
+                    < most::numeric / (upper(hits.searched) - lower(hits.searched))
+                then
+                    rest := rest - other.searched;
+                    positions := positions || other.positions;
+                end if;
+            end if;
+            most := least(4 * most, 65536);
+        end if;
+        span := leat_core.key_span_at(case when backwards then upper(rest) - 1 else lower(rest) end);
+    end loop;
+    if leat_core.in_few_partitions(positions[1:enough]) <> positions then
+        positions := leat_core.in_few_partitions(positions[1:enough]);
+        rest := whole - leat_core.up_to(positions[cardinality(positions)], backwards);
+    end if;
+    first := lower(whole - rest);
+    last := upper(whole - rest) - 1;
+end
+$$;
+
+-- Searches the beginning of a range within a span, or its end if backwards, until it has read most entries of a term. Returns how
+-- far it has come, and the events there that may have one of the terms and one of the channels (null: any).
+create function leat_core.search_span(
+    span leat.key_spans, terms integer[], channels integer[], within int8range, backwards boolean, most integer,
+    out searched int8range, out positions bigint[]
+)
+language plpgsql stable as $$ -- runs under its callers' settings
+declare
+    term    integer;
+    entries bigint[];
+    got     bigint[];
+begin
+    searched := within * int8range(span.low, span.high);
+    foreach term in array terms loop
+        got := leat_core.term_entries(span, term, searched, backwards, most);
+        entries := entries || got;
+        if cardinality(got) = most then
+            searched := searched * leat_core.up_to(leat_core.entry_position(got[most], span.high), backwards);
+        end if;
+    end loop;
+    positions := '{}';
+    if entries <> '{}' then
+        positions := array(
+            select e.position
+            from (
+                select distinct leat_core.entry_position(e, span.high)
+                from unnest(entries) e
+                where channels is null or (e & 255) in (select unnest(channels) & 255)
+            ) e (position)
+            where searched @> e.position
+            order by case when backwards then -e.position else e.position end);
+    end if;
+end
+$$;
+
+-- Returns the positions that a search has passed when it arrives at one, which is included.
+create function leat_core.up_to(place bigint, backwards boolean) returns int8range
+language sql immutable as $$
+    select case when backwards then int8range(place, null) else int8range(null, place + 1) end
+$$;
+
+-- Returns the first of some sorted positions, so that a statement can lock their partitions. A partition has at least 2^23 positions.
+create function leat_core.in_few_partitions(positions bigint[]) returns bigint[]
+language sql immutable as $$
+    select positions[1:coalesce((
+        select min(p.n) - 1 from unnest(positions) with ordinality p (position, n) group by p.position >> 23 order by 1 offset 8 limit 1), cardinality(positions))]
+$$;
+
+-- Returns the span that covers a position; it is null if there is none.
+create function leat_core.key_span_at(place bigint) returns leat.key_spans
+language plpgsql stable as $$ -- runs under its callers' settings
+declare
+    span leat.key_spans;
+begin
+    select s.* into span from leat.key_spans s where s.low <= place order by s.low desc limit 1;
+    return case when span.high > place then span end;
+end
+$$;
+
+-- Returns the first entries that a span has for a term within a range, or the last ones if backwards. Without most, returns all.
+create function leat_core.term_entries(span leat.key_spans, term integer, within int8range, backwards boolean, most integer) returns bigint[]
+language plpgsql stable set plan_cache_mode = force_generic_plan as $$ -- otherwise under its callers' settings
+declare
+    low     bigint := greatest(lower(within), (span.high - 1) & -268435456);
+    high    bigint := least(upper(within), span.high) - 1;
+    least_  bigint := leat_core.key_entry(term, low, 0);
+    highest bigint := leat_core.key_entry(term, high, 255);
+    page    leat.key_pages;
+    id      bigint := span.low;
+    since   bigint; -- the pages that are left end from since to upto
+    upto    bigint;
+    got     bigint[] := '{}';
+begin
+    select p.* into page from leat.key_pages p where p.span = id and p.last >= least_ order by p.last limit 1;
+    if not found or low > high then
+        return got;
+    elsif page.last >= highest then -- as for most keys, this page is the only one
+        got := page.entries;
+    else
+        upto := coalesce((select min(p.last) from leat.key_pages p where p.span = id and p.last >= highest), highest);
+        since := least_;
+        while since <= upto and (cardinality(got) < most + 240) is not false loop -- an erasure may have left pages with few entries
+            select got || array_agg(e.entry), case when backwards then since else max(p.last) + 1 end, case when backwards then min(p.last) - 1 else upto end
+            into got, since, upto
+            from (
+                (select * from leat.key_pages p where not backwards and p.span = id and p.last between since and upto order by p.last limit most / 240 + 2)
+                union all
+                (select * from leat.key_pages p where backwards and p.span = id and p.last between since and upto order by p.last desc limit most / 240 + 2)
+            ) p, unnest(p.entries) e (entry);
+        end loop;
+    end if;
+    return array(select e from unnest(got) e where e between least_ and highest order by case when backwards then ~ e else e end limit most);
+end
+$$;

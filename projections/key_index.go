@@ -1,0 +1,80 @@
+package projections
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+const indexKeysSQL = `-- projections.indexKeys
+select leat_core.index_keys()`
+
+// indexSteps bounds one call of IndexKeys to some seconds, so that a backfill pauses now and then.
+const indexSteps = 64
+
+// IndexKeys adds settled events to the key index, up to 4 million of them, and removes those that retention has dropped.
+// Call it every second. It returns at once while another broker does this, or an erasure is changing the log.
+func (v *Views) IndexKeys(ctx context.Context) error {
+	more := true
+	for step := 0; more && step < indexSteps; step++ {
+		if err := v.pool.QueryRow(ctx, indexKeysSQL).Scan(&more); err != nil {
+			return fmt.Errorf("update the key index: %w", err)
+		}
+	}
+	return nil
+}
+
+// wrongSpan is a part of the key index that differs from the log.
+type wrongSpan struct {
+	Low       eventstore.Position
+	Log, View json.RawMessage
+}
+
+const (
+	// The lock precedes the snapshot, which would not keep retention from dropping partitions.
+	holdLogSQL = `-- projections.holdLog
+lock table only leat.events in access share mode`
+
+	wrongSpansSQL = `-- projections.wrongSpans
+select w.low, w.log, w.view from leat_core.verify_key_index() w limit $1`
+
+	discardSpansSQL = `-- projections.discardSpans
+select leat_core.discard_key_spans($1)`
+)
+
+// wrongSpans returns the first parts of the key index that differ from the log.
+func (v *Views) wrongSpans(ctx context.Context, limit int) (wrong []wrongSpan, err error) {
+	err = pgx.BeginFunc(ctx, v.pool, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, holdLogSQL); err != nil {
+			return err
+		}
+		rows, _ := tx.Query(ctx, wrongSpansSQL, limit)
+		wrong, err = pgx.CollectRows(rows, pgx.RowToStructByPos[wrongSpan])
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("verify the key index: %w", err)
+	}
+	return wrong, nil
+}
+
+// repairKeyIndex discards the index from its first wrong span on. Searches scan that part until IndexKeys has caught up.
+func (v *Views) repairKeyIndex(ctx context.Context) error {
+	wrong, err := v.wrongSpans(ctx, 1)
+	if err != nil {
+		return err
+	}
+	var low *eventstore.Position
+	if len(wrong) > 0 {
+		low = &wrong[0].Low
+		v.logger.Warn("the key index differs from the log, and is built anew", "view", string(wrong[0].View))
+	}
+	if _, err := v.pool.Exec(ctx, discardSpansSQL, low); err != nil {
+		return fmt.Errorf("repair the key index: %w", err)
+	}
+	return nil
+}
