@@ -3,8 +3,8 @@
 -- Finds published messages to erase. A copy stands for its origin.
 --
 -- With ids, these messages are chosen. Otherwise the function looks at the events after the
--- position after, up to upto, but at most at 100,000 positions. It chooses messages that were
--- published to the channels, or copied there, with that routing key and these headers. A condition
+-- position after, up to upto: those that the key index has for the key or the channel, or else at most 100,000
+-- positions. It chooses messages that were published to the channels, or copied there, with that routing key and these headers. A condition
 -- that is null chooses all. A channel may have been deleted. An erased message is chosen again while it
 -- has its key, as earlier releases left it.
 --
@@ -30,6 +30,7 @@ declare
     channels integer[] := case when channel is not null then array(select c.id from leat.channels c where c.name = find_erasable.channel) end;
     names    text[] := (select array_agg(n) from jsonb_array_elements(find_erasable.headers) h, jsonb_object_keys(h -> 0) n);
     chosen   record;
+    likely   bigint[]; -- the events that may match; null: any
 begin
     if channels = '{}' then
         raise exception 'There never was a channel %.', to_json(channel) using errcode = 'LE002', column = 'channel';
@@ -59,7 +60,11 @@ begin
     else
         -- The page counts from its first event, because a restore skips positions.
         after := (select e.position - 1 from leat_core.next_event(after + 1) e);
-        next := least(upto, after + 100000);
+        next := upto;
+        if after < upto then
+            select p.last, p.positions into next, likely from leat_core.search_index(find_erasable.key, null, channels, after + 1, upto, false, 10000) p;
+            next := least(next, case when likely is null then after + 100000 end);
+        end if;
         select coalesce(array_agg(distinct f.origin) filter (where f.taken), '{}') as origins,
             count(distinct f.origin) filter (where f.taken and f.size is not null) as fresh, min(f.position) filter (where not f.taken) as rest
         into chosen
@@ -71,7 +76,7 @@ begin
                 (
                     select e.position as origin, e.position, octet_length(e.payload) as size
                     from leat.events e
-                    where e.position > after and e.position <= next
+                    where e.position > after and e.position <= next and (likely is null or e.position = any (likely))
                       and e.kind = 'message.published' and (e.payload is not null or e.routing_key <> '')
                       and (channels is null or e.channel_id = any (channels))
                       and (find_erasable.key is null or e.routing_key = find_erasable.key)
@@ -85,7 +90,8 @@ begin
                     select array_agg(e.position order by i.origin, e.position) as events, array_agg(i.origin order by i.origin, e.position) as origins
                     from leat.events e
                     cross join lateral rows from (unnest(e.origin_ids), jsonb_array_elements_text(e.data -> 'keys')) i (origin, key)
-                    where e.position > after and e.position <= next and (channels is not null or find_erasable.key is not null)
+                    where e.position > after and e.position <= next and (likely is null or e.position = any (likely))
+                      and (channels is not null or find_erasable.key is not null)
                       and e.kind = 'message.copied' and e.origin_ids is not null
                       and (channels is null or e.channel_id = any (channels))
                       and (find_erasable.key is null or coalesce(e.routing_key, i.key) = find_erasable.key)
@@ -122,12 +128,16 @@ create function leat_core.arrivals_of(origins bigint[], low bigint, high bigint)
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 declare
     wanted int8multirange := leat_core.id_set(origins);
-    later  bigint := greatest(low, lower(wanted));
+    piece  record;
 begin
-    return query
-    select o from unnest(origins) o where o >= low and o < high
-    union all
-    select e.position from leat.events e where e.origin_ids is not null and e.position >= later and e.position < high and wanted @> any (e.origin_ids);
+    return query select o from unnest(origins) o where o >= low and o < high;
+    for piece in select * from leat_core.index_pieces(leat_core.message_terms(origins), greatest(low, lower(wanted)), high) loop
+        return query
+        select e.position
+        from leat.events e
+        where e.position between piece.first and piece.last and (piece.positions is null or e.position = any (piece.positions))
+          and e.origin_ids is not null and wanted @> any (e.origin_ids);
+    end loop;
 end
 $$;
 
@@ -188,17 +198,21 @@ language plpgsql stable set search_path = '' set enable_seqscan = off set jit = 
 declare
     wanted int8multirange := leat_core.id_set(ids);
     later  bigint := greatest(low, coalesce(lower(wanted), 9223372036854775807));
+    piece  record;
 begin
+    -- The key index has these events under the terms of their messages: see leat_core.entries_in.
+    for piece in select * from leat_core.index_pieces(leat_core.message_terms(ids), later, high) loop
+        return query
+        select e.position
+        from leat.events e
+        where e.position between piece.first and piece.last and (piece.positions is null or e.position = any (piece.positions))
+          and e.message_ids is not null and (channels is null or e.channel_id = any (channels))
+          and (e.kind in ('message.retried', 'message.lease_expired', 'message.discarded', 'message.dead_lettered')
+              or e.kind = 'message.delivered' and e.routing_key <> ''
+              or e.kind = 'message.redriven' and e.data ? 'correction')
+          and (wanted @> any (e.message_ids) or wanted && e.message_ranges);
+    end loop;
     return query
-    select e.position
-    from leat.events e
-    where e.message_ids is not null and e.position >= later and e.position < high
-      and (channels is null or e.channel_id = any (channels))
-      and (e.kind in ('message.retried', 'message.lease_expired', 'message.discarded', 'message.dead_lettered')
-          or e.kind = 'message.delivered' and e.routing_key <> ''
-          or e.kind = 'message.redriven' and e.data ? 'correction')
-      and (wanted @> any (e.message_ids) or wanted && e.message_ranges)
-    union all
     select e.position
     from leat.events e
     where e.channel_id is null and e.message_ids is not null and e.kind = 'log.dropped' and e.position >= low and e.position < high

@@ -41,12 +41,14 @@ declare
             where s.data ->> 'table' = 'channels' and r.state -> 'key_concurrency' > '0'
         ) q
         where channels is null or q.id = any (channels));
+    piece  record;
 begin
-    if queues <> '{}' then
+    for piece in select * from leat_core.index_pieces(array[leat_core.key_term(key)], low, high) where queues <> '{}' loop
         return query
         select e.position
-        from leat_core.events_in(low, high) e
-        where e.channel_id = any (queues) and e.message_ids is not null and e.kind = 'message.delivered' and e.routing_key = key;
-    end if;
+        from leat_core.events_in(piece.first, piece.last + 1) e
+        where (piece.positions is null or e.position = any (piece.positions))
+          and e.channel_id = any (queues) and e.message_ids is not null and e.kind = 'message.delivered' and e.routing_key = key;
+    end loop;
 end
 $$;
