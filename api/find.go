@@ -14,19 +14,21 @@ type FindRequest struct {
 	DedupID    string            `json:"dedupId,omitempty"`
 	Headers    map[string]string `json:"headers,omitempty" doc:"names of headers, or paths in them such as customer.id, with the texts of their values. The text of the number 1 is the same as that of the string \"1\""`
 	Payload    map[string]string `json:"payload,omitempty" doc:"paths in a JSON payload, with the texts of their values: {\"order.id\":\"4711\"} finds {\"order\":{\"id\":4711}}. An element of an array has the path of the array"`
-	Since      *time.Time        `json:"since,omitempty" doc:"only messages that came to their channel at this time or later; default: a day before until, or before now, unless there is a from"`
+	Since      *time.Time        `json:"since,omitempty" doc:"only messages that came to their channel at this time or later; default: a day before until, or before now, unless there is a from, a routingKey or a dedupId"`
 	Until      *time.Time        `json:"until,omitempty" doc:"only messages that came before this time"`
 	From       domain.Position   `json:"from,omitempty" doc:"first position of the log to search"`
 	To         domain.Position   `json:"to,omitempty" doc:"last position of the log to search"`
+	BeforeID   domain.MessageID  `json:"beforeId,omitempty" doc:"beforeId of the response before: leaves out the messages of the event at the position to that it had"`
 	Limit      int               `json:"limit,omitempty" minimum:"1" maximum:"1000" doc:"maximum number of messages; default 100"`
 }
 
 // Found has the messages that a FindRequest has found.
 type Found struct {
-	Messages []StoredMessage `json:"messages" nullable:"false" doc:"the newest first, with excerpts instead of payloads"`
-	Since    *time.Time      `json:"since,omitempty" doc:"beginning of the search, if it is a time"`
-	From     domain.Position `json:"from" doc:"first position of the log to search"`
-	To       domain.Position `json:"to" doc:"last position of the log to search"`
-	Searched domain.Position `json:"searched" doc:"the log is searched from the position to down to this one"`
-	Complete bool            `json:"complete" doc:"true: the whole range is searched; false: the search has reached its limit, or still runs"`
+	Messages []StoredMessage  `json:"messages" nullable:"false" doc:"the newest first, with excerpts instead of payloads"`
+	Since    *time.Time       `json:"since,omitempty" doc:"beginning of the search, if it is a time"`
+	From     domain.Position  `json:"from" doc:"first position of the log to search"`
+	To       domain.Position  `json:"to" doc:"last position of the log to search"`
+	Searched domain.Position  `json:"searched" doc:"the log is searched from the position to down to this one"`
+	BeforeID domain.MessageID `json:"beforeId,omitempty" doc:"present if the limit was reached within a batch of copies. To search on, send it along with to = searched - 1"`
+	Complete bool             `json:"complete" doc:"true: the whole range is searched; false: the search has reached its limit, or still runs"`
 }

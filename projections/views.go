@@ -196,7 +196,6 @@ func (v *Views) Rebuild(ctx context.Context, wait time.Duration) (int64, error) 
 	}
 	if err := v.repairSnapshots(ctx); err != nil {
 		return 0, fmt.Errorf("repair view snapshots: %w", err)
-		return 0, err
 	}
 	if err := v.repairKeyIndex(ctx); err != nil {
 		return 0, err

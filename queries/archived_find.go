@@ -114,7 +114,7 @@ func (m *matcher) hits(ctx context.Context, e *Event) (hits []hit, err error) {
 		if len(m.words) > 0 {
 			h.about = about(&b, dedupID, headers)
 		}
-		if m.words.in(h.about, origin.Payload) {
+		if m.words.in(h.about, origin.Payload) && !m.repeats(h) {
 			hits = append(hits, h)
 		}
 	}

@@ -17,6 +17,7 @@ type Backfill struct {
 // backfill is behind. It returns no row if only the usual lag behind the end of the log remains.
 var backfills = []struct{ name, sql string }{
 	{"view snapshots", snapshotBackfillSQL},
+	{"key index", keyBackfillSQL},
 }
 
 // The usual lag is less than twice the weight of a span, in positions (leat_core.span_end).

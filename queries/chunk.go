@@ -70,7 +70,9 @@ from (`
 const inOrderSQL = `
     from leat.events e
     where e.position between $1 and $2` + choiceSQL + `
-      and ($5::integer[] is null or e.channel_id = any ($5))`
+      and ($5::integer[] is null or e.channel_id = any ($5))
+      and ($11::text is null or e.data ->> 'dedupId' = $11)
+      and ($12::bigint[] is null or e.position = any ($12))`
 
 const choiceSQL = `
       and ($3::timestamptz is null or e.at >= $3)
@@ -111,13 +113,19 @@ func (r *LogReader) read(ctx context.Context, limit int, visit func(*Event)) (c 
 		sql = eventsBackSQL
 	}
 	f := &r.filter
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	// PostgreSQL plans the statement for its parameters each time. A general plan would
 	// test each row for all conditions, and would know neither the partition nor the number
 	// of rows.
-	rows, err := r.queries.pool.Query(ctx, sql, pgx.QueryExecModeCacheDescribe, r.window.low, r.window.high, optionalTime(f.Since), optionalTime(f.Until),
-		int32s(r.channels), kindNames(f.Kinds), optional(f.Actor), f.RoutingKey, limit, !f.WithoutPayload)
+	args := []any{
+		pgx.QueryExecModeCacheDescribe, r.window.low, r.window.high, optionalTime(f.Since), optionalTime(f.Until),
+		int32s(r.channels), kindNames(f.Kinds), optional(f.Actor), f.RoutingKey, limit, !f.WithoutPayload,
+	}
+	if !f.onlyBatches() {
+		args = append(args, optional(f.DedupID), r.likely)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	rows, err := r.queries.pool.Query(ctx, sql, args...)
 	if err != nil {
 		return c, err
 	}

@@ -20,6 +20,7 @@
 //     is bounded; it marks left-out parts and has cursors to read them (TestG6FamilyInParts).
 //   - Find also finds copies (TestFind), takes no payload for JSON that is not (TestFindInPayloads), and reads the log
 //     in parts of bounded size (TestFindInParts).
+//   - A search gives the same results with the key index, with a part of it, and without it (TestKeyIndexHidesNoEvent).
 //   - A cursor contains the last message or position of its page, not a count. So changes
 //     between two pages never make the next page skip or repeat a message that stayed
 //     (TestPagesAreStable).
@@ -43,8 +44,8 @@
 //	                       the origins have the payloads
 //	Events, ReadLog        leat.events in order of position. Times are found by
 //	                       bisection over the primary key; events of a message come
-//	                       from its history
-//	Find                   leat.events from its end, and origins of copies by id
+//	                       from its history, and those of a key or channel from the key index
+//	Find                   leat.events from its end or by the key index, and origins of copies by id
 //	...AsOf, AsOf          the last view snapshot before the moment, and the events since
 //	                       (projections/snapshots_read.sql)
 //	Status                 the server, the sequence, pg_stat_activity
@@ -87,5 +88,5 @@
 //
 // Reading order: queries.go, replica.go, channels.go, messages.go, dead_letters.go, stream.go, durable.go,
 // beginning.go, history.go, message.go, lineage.go, family.go, flow.go, flow_walk.go, pauses.go, events.go, log_reader.go, chunk.go,
-// span.go, find.go, words.go, as_of.go, republish.go, access.go, chain.go, status.go, examine.go.
+// span.go, key_index.go, find.go, words.go, as_of.go, republish.go, access.go, chain.go, status.go, examine.go.
 package queries

@@ -22,6 +22,7 @@ type EventsFilter struct {
 	MessageID    eventstore.MessageID
 	Actor        string  // a client, or a user with all its clients
 	RoutingKey   *string // of message.published, and of other events with a single key; nil selects all
+	DedupID      string  // of message.published
 	Kept         bool    // also read the events that retention has kept before the log's beginning
 	Backwards    bool    // from the last event to the first
 	Follow       bool    // do not wait for open transactions, because the reader comes back for their events
@@ -39,8 +40,8 @@ func (q *Queries) Settled(ctx context.Context) (eventstore.Position, error) {
 }
 
 // Events reads a page of the log. The second result is the cursor of the next page, or ""
-// on the last page. Each page reads only a bounded part of the log. So with a narrow
-// filter, a page may be empty although it is not the last.
+// on the last page. The key index finds the events of a routing key, a dedup id or a channel. Otherwise
+// each page reads only a bounded part of the log, so it may be empty although it is not the last.
 //
 // If an open transaction holds the log back, the page ends there. The next page is Busy
 // until that transaction ends.
@@ -83,7 +84,7 @@ func (f *EventsFilter) check() (after eventstore.Position, err error) {
 	if err != nil {
 		return 0, err
 	}
-	err = errors.Join(checkText("channel", f.Channel), checkText("actor", f.Actor))
+	err = errors.Join(checkText("channel", f.Channel), checkText("actor", f.Actor), checkText("dedupId", f.DedupID))
 	if f.RoutingKey != nil {
 		err = errors.Join(err, checkText("routingKey", *f.RoutingKey))
 	}
@@ -132,17 +133,24 @@ func (f *EventsFilter) matches(e *Event, channels []eventstore.ChannelID) bool {
 		(f.Channel == "" || slices.Contains(channels, e.ChannelID)) &&
 		(len(f.Kinds) == 0 || slices.Contains(f.Kinds, e.Kind)) &&
 		(f.Actor == "" || eventstore.IsActor(e.Actor, f.Actor)) &&
-		(f.RoutingKey == nil || (e.RoutingKey != nil && *e.RoutingKey == *f.RoutingKey))
+		(f.RoutingKey == nil || (e.RoutingKey != nil && *e.RoutingKey == *f.RoutingKey)) &&
+		(f.DedupID == "" || hasDedupID(e, f.DedupID))
+}
+
+func hasDedupID(e *Event, id string) bool {
+	has := arrivalDataOf(e).DedupID
+	return has != nil && *has == id
 }
 
 // selective reports whether many events may lie between two events that match.
 func (f *EventsFilter) selective() bool {
-	return f.Channel != "" || len(f.Kinds) > 0 || f.Actor != "" || f.RoutingKey != nil
+	return f.Channel != "" || len(f.Kinds) > 0 || f.Actor != "" || f.RoutingKey != nil || f.DedupID != ""
 }
 
-// onlyBatches reports whether only batch events of a channel can match.
+// onlyBatches reports whether only batch events of a channel can match, and no key leads to them more directly.
 func (f *EventsFilter) onlyBatches() bool {
-	return f.Channel != "" && len(f.Kinds) > 0 && !slices.ContainsFunc(f.Kinds, func(k eventstore.Kind) bool {
+	keyed := indexSearch{routingKey: f.RoutingKey, dedupID: f.DedupID}.keyed()
+	return !keyed && f.Channel != "" && len(f.Kinds) > 0 && !slices.ContainsFunc(f.Kinds, func(k eventstore.Kind) bool {
 		return k == eventstore.MessagePublished || !strings.HasPrefix(string(k), "message.")
 	})
 }

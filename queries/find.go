@@ -18,10 +18,11 @@ import (
 // How much of the log one statement searches. This bounds the age of its snapshot.
 const (
 	findEvents = 50_000
+	findLikely = 256      // events that the key index has named
 	findBytes  = 64 << 20 // of payloads
 )
 
-// findAge is how far back Find searches by default.
+// findAge is how far back Find scans by default.
 const findAge = 24 * time.Hour
 
 // FindFilter selects messages by their content. Messages must match all fields that are set.
@@ -31,10 +32,18 @@ type FindFilter struct {
 	RoutingKey   *string
 	DedupID      string
 	Content      Content
-	From, To     eventstore.Position // of their events, inclusive
-	Since, Until time.Time           // Since inclusive, Until exclusive; without Since and From, the search goes back a day
-	Limit        int                 // 1 to MaxLimit; 0 is DefaultLimit
+	From, To     eventstore.Position  // of their events, inclusive
+	BeforeID     eventstore.MessageID // of the event at To, only the messages with lower ids; 0 selects all
+	Since, Until time.Time            // Since inclusive, Until exclusive; without Since, From, RoutingKey and DedupID, the search goes back a day
+	Limit        int                  // 1 to MaxLimit; 0 is DefaultLimit
 }
+
+func (f *FindFilter) indexSearch() indexSearch {
+	return indexSearch{f.RoutingKey, f.DedupID, f.Channels}
+}
+
+// repeats reports whether an earlier search has returned a hit.
+func (f *FindFilter) repeats(h hit) bool { return f.BeforeID > 0 && h.at == f.To && h.id >= f.BeforeID }
 
 // Content has texts that messages must have as values of headers, and of their payloads. The text of
 // the number 1 is the same as that of the string "1".
@@ -45,11 +54,12 @@ type Content struct {
 
 // Found is the result of Find so far, or a step of it.
 type Found struct {
-	Messages []Message           // with excerpts instead of payloads, the newest first
-	Since    time.Time           // of the filter, or its default
-	From, To eventstore.Position // the range to search
-	Searched eventstore.Position // everything from here on is searched
-	Complete bool                // the whole range is searched; otherwise the limit has ended the search
+	Messages []Message            // with excerpts instead of payloads, the newest first
+	Since    time.Time            // of the filter, or its default
+	From, To eventstore.Position  // the range to search
+	Searched eventstore.Position  // everything from here on is searched
+	BeforeID eventstore.MessageID // if the limit has ended the search within the event before Searched: the last id that was found
+	Complete bool                 // the whole range is searched; otherwise the limit has ended the search
 }
 
 // ChannelName is the name of a channel, which may be deleted.
@@ -78,9 +88,10 @@ func (l liveLog) channelNames(ctx context.Context) ([]ChannelName, error) {
 }
 
 const findWindowSQL = `-- queries.findWindow
-select coalesce(min(w.position), $1)
+select case when count(*) < $3 and count(*) = coalesce(max(w.events), 0) then $1 else min(w.position) end
 from (
     select e.position,
+           count(*) over () as events,
            sum(octet_length(e.payload)) over (order by e.position desc rows unbounded preceding) - octet_length(e.payload) as after
     from (
         select e.position, coalesce(e.payload, '') as payload
@@ -139,10 +150,11 @@ const (
 const findInSQL = `
       and ($3::timestamptz is null or e.at >= $3)
       and ($4::timestamptz is null or e.at < $4)
-      and ($5::integer[] is null or e.channel_id = any ($5))`
+      and ($5::integer[] is null or e.channel_id = any ($5))
+      and ($13::bigint[] is null or e.position = any ($13))`
 
-// Find searches the log for messages, from the newest to the oldest. After each part, it calls progress
-// with the messages of this part. The result has all messages.
+// Find searches the log for messages, from the newest to the oldest. It uses the key index for a routing key or a dedup id, and
+// otherwise scans the log. After each part, it calls progress with the messages of this part. The result has all messages.
 func (q *Queries) Find(ctx context.Context, f FindFilter, progress func(Found)) (Found, error) {
 	found, err := q.find(ctx, f, progress)
 	return found, wrap(err, "search the log")
@@ -152,18 +164,12 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	if f.Limit, err = checkLimit(f.Limit); err != nil {
 		return found, err
 	}
-	if f.Since.IsZero() && f.From == 0 {
-		f.Since = f.Until
-		if f.Until.IsZero() {
-			err = q.fromPrimary(ctx, func(q *Queries) error {
-				f.Since, err = q.source.now(ctx)
-				return err
-			})
-			if err != nil {
-				return found, err
-			}
+	open := f.Since.IsZero() && f.From == 0
+	since := f.Since
+	if open {
+		if since, err = q.beginSearch(ctx, &f); err != nil {
+			return found, err
 		}
-		f.Since = f.Since.Add(-findAge)
 	}
 	events := EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until, RoutingKey: f.RoutingKey, Backwards: true}
 	if _, err := events.check(); err != nil {
@@ -174,23 +180,23 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	}
 	var all reach
 	err = q.fromPrimary(ctx, func(q *Queries) error {
-		all, err = q.source.findRange(ctx, &events)
+		all, err = q.rangeToSearch(ctx, events, open && f.indexSearch().keyed())
 		return err
 	})
 	if err != nil {
 		return found, err
 	}
-	found = Found{Since: f.Since, From: all.low, To: all.high, Searched: all.high + 1}
+	found = Found{Since: since, From: all.low, To: all.high, Searched: all.high + 1}
 	for found.Searched > found.From && len(found.Messages) < f.Limit {
-		step := found
+		var step Found
 		err = q.fromHistory(ctx, func(q *Queries) error {
-			step.Messages, step.Searched, err = q.findIn(ctx, &f, reach{found.From, found.Searched - 1}, f.Limit-len(found.Messages))
+			step, err = q.findIn(ctx, &f, found)
 			return err
 		})
 		if err != nil {
 			return found, err
 		}
-		found.Searched = step.Searched
+		found.Searched, found.BeforeID = step.Searched, step.BeforeID
 		found.Messages = append(found.Messages, step.Messages...)
 		if progress != nil {
 			progress(step)
@@ -198,6 +204,52 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 	}
 	found.Complete = found.Searched <= found.From
 	return found, q.fromPrimary(ctx, func(q *Queries) error { return q.source.stillThere(ctx, found.From) })
+}
+
+const firstEventSQL = `-- queries.firstEvent
+select b.first_position, e.at from leat.log_begin b, leat_core.next_event(b.first_position) e`
+
+// beginSearch gives a filter its default beginning, and returns the time of that; it is zero for the beginning of all history. A
+// scan goes back a day. A search by key covers the whole log, but the archive behind the log has no index, and so gets the same day.
+func (q *Queries) beginSearch(ctx context.Context, f *FindFilter) (since time.Time, err error) {
+	var (
+		first   eventstore.Position
+		firstAt time.Time
+	)
+	if f.indexSearch().keyed() {
+		if q.archive == nil || q.pool == nil {
+			return since, nil
+		}
+		err = q.pool.QueryRow(ctx, firstEventSQL).Scan(&first, &firstAt)
+		if errors.Is(err, pgx.ErrNoRows) || (f.To > 0 && f.To < first) {
+			return since, nil
+		}
+	}
+	if since = f.Until; since.IsZero() && err == nil {
+		err = q.fromPrimary(ctx, func(q *Queries) error {
+			since, err = q.source.now(ctx)
+			return err
+		})
+	}
+	if since = since.Add(-findAge); first > 0 && firstAt.Before(since) {
+		f.From = first
+		return firstAt, err
+	}
+	f.Since = since
+	return since, err
+}
+
+// rangeToSearch returns the positions of a filter. If its beginning is open, the range begins after the partitions that were
+// dropped by hand, because the caller has not asked for those.
+func (q *Queries) rangeToSearch(ctx context.Context, f EventsFilter, open bool) (reach, error) {
+	for {
+		all, err := q.source.findRange(ctx, &f)
+		gone, ok := errors.AsType[*eventstore.Error](err)
+		if !open || !ok || gone.Code != eventstore.EventsGone || gone.First <= f.From || (f.To > 0 && gone.First > f.To) {
+			return all, err
+		}
+		f.From = gone.First
+	}
 }
 
 func (l liveLog) now(ctx context.Context) (time.Time, error) {
@@ -217,32 +269,40 @@ func (f *FindFilter) check() error {
 	for name, value := range f.Content.Headers {
 		err = errors.Join(err, checkText("headers", name+value))
 	}
+	if f.BeforeID < 0 || (f.BeforeID > 0 && f.To == 0) {
+		err = errors.Join(err, invalid("beforeId", "must be a message id, and needs to"))
+	}
 	if err == nil && f.RoutingKey == nil && f.DedupID == "" && len(wordsOf(f.Text))+len(f.Content.Headers)+len(f.Content.Payload) == 0 {
 		err = eventstore.NewError(eventstore.InvalidRequest, "The request must select messages by text, routingKey, dedupId, headers or payload.")
 	}
 	return err
 }
 
-// findIn searches the end of a range, and returns where it began to search. There may be more messages at
-// that position if it returns as many as the limit.
-func (q *Queries) findIn(ctx context.Context, f *FindFilter, all reach, limit int) (messages []Message, low eventstore.Position, err error) {
-	hits, low, err := q.source.findHits(ctx, f, all, limit+1)
+// findIn goes on with a search, and returns the next step.
+func (q *Queries) findIn(ctx context.Context, f *FindFilter, before Found) (step Found, err error) {
+	limit := f.Limit - len(before.Messages)
+	hits, low, err := q.source.findHits(ctx, f, reach{before.From, before.Searched - 1}, limit+1)
 	if err != nil {
-		return nil, 0, err
+		return step, err
 	}
+	step = before
+	step.Messages, step.Searched = nil, low
 	if len(hits) > limit {
-		hits, low = hits[:limit], hits[limit].at+1
+		if step.Searched = hits[limit].at + 1; hits[limit-1].at == hits[limit].at {
+			step.BeforeID = hits[limit-1].id
+		}
+		hits = hits[:limit]
 	}
 	for _, h := range hits {
 		m, err := q.message(ctx, h.id, nil)
 		if err != nil {
-			return nil, 0, err
+			return step, err
 		}
 		m.Excerpt = wordsOf(f.Text).excerpt(append([][]byte{m.Payload}, bytes.Split(h.about, []byte("\n"))...)...)
 		m.Payload = nil
-		messages = append(messages, m)
+		step.Messages = append(step.Messages, m)
 	}
-	return messages, low, nil
+	return step, nil
 }
 
 // hit is a message that a search has found.
@@ -253,12 +313,37 @@ type hit struct {
 	wrong bool   // the payload has the text in another place
 }
 
-func (l liveLog) findHits(ctx context.Context, f *FindFilter, all reach, _ int) (hits []hit, low eventstore.Position, err error) {
-	if all, err = l.q.narrow(ctx, all, true); err != nil {
+func (l liveLog) findHits(ctx context.Context, f *FindFilter, all reach, limit int) ([]hit, eventstore.Position, error) {
+	p, err := l.findPiece(ctx, f, all, limit)
+	if err != nil {
 		return nil, 0, err
 	}
-	if err := l.q.pool.QueryRow(ctx, findWindowSQL, pgx.QueryExecModeCacheDescribe, all.low, all.high, findEvents, findBytes).Scan(&low); err != nil {
-		return nil, 0, err
+	hits, err := l.hitsIn(ctx, f, p)
+	return hits, p.low, err
+}
+
+// findPiece returns the end of a range that one statement searches.
+func (l liveLog) findPiece(ctx context.Context, f *FindFilter, all reach, limit int) (p piece, err error) {
+	p.reach = all
+	if s := f.indexSearch(); s.keyed() {
+		if f.DedupID != "" || f.Text != "" || len(f.Content.Headers)+len(f.Content.Payload) > 0 { // many events may not match
+			limit = max(limit, findLikely)
+		}
+		if p, err = l.q.searchIndex(ctx, s, all, true, limit); err != nil || p.indexed {
+			return p, err
+		}
+	}
+	if p.reach, err = l.q.narrow(ctx, p.reach, true); err != nil {
+		return p, err
+	}
+	err = l.q.pool.QueryRow(ctx, findWindowSQL, pgx.QueryExecModeCacheDescribe, p.low, p.high, findEvents, findBytes).Scan(&p.low)
+	return p, err
+}
+
+func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p piece) ([]hit, error) {
+	within, likely := p.toRead()
+	if within.empty() {
+		return nil, nil
 	}
 	var names, values []string
 	for name, value := range f.Content.Headers {
@@ -277,15 +362,16 @@ func (l liveLog) findHits(ctx context.Context, f *FindFilter, all reach, _ int) 
 	}
 	settings := &pgx.Batch{}
 	settings.Queue(ownPlanSQL)
-	hits, err = plannedIn(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (h hit, err error) {
+	hits, err := plannedIn(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (h hit, err error) {
 		var about, payload borrowed
 		err = row.Scan(&h.at, &h.id, &about, &payload)
 		if h.wrong = !f.Content.inPayload(payload) || !search.in(about, payload); !h.wrong {
 			h.about = bytes.Clone(about)
 		}
 		return h, err
-	}, findSQL, low, all.high, optionalTime(f.Since), optionalTime(f.Until), int32s(f.Channels), f.RoutingKey, optional(f.DedupID), names, values, text, part, part != nil && strings.ToUpper(*part) != *part)
-	return slices.DeleteFunc(hits, func(h hit) bool { return h.wrong }), low, err
+	}, findSQL, within.low, within.high, optionalTime(f.Since), optionalTime(f.Until), int32s(f.Channels), f.RoutingKey, optional(f.DedupID),
+		names, values, text, part, part != nil && strings.ToUpper(*part) != *part, likely)
+	return slices.DeleteFunc(hits, func(h hit) bool { return h.wrong || f.repeats(h) }), err
 }
 
 // inPayload reports whether a payload is JSON and has all texts.

@@ -14,18 +14,20 @@ type LogReader struct {
 	queries  *Queries // that give the next events: those of the primary, or of the replica
 	filter   EventsFilter
 	channels []eventstore.ChannelID
-	left     int                 // how many more events it may give
-	all      reach               // positions that are still to be read
-	to       eventstore.Position // the last position when ReadLog was called; it is read when it is settled
-	held     bool                // open transactions may hold some events back
-	window   reach               // positions that are read by one statement with a filter
-	narrowed bool                // the window ends only to bound its partitions
-	rows     int                 // how many rows to ask for next
-	most     int                 // bytes that the next chunk may have
-	message  *beginning          // the message of the filter
-	named    cursor              // its last event that was read
-	restore  *Event              // a log.restored event that the filter excludes, and the follower has yet to get
-	row      eventRow            // memory for all rows
+	left     int                   // how many more events it may give
+	all      reach                 // positions that are still to be read
+	to       eventstore.Position   // the last position when ReadLog was called; it is read when it is settled
+	held     bool                  // open transactions may hold some events back
+	window   reach                 // positions that are read by one statement with a filter
+	likely   []eventstore.Position // the only events of the window that may match; nil: any
+	indexed  int                   // events that the key index has named so far
+	narrowed bool                  // the window was cheap, so a page may go on after it
+	rows     int                   // how many rows to ask for next
+	most     int                   // bytes that the next chunk may have
+	message  *beginning            // the message of the filter
+	named    cursor                // its last event that was read
+	restore  *Event                // a log.restored event that the filter excludes, and the follower has yet to get
+	row      eventRow              // memory for all rows
 }
 
 // reach is a range of positions from low to high, both inclusive.
@@ -150,15 +152,10 @@ func (r *LogReader) readOn(ctx context.Context, low eventstore.Position, visit f
 
 func (r *LogReader) next(ctx context.Context, visit func(*Event)) (err error) {
 	if r.window.empty() {
-		part, err := r.queries.narrow(ctx, r.all, r.filter.Backwards)
-		if r.window = part; err == nil && r.filter.selective() {
-			r.window, err = r.nextWindow(ctx, part)
-		}
-		if err != nil {
+		if err := r.openWindow(ctx); err != nil || r.window.empty() {
 			r.window = reach{1, 0} // the next call looks again
 			return err
 		}
-		r.narrowed = r.window == part && part != r.all
 	}
 	limit := min(r.rows, r.left)
 	c, err := r.read(ctx, limit, visit)
@@ -176,6 +173,47 @@ func (r *LogReader) next(ctx context.Context, visit func(*Event)) (err error) {
 	}
 	r.pass(c.last)
 	return err
+}
+
+// openWindow chooses the events that the next statements read. The window stays empty if the key index has ruled out all
+// events of a range.
+func (r *LogReader) openWindow(ctx context.Context) (err error) {
+	f := &r.filter
+	p := piece{reach: r.all}
+	if s := (indexSearch{f.RoutingKey, f.DedupID, r.channels}); s.keyed() || (f.Channel != "" && !f.onlyBatches()) {
+		// If other conditions reject most events, it asks for more each time.
+		if p, err = r.queries.searchIndex(ctx, s, r.all, f.Backwards, min(max(r.left, r.indexed), chunkEvents)); err != nil {
+			return err
+		}
+	}
+	if p.indexed {
+		r.indexed += len(p.positions)
+		r.narrowed = r.indexed < windowEvents
+		r.openIndexed(p)
+		return nil
+	}
+	part, err := r.queries.narrow(ctx, p.reach, f.Backwards)
+	if r.window, r.likely = part, nil; err == nil && f.selective() {
+		r.window, err = r.nextWindow(ctx, part)
+	}
+	r.narrowed = r.window == part && part != r.all
+	return err
+}
+
+// openIndexed passes the positions before the first event of a piece, and makes its events the window.
+func (r *LogReader) openIndexed(p piece) {
+	switch {
+	case len(p.positions) == 0 && r.filter.Backwards:
+		r.all.high = p.low - 1
+	case len(p.positions) == 0:
+		r.all.low = p.high + 1
+	case r.filter.Backwards:
+		r.window, r.likely = p.toRead()
+		r.all.high = r.window.high
+	default:
+		r.window, r.likely = p.toRead()
+		r.all.low = r.window.low
+	}
 }
 
 // pass notes that all positions up to last were read. In reverse order, these are the

@@ -334,7 +334,28 @@ where e.position between $1 and $2
   and e.kind = 'message.copied'
   and $3 > any (e.origin_ids)
   and ($4::integer[] is null or e.channel_id = any ($4))
-  and exists (select from unnest(e.origin_ids) i (id) where i.id < $3 and not exists (select from leat_core.event(i.id)))`
+  and exists (select from unnest(e.origin_ids) i (id) where i.id < $3 and not exists (select from leat_core.event(i.id)))
+  and ($5::bigint[] is null or e.position = any ($5))
+order by e.position desc
+limit $6`
+
+// orphansIn returns the last batches of copies that findSQL misses in a piece, and from where on these are all.
+func (t *twoTiers) orphansIn(ctx context.Context, f *FindFilter, p piece) (orphans []Event, low eventstore.Position, err error) {
+	if p.indexed && f.DedupID != "" { // the key index has lost the dedup id with the origin
+		p.indexed = false
+		if p.reach, err = t.q.narrow(ctx, p.reach, true); err != nil {
+			return nil, 0, err
+		}
+	}
+	within, likely := p.toRead()
+	settings := &pgx.Batch{}
+	settings.Queue(ownPlanSQL)
+	orphans, err = plannedIn(ctx, t.q.pool, settings, scanEvent, orphansSQL, within.low, within.high, t.border, int32s(f.Channels), likely, MaxLimit)
+	if len(orphans) == MaxLimit {
+		p.low = orphans[MaxLimit-1].Position
+	}
+	return orphans, p.low, err
+}
 
 func (t *twoTiers) findHits(ctx context.Context, f *FindFilter, all reach, limit int) ([]hit, eventstore.Position, error) {
 	if all.high < t.border {
@@ -343,13 +364,16 @@ func (t *twoTiers) findHits(ctx context.Context, f *FindFilter, all reach, limit
 		}
 		return t.old.findHits(ctx, f, all, limit)
 	}
-	hits, low, err := t.liveLog.findHits(ctx, f, reach{max(all.low, t.border), all.high}, limit)
-	if err != nil || t.border == 1 {
-		return hits, low, err
+	p, err := t.findPiece(ctx, f, reach{max(all.low, t.border), all.high}, limit)
+	if err != nil {
+		return nil, 0, err
 	}
-	settings := &pgx.Batch{}
-	settings.Queue(ownPlanSQL)
-	orphans, err := plannedIn(ctx, t.q.pool, settings, scanEvent, orphansSQL, low, all.high, t.border, int32s(f.Channels))
+	hits, err := t.hitsIn(ctx, f, p)
+	if err != nil || t.border == 1 {
+		return hits, p.low, err
+	}
+	orphans, low, err := t.orphansIn(ctx, f, p)
+	hits = slices.DeleteFunc(hits, func(h hit) bool { return h.at < low })
 	if err != nil || len(orphans) == 0 {
 		return hits, low, err
 	}

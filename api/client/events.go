@@ -55,6 +55,7 @@ type EventsFilter struct {
 	MessageID    domain.MessageID
 	Actor        string
 	RoutingKey   *string // for message.published and other events with a routing key; nil means any key
+	DedupID      string  // for message.published
 	Kept         bool    // also events that retention has kept before the log's beginning
 	Backwards    bool    // newest events first
 	Follow       bool    // for StreamEvents and CopyEvents: continue with new events
@@ -77,6 +78,7 @@ func (f EventsFilter) values() url.Values {
 	setNumber(v, "messageId", int64(f.MessageID))
 	set(v, "actor", f.Actor)
 	setGiven(v, "routingKey", f.RoutingKey)
+	set(v, "dedupId", f.DedupID)
 	if f.Kept {
 		v.Set("kept", "true")
 	}

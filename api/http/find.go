@@ -11,7 +11,7 @@ import (
 
 var findDoc = operation{
 	id: "findMessages", summary: "Find messages by any text, or by their routing key, dedupId, headers or payload, the newest first",
-	about:  "The broker reads the log from its end. A million messages take some seconds.",
+	about:  "A search by routingKey or dedupId uses an index, and covers the whole log. Any other scans the log from its end, where a million messages take some seconds.",
 	bodies: takes[api.FindRequest](),
 	answers: []answer{
 		gives[api.Found](http.StatusOK, "The messages, with their present state."),
@@ -26,7 +26,7 @@ func (s *server) find(c *call) error {
 	}
 	filter := queries.FindFilter{
 		Text: wire.Text, RoutingKey: wire.RoutingKey, DedupID: wire.DedupID, Content: queries.Content{Headers: wire.Headers, Payload: wire.Payload},
-		From: wire.From, To: wire.To, Limit: wire.Limit,
+		From: wire.From, To: wire.To, BeforeID: wire.BeforeID, Limit: wire.Limit,
 	}
 	if wire.Since != nil {
 		filter.Since = *wire.Since
@@ -88,7 +88,7 @@ func (s *server) permitted(c *call, need access.Right, text string) (ids []event
 
 func foundOf(f queries.Found) api.Found {
 	found := api.Found{
-		Messages: storedMessages(f.Messages, false), From: f.From, To: f.To, Searched: f.Searched, Complete: f.Complete,
+		Messages: storedMessages(f.Messages, false), From: f.From, To: f.To, Searched: f.Searched, BeforeID: f.BeforeID, Complete: f.Complete,
 	}
 	if !f.Since.IsZero() {
 		found.Since = utc(&f.Since)

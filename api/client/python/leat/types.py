@@ -740,6 +740,8 @@ class FailureList(TypedDict):
 FindRequest = TypedDict(
     "FindRequest",
     {
+        # beforeId of the response before: leaves out the messages of the event at the position to that it had
+        "beforeId": "NotRequired[int]",
         # pattern of the names of channels where the messages were published or copied, and which may be deleted: words with dots between them, where * is one word and # is any number of words; default: all channels that you may read
         "channels": "NotRequired[str]",
         "dedupId": "NotRequired[str]",
@@ -752,7 +754,7 @@ FindRequest = TypedDict(
         # paths in a JSON payload, with the texts of their values: {"order.id":"4711"} finds {"order":{"id":4711}}. An element of an array has the path of the array
         "payload": "NotRequired[dict[str, str]]",
         "routingKey": "NotRequired[str]",
-        # only messages that came to their channel at this time or later; default: a day before until, or before now, unless there is a from
+        # only messages that came to their channel at this time or later; default: a day before until, or before now, unless there is a from, a routingKey or a dedupId
         "since": "NotRequired[str]",
         # words, in any case and order. Each must be in the id of the message, or in its channel, routingKey, dedupId, headers or payload. 4711 finds order-4711, and not 47110
         "text": "NotRequired[str]",
@@ -817,6 +819,8 @@ class FlowMessage(TypedDict):
 Found = TypedDict(
     "Found",
     {
+        # present if the limit was reached within a batch of copies. To search on, send it along with to = searched - 1
+        "beforeId": "NotRequired[int]",
         # true: the whole range is searched; false: the search has reached its limit, or still runs
         "complete": "bool",
         # first position of the log to search

@@ -29,7 +29,10 @@ export default function Find() {
       {request ? (
         <Results key={`${times} ${query}`} of={request} />
       ) : (
-        <p class="empty">Without a time, the search goes back a day. It can go on from there.</p>
+        <p class="empty">
+          Without a time, the search goes back a day. It can go on from there. A search by the exact routing key or dedup ID
+          covers the whole log.
+        </p>
       )}
     </Page>
   )
@@ -111,7 +114,7 @@ function Results({ of: request }: { of: Request }) {
       <Table
         label="Messages"
         head={['Message', 'State', 'Channel', 'Routing key', 'Content', 'Published']}
-        empty={running ? 'Searching…' : 'No message of this time has it.'}
+        empty={running ? 'Searching…' : `No message ${since || request.until ? 'of this time ' : ''}has it.`}
       >
         {rows.map((m) => (
           <tr key={m.messageId}>
@@ -146,10 +149,10 @@ function Results({ of: request }: { of: Request }) {
 
 /** Goes on where the search has ended. */
 function Older({ of, part, onSearch }: { of: Schemas['Found']; part: Request; onSearch: (part: Request) => void }) {
-  const { complete, searched, from, since } = of
+  const { complete, searched, beforeId, from, since } = of
   if (!complete && searched > from) {
     return (
-      <button type="button" onClick={() => onSearch({ ...part, since, to: searched - 1 })}>
+      <button type="button" onClick={() => onSearch({ ...part, since, to: searched - 1, beforeId })}>
         Search on
       </button>
     )
@@ -158,7 +161,7 @@ function Older({ of, part, onSearch }: { of: Schemas['Found']; part: Request; on
     return <p class="quiet">The whole log is searched.</p>
   }
   const month = new Date(Date.parse(since) - 30 * day).toISOString()
-  const before = (since: string) => onSearch({ ...part, since, until: of.since, to: undefined })
+  const before = (since: string) => onSearch({ ...part, since, until: of.since, to: undefined, beforeId: undefined })
   return (
     <div class="row">
       <button type="button" onClick={() => before(month)}>

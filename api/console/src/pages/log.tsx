@@ -101,6 +101,7 @@ export default function Log() {
         <Filter name="channel" label="Channel" />
         <Filter name="actor" label="Actor" placeholder="ann" />
         <Filter name="routingKey" label="Routing key" />
+        <Filter name="dedupId" label="Dedup ID" />
         <Filter name="messageId" label="Message" type="number" />
         <Filter name="until" label="Before" type="datetime-local" />
       </Filters>

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"encoding/json"
 	"slices"
 	"sync/atomic"
 
@@ -109,7 +110,16 @@ func matches(f *client.EventsFilter, e *api.Event) bool {
 		(len(f.Kinds) == 0 || slices.Contains(f.Kinds, eventstore.Kind(e.Kind))) &&
 		(f.Actor == "" || eventstore.IsActor(e.Actor, f.Actor)) &&
 		(f.RoutingKey == nil || (e.RoutingKey != nil && *e.RoutingKey == *f.RoutingKey)) &&
+		(f.DedupID == "" || dedupIDOf(e) == f.DedupID) &&
 		(f.MessageID == 0 || names(e, f.MessageID))
+}
+
+func dedupIDOf(e *api.Event) string {
+	var data struct {
+		DedupID string `json:"dedupId"`
+	}
+	_ = json.Unmarshal(e.Data, &data) // an event without data has no id
+	return data.DedupID
 }
 
 func names(e *api.Event, id eventstore.MessageID) bool {

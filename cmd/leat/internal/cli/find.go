@@ -17,9 +17,11 @@ func findCommand(c *cli) *cobra.Command {
 		Short: "Find messages by any text, or by their payload, headers, dedupId or routing key",
 		Long: "Find messages, the newest first, and show what became of them. The messages were published to the channels, or\n" +
 			"copied there; the argument is a pattern, such as orders.#, where * is one word and # any number of words.\n" +
-			"The search goes back a day, unless you give --since or --from. leat trace tells more of a message.\n" +
+			"A search by --key or --dedup-id uses an index, and covers the whole log. Any other scans the log, and goes\n" +
+			"back a day unless you give --since or --from. leat trace tells more of a message.\n" +
 			"Exit code 4: no message was found.",
-		Example: `  leat find --text 4711
+		Example: `  leat find --key order-4711
+  leat find --text 4711
   leat find --payload order.id=4711
   leat find 'orders.#' --header customer=42 --since 720h`,
 	}
@@ -35,13 +37,14 @@ func findCommand(c *cli) *cobra.Command {
 	flags.VarP(&headers, "header", "H", "header, as name=text (repeatable)")
 	flags.StringVar(&request.DedupID, "dedup-id", "", "dedupId of the message")
 	key := flags.StringP("key", "k", "", "routing key")
-	flags.Var(&since, "since", "only messages that came to their channel at this time or later, or at most this long ago (default 24h)")
+	flags.Var(&since, "since", "only messages that came to their channel at this time or later, or at most this long ago (default 24h; no limit with --key or --dedup-id)")
 	flags.Var(&until, "until", "only messages that came before this time, or longer ago")
 	flags.Int64Var(&from, "from", 0, "first position of the log to search")
 	flags.Int64Var(&to, "to", 0, "last position of the log to search")
+	flags.Int64Var((*int64)(&request.BeforeID), "before-id", 0, "with --to: continue a search that reached its limit within a batch of copies")
 	flags.IntVarP(&request.Limit, "limit", "n", 20, "show at most this many messages, 1 to 1000")
 	cmd.RunE = c.remoteOrArchive(cmd, func(c *call) error {
-		if err := checkPositive(cmd, "from", "to", "limit"); err != nil {
+		if err := checkPositive(cmd, "from", "to", "before-id", "limit"); err != nil {
 			return err
 		}
 		if len(c.args) > 0 {
@@ -112,6 +115,8 @@ func searchedText(f api.Found) string {
 	}
 	text := fmt.Sprintf("searched positions %d to %d", f.Searched, f.To)
 	switch {
+	case f.BeforeID > 0:
+		return text + fmt.Sprintf("; --to %d --before-id %d searches on", f.Searched-1, f.BeforeID)
 	case !f.Complete:
 		return text + fmt.Sprintf("; --to %d searches on", f.Searched-1)
 	case f.Since != nil:

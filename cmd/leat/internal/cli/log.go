@@ -20,7 +20,7 @@ type logFlags struct {
 	from, to, message int64
 	since, until      moment
 	channel, actor    string
-	key               string
+	key, dedupID      string
 	kinds             []string
 	limit             int
 	cursor            string
@@ -50,6 +50,7 @@ func logCommand(c *cli) *cobra.Command {
 	flags.StringArrayVar(&f.kinds, "kind", nil, "only events of this kind, such as message.acked (repeatable)")
 	flags.Int64Var(&f.message, "message", 0, "only events that name this message")
 	flags.StringVarP(&f.key, "key", "k", "", "only events about this routing key: message.published, copies that all have the key, and circuits")
+	flags.StringVar(&f.dedupID, "dedup-id", "", "only the message.published events with this dedupId")
 	flags.StringVar(&f.actor, "actor", "", "only events that this client, or this user with any client, caused")
 	flags.IntVarP(&f.limit, "limit", "n", 0, "print at most this many events (default: all)")
 	flags.BoolVarP(&f.reverse, "reverse", "r", false, "print the last event first")
@@ -95,7 +96,7 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 		From: eventstore.Position(f.from), To: eventstore.Position(f.to),
 		Since: f.since.Time, Until: f.until.Time,
 		Channel: f.channel, Kinds: kinds, MessageID: eventstore.MessageID(f.message), Actor: f.actor,
-		RoutingKey: given(cmd, "key", &f.key), Backwards: f.reverse, Follow: f.follow, Kept: f.kept, Cursor: f.cursor, Limit: f.limit,
+		RoutingKey: given(cmd, "key", &f.key), DedupID: f.dedupID, Backwards: f.reverse, Follow: f.follow, Kept: f.kept, Cursor: f.cursor, Limit: f.limit,
 	}, nil
 }
 

@@ -1,0 +1,72 @@
+package queries
+
+import (
+	"context"
+
+	"leat/eventstore"
+)
+
+// keyBackfillSQL counts the index as behind if it lacks more than a few seconds of the highest throughput.
+const keyBackfillSQL = `-- queries.keyBackfill
+select greatest(n.position - p.first, 0), p.settled - p.first + 1
+from (
+    select coalesce((select b.first_position from leat.log_begin b), 1) as first,
+           coalesce((select s.high from leat.key_spans s order by s.low desc limit 1), 1) as indexed,
+           leat_core.settled_position() as settled
+    offset 0
+) p
+cross join lateral leat_core.next_event(p.indexed) n
+where p.settled - n.position > 250000`
+
+// indexSearch is what the key index can search by. The empty routing key is not indexed.
+type indexSearch struct {
+	routingKey *string
+	dedupID    string
+	channels   []eventstore.ChannelID // nil: all
+}
+
+// keyed reports whether the search is for a routing key or a dedup id.
+func (s indexSearch) keyed() bool {
+	return s.dedupID != "" || (s.routingKey != nil && *s.routingKey != "")
+}
+
+// piece is the part of a range that a search reads next.
+type piece struct {
+	reach
+	indexed   bool                  // otherwise any event may match
+	positions []eventstore.Position // of the events that may match, in the order of the search
+}
+
+const searchIndexSQL = `-- queries.searchIndex
+select p.first, p.last, p.positions from leat_core.search_index($1, $2, $3, $4, $5, $6, $7) p`
+
+// leastIndexed is the number of positions that are scanned without a look at the index, which usually lacks the last ones anyway.
+const leastIndexed = 1024
+
+// searchIndex returns the beginning of a range, or its end if backwards, with at most enough positions.
+func (q *Queries) searchIndex(ctx context.Context, s indexSearch, all reach, backwards bool, enough int) (p piece, err error) {
+	if all.high-all.low < leastIndexed {
+		return piece{reach: all}, nil
+	}
+	err = q.pool.QueryRow(ctx, searchIndexSQL, s.routingKey, s.dedupID, int32s(s.channels), all.low, all.high, backwards, enough).
+		Scan(&p.low, &p.high, &p.positions)
+	p.indexed = p.positions != nil
+	return p, err
+}
+
+// toRead returns the range from the first to the last event that may match, and their positions. These are nil if the
+// piece is not indexed, or the events lie so close together that a scan is cheaper.
+func (p piece) toRead() (reach, []eventstore.Position) {
+	if !p.indexed {
+		return p.reach, nil
+	}
+	if len(p.positions) == 0 {
+		return reach{1, 0}, nil
+	}
+	first, last := p.positions[0], p.positions[len(p.positions)-1]
+	r := reach{min(first, last), max(first, last)}
+	if int(r.high-r.low) < 4*len(p.positions) {
+		return r, nil
+	}
+	return r, p.positions
+}

@@ -1,0 +1,222 @@
+package queries_test
+
+import (
+	"fmt"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/eventstore"
+	"leat/migrations/dbtest"
+	"leat/projections"
+	"leat/queries"
+)
+
+func (b bench) sql(statement string, args ...any) {
+	b.t.Helper()
+	_, err := b.pool.Exec(b.t.Context(), statement, args...)
+	require.NoError(b.t, err)
+}
+
+// index brings the key index up to the settled position.
+func (b bench) index() {
+	b.t.Helper()
+	b.sql(`do $$ begin while leat_core.index_keys(1) loop end loop; end $$`)
+}
+
+// foundInPages follows a search to its end.
+func (b bench) foundInPages(f queries.FindFilter) (all []eventstore.MessageID) {
+	b.t.Helper()
+	for {
+		found := b.find(f)
+		if all = append(all, ids(found.Messages)...); found.Complete {
+			return all
+		}
+		f.To, f.BeforeID = found.Searched-1, found.BeforeID
+	}
+}
+
+// keyedLog has a queue orders, whose messages are copied to mirror, and under the key "renamed" to audit.
+func keyedLog(t *testing.T) bench {
+	t.Helper()
+	b := setupOn(t, dbtest.NewYoung(t))
+	for _, name := range []string{"orders", "mirror", "audit", "quiet", "busy"} {
+		b.declare(name, commands.ChannelSpec{})
+	}
+	for target, key := range map[string]*string{"mirror": nil, "audit": new("renamed")} {
+		_, _, err := b.broker.DeclareLink(t.Context(), "test", commands.LinkSpec{Source: "orders", Target: target, RewriteKey: key})
+		require.NoError(t, err)
+	}
+	return b
+}
+
+// order publishes three messages with the keys ann, bob and ann, and then moves the log on by some positions.
+func (b bench) order(dedupID string, skip int) {
+	b.t.Helper()
+	b.publish("orders",
+		commands.Message{Payload: []byte("1"), RoutingKey: "ann", DedupID: dedupID},
+		commands.Message{Payload: []byte("2"), RoutingKey: "bob"},
+		commands.Message{Payload: []byte("3"), RoutingKey: "ann"})
+	b.sql(`select leat_core.skip_positions($1)`, skip)
+}
+
+// Searches give the same results with the whole index, with a part of it, and without it.
+func TestKeyIndexHidesNoEvent(t *testing.T) {
+	t.Parallel()
+	b := keyedLog(t)
+	b.order("first", 2000)
+	b.publish("quiet", commands.Message{Payload: []byte("1"), RoutingKey: "hot"})
+	for range 2 { // several pages of one key, and a merge
+		b.sql(`select leat.publish_batch('busy', array_fill('1'::text, array[600]), array_fill('hot'::text, array[600]))`)
+		b.index()
+	}
+	b.publish("quiet", commands.Message{Payload: []byte("2"), RoutingKey: "hot"})
+
+	late, err := b.pool.Begin(t.Context())
+	require.NoError(t, err)
+	defer late.Rollback(t.Context())
+	_, err = late.Exec(t.Context(), `select leat.publish_batch('quiet', array['3'], array['ann'])`)
+	require.NoError(t, err)
+	b.publish("busy", numbered(2)...)
+	b.index()
+	require.NoError(t, late.Commit(t.Context()))
+
+	b.order("second", 1<<28) // an entry has only the low bits of a position
+	b.order("third", 2000)
+	b.index()
+	b.order("last", 2000)
+
+	var quiet []eventstore.ChannelID
+	require.NoError(t, b.pool.QueryRow(t.Context(), `select array_agg(id) from leat.channels where name = 'quiet'`).Scan(&quiet))
+	results := func() (all []any) {
+		for _, c := range []struct {
+			queries.FindFilter
+			messages int
+		}{
+			{queries.FindFilter{RoutingKey: new("ann"), Limit: 5}, 17},
+			{queries.FindFilter{RoutingKey: new("renamed"), Limit: 2}, 12}, // pages end within a batch of copies
+			{queries.FindFilter{RoutingKey: new("hot"), Channels: quiet}, 2},
+			{queries.FindFilter{DedupID: "first"}, 3},
+			{queries.FindFilter{DedupID: "third", RoutingKey: new("ann")}, 2},
+			{queries.FindFilter{RoutingKey: new("nobody")}, 0},
+		} {
+			found := b.foundInPages(c.FindFilter)
+			require.Len(t, found, c.messages, "%+v", c)
+			all = append(all, found)
+		}
+		for _, c := range []struct {
+			queries.EventsFilter
+			events int
+		}{
+			{queries.EventsFilter{RoutingKey: new("ann"), Limit: 4}, 9},
+			{queries.EventsFilter{RoutingKey: new("hot"), Limit: 250}, 1202},
+			{queries.EventsFilter{RoutingKey: new("hot"), Channel: "quiet"}, 2},
+			{queries.EventsFilter{RoutingKey: new("renamed"), Channel: "audit", Kinds: []eventstore.Kind{eventstore.MessageCopied}}, 4},
+			{queries.EventsFilter{DedupID: "second"}, 1},
+			{queries.EventsFilter{Channel: "quiet", Limit: 3}, 4},
+		} {
+			for _, c.Backwards = range []bool{false, true} {
+				events := b.paged(c.EventsFilter)
+				require.Len(t, events, c.events, "%+v", c)
+				all = append(all, events)
+			}
+		}
+		return all
+	}
+	indexed := results()
+	require.Empty(t, b.backfills())
+	b.sql(`select leat_core.discard_key_spans(1)`)
+	require.Equal(t, []string{"key index"}, b.backfills())
+	require.Equal(t, results(), indexed)
+	b.sql(`select leat_core.index_keys(1)`)
+	require.Equal(t, results(), indexed)
+}
+
+func (b bench) backfills() (names []string) {
+	b.t.Helper()
+	status, err := b.Status(b.t.Context())
+	require.NoError(b.t, err)
+	for _, backfill := range status.Backfills {
+		if backfill.Name == "key index" {
+			names = append(names, backfill.Name)
+		}
+	}
+	return names
+}
+
+// The index loses what an erasure or retention removes from the log. verify finds damage, and rebuild repairs it.
+func TestKeyIndexFollowsTheLog(t *testing.T) {
+	t.Parallel()
+	ctx, b := t.Context(), keyedLog(t)
+	views := projections.New(b.pool, slog.New(slog.DiscardHandler))
+	requireEntries := func(term string, want int) {
+		t.Helper()
+		require.EqualValues(t, want, number(t, b.pool, fmt.Sprintf(
+			`select count(*) from leat.key_pages p, unnest(p.entries) e where e >> 36 = leat_core.key_entry(leat_core.%s, 0, 0) >> 36`, term)), term)
+	}
+	differences := func() []projections.Difference {
+		found, err := views.Verify(ctx, false, 10)
+		require.NoError(t, err)
+		return found
+	}
+	b.order("secret", 2000)
+	b.nack("mirror", b.poll("mirror", 1), commands.DeadLetterAction, "ann has no money")
+	b.sql(`select leat_core.skip_positions(2000)`)
+
+	// An erasure waits for a step that has read the key, and then removes what that has written.
+	step, err := b.pool.Begin(ctx)
+	require.NoError(t, err)
+	defer step.Rollback(ctx)
+	_, err = step.Exec(ctx, `select leat_core.index_keys(1)`)
+	require.NoError(t, err)
+	erased := make(chan error, 1)
+	go func() {
+		_, err := b.broker.Erase(ctx, commands.EraseRequest{RoutingKey: new("ann")})
+		erased <- err
+	}()
+	require.Eventually(t, func() bool {
+		return number(t, b.pool, `select count(*) from pg_locks l join pg_database d on d.oid = l.database
+			where d.datname = current_database() and l.classid = leat_core.lock_class('erase') and not l.granted`) > 0
+	}, patience, 10*time.Millisecond)
+	require.NoError(t, step.Commit(ctx))
+	require.NoError(t, <-erased)
+	requireEntries(`key_term('ann')`, 0)
+	requireEntries(`dedup_term('secret')`, 0)
+	requireEntries(`key_term('bob')`, 2)
+	require.Zero(t, number(t, b.pool, `select count(*) from leat.events e where e::text like '%ann%money%'`), "the index has led to the failure")
+	require.Empty(t, differences())
+
+	// This erasure finds its message through the index, by the key of a copy.
+	done, err := b.broker.Erase(ctx, commands.EraseRequest{RoutingKey: new("renamed"), Channel: "audit"})
+	require.NoError(t, err)
+	require.EqualValues(t, 1, done.Messages)
+	requireEntries(`key_term('bob')`, 0)
+	requireEntries(`key_term('renamed')`, 0)
+
+	b.publish("quiet", commands.Message{Payload: []byte("1"), RoutingKey: "kept"})
+	b.publish("busy", commands.Message{Payload: []byte("1"), RoutingKey: "dropped"})
+	b.ack("busy", b.poll("busy", 1))
+	b.sql(`select leat_core.skip_positions($1)`, dbtest.AgedPartition)
+	b.publish("busy", commands.Message{Payload: []byte("1"), RoutingKey: "recent"})
+	b.index()
+	requireEntries(`key_term('dropped')`, 1)
+	dropped, err := (&eventstore.Retention{Store: eventstore.New(b.pool), Age: time.Nanosecond}).Drop(ctx)
+	require.NoError(t, err)
+	require.EqualValues(t, dbtest.AgedPartition, dropped)
+	require.Empty(t, differences())
+	require.NoError(t, views.IndexKeys(ctx))
+	requireEntries(`key_term('dropped')`, 0)
+	require.Empty(t, differences())
+	require.Len(t, b.paged(queries.EventsFilter{RoutingKey: new("kept"), Kept: true}), 1)
+
+	b.sql(`update leat.key_pages set entries = entries[2:]`)
+	require.Len(t, differences(), 1)
+	_, err = views.Rebuild(ctx, patience)
+	require.NoError(t, err)
+	b.index()
+	require.Empty(t, differences())
+	requireEntries(`key_term('recent')`, 1)
+}
