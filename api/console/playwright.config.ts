@@ -16,10 +16,9 @@ export default defineConfig({
   fullyParallel: true,
   workers: 3,
   // On a busy machine a browser may be slow for a while.
-  timeout: 240_000,
+  timeout: 120_000,
   forbidOnly: process.env.CI === 'true',
-  // The slowest poll of a page takes 12 seconds in tests.
-  expect: { timeout: 45_000 },
+  expect: { timeout: 15_000 },
   reporter: [['list']],
   use: {
     launchOptions: { executablePath: browser },

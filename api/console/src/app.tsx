@@ -6,7 +6,7 @@ import { useBrowserLocation, useSearch } from 'wouter-preact/use-browser-locatio
 import { address, call, type Schemas } from './api'
 import { queries, useGet } from './live'
 import { LogIn } from './log_in'
-import { Page, Refused } from './ui/page'
+import { Loading, Page, Refused } from './ui/page'
 
 /** The pages by their address. Each one is loaded when it is opened first. */
 const pages = {
@@ -108,7 +108,7 @@ function Shell({ session }: { session: Schemas['Session'] }) {
         ))}
       </nav>
       <main id="main" tabIndex={-1}>
-        <Suspense fallback={<p class="loading">Loading…</p>}>
+        <Suspense fallback={<Loading />}>
           <Switch>
             {Object.entries(pages).map(([at, component]) => (
               <Route key={at} path={at} component={component} />

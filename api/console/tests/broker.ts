@@ -6,7 +6,7 @@ import { createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
-import { test as base, expect, type Page } from '@playwright/test'
+import { test as base, expect, type Locator, type Page } from '@playwright/test'
 import type axe from 'axe-core'
 
 export { expect }
@@ -155,6 +155,51 @@ function hurry(speed: number) {
   }
 }
 
+/** For a condition that needs a slow poll of the page, a backoff, or a periodic task of the broker. */
+export const eventually = { timeout: 30_000 }
+
+/** Waits until the console says that the page has loaded. Every navigation and action does this by itself. */
+export async function expectLoaded(page: Page): Promise<void> {
+  await page.locator('#app[aria-busy=false]').waitFor({ state: 'attached' })
+}
+
+/** The pages on which a test holds back a request, so that they cannot finish loading. */
+const held = new WeakSet<Page>()
+
+/** Makes methods return only when the page has loaded whatever they have led to. */
+function awaitLoads<T extends object>(target: T, methods: (keyof T)[], pageOf: (self: T) => Page): void {
+  for (const name of methods) {
+    const plain = target[name] as (...args: unknown[]) => Promise<unknown>
+    target[name] = async function (this: T, ...args: unknown[]) {
+      const result = await plain.apply(this, args)
+      if (!held.has(pageOf(this))) {
+        await expectLoaded(pageOf(this))
+      }
+      return result
+    } as T[keyof T]
+  }
+}
+
+let locatorsWait = false // all pages of a worker share their prototype
+
+function awaitLoadsOf(page: Page): void {
+  awaitLoads(page, ['goto', 'reload', 'goBack', 'goForward'], () => page)
+  awaitLoads(page.keyboard, ['press', 'type'], () => page)
+  if (!locatorsWait) {
+    locatorsWait = true
+    const locators: Locator = Object.getPrototypeOf(page.locator('html'))
+    awaitLoads(locators, ['click', 'fill', 'press', 'check', 'uncheck', 'selectOption'], (locator) => locator.page())
+  }
+}
+
+/** Delays every response by some milliseconds, as a slow link would. */
+export async function slowDown(page: Page, delay: number): Promise<void> {
+  await page.route('**', async (route) => {
+    await new Promise((resolve) => setTimeout(resolve, delay))
+    await route.fallback()
+  })
+}
+
 /**
  * A test with a browser page on a broker. Tests of a worker share its broker: use channels with names of their
  * own, or the broker own, which no other test sees. A test fails if its page breaks the content policy, or throws.
@@ -168,6 +213,10 @@ export const test = base.extend<{ page: Page; own: Broker }, { broker: Broker }>
     page.on('pageerror', (error) => faults.push(String(error)))
     page.on('console', (message) => /Content Security Policy/.test(message.text()) && faults.push(message.text()))
     await page.addInitScript(hurry, speed)
+    awaitLoadsOf(page)
+    if (process.env.DELAY) {
+      await slowDown(page, Number(process.env.DELAY))
+    }
     await use(page)
     expect(faults).toEqual([])
   },
@@ -176,20 +225,18 @@ export const test = base.extend<{ page: Page; own: Broker }, { broker: Broker }>
 /** The window of a small phone. */
 export const phone = { width: 360, height: 740 }
 
-/** Waits until every part of the page has its content. A check that something is absent, or does not retry, needs this first. */
-export async function expectLoaded(page: Page): Promise<void> {
-  await expect(page.locator('main')).toBeAttached()
-  await expect(page.locator('.loading, .chart:empty')).toHaveCount(0)
-}
-
-/** Holds back the requests to an address, as a slow link would, until the returned function is called. */
+/** Holds back the requests to an address until the returned function is called. Meanwhile, actions do not wait for the page. */
 export async function hold(page: Page, address: string): Promise<() => void> {
   let release = () => {}
   const released = new Promise<void>((resolve) => {
     release = resolve
   })
-  await page.route(address, (route) => released.then(() => route.continue()))
-  return release
+  await page.route(address, (route) => released.then(() => route.fallback()))
+  held.add(page)
+  return () => {
+    held.delete(page)
+    release()
+  }
 }
 
 /** Checks that nothing of the page has to be scrolled sideways, apart from the menu. */

@@ -47,7 +47,6 @@ test('a name may have any characters', async ({ page, broker }) => {
   await page.getByRole('link', { name }).click()
   await expect(page.getByRole('heading', { name })).toBeVisible()
   await page.getByLabel(`Views of ${name}`).getByRole('link', { name: 'Messages' }).click()
-  await expect(page).toHaveURL(/tab=messages/)
   await page.reload()
   await expect(page.getByText('{"x":1}').first()).toBeVisible()
   await page.goto(`/log?channel=${encodeURIComponent(name)}`)

@@ -1,4 +1,4 @@
-import { expect, expectAccessible, expectFits, phone, test } from './broker'
+import { eventually, expect, expectAccessible, expectFits, phone, test } from './broker'
 
 test('all that failed for the same reason: one, some, and the rest go back', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/bills', {})
@@ -155,7 +155,7 @@ test('the broker goes away in the middle of a recovery', async ({ page, broker }
   // The number of what is left is true again, and the command goes on from there.
   const left = async () => (await broker.api('GET', '/v1/channels/flood')).counts.dead
   expect(await left()).toBeGreaterThan(0)
-  await expect(dialog.getByText(`${(await left()).toLocaleString('en')} dead letters`, { exact: true })).toBeVisible()
+  await expect(dialog.getByText(`${(await left()).toLocaleString('en')} dead letters`, { exact: true })).toBeVisible(eventually)
   await dialog.getByRole('button', { name: 'Try again' }).click()
   await expect(dialog).toContainText('dead letters recovered.')
   expect(await left()).toBe(0)

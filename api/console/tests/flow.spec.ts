@@ -1,4 +1,4 @@
-import { expect, expectAccessible, expectFits, expectLoaded, hold, phone, test } from './broker'
+import { expect, expectAccessible, expectFits, hold, phone, test } from './broker'
 
 test('the failed and the slow step stand out in a flow, which the graph of the channels shows too', async ({
   page,
@@ -32,16 +32,13 @@ test('the failed and the slow step stand out in a flow, which the graph of the c
   await flow.locator('.node.slow').click()
   await expect(page.getByRole('heading', { name: `Message ${invoice}` })).toBeVisible()
   await expect(steps).toHaveCount(4)
-  await expectLoaded(page)
   const release = await hold(page, '**/flow?scope=descendants*')
   await page.getByLabel('Part of the flow').selectOption('What followed from it')
   await expect(flow.getByText('Loading…')).toBeVisible() // the whole flow must not pass for that part
   release()
   await expect(steps).toHaveText([/invoices/, /mails/])
 
-  const response = page.waitForResponse(`**/messages/${alone}/flow?*`)
   await page.goto(`${broker.url}/messages/${alone}`)
-  await (await response).finished()
   await expect(page.locator('.life li')).toHaveCount(1)
   await expect(flow).toHaveCount(0)
 
@@ -72,7 +69,6 @@ test('a part of a large flow has the message of the page, and names no slowest s
   await page.goto(`/messages/${effects.at(-1)}`)
   const flow = page.getByRole('region', { name: 'Flow', exact: true })
   await expect(flow).toContainText('These are 200 messages of a larger flow')
-  await expectLoaded(page)
   await expect(flow.locator('.node[aria-current]')).toBeInViewport()
   await expect(flow).not.toContainText('slowest')
   const timeline = flow.getByRole('list', { name: 'Timeline' })

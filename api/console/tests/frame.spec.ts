@@ -1,4 +1,4 @@
-import { expect, expectAccessible, expectLoaded, test } from './broker'
+import { eventually, expect, expectAccessible, hold, slowDown, test } from './broker'
 
 test('every page of the menu opens, has a title, and has no barriers', async ({ page, own: broker }) => {
   await broker.api('PUT', '/v1/channels/orders', {})
@@ -6,13 +6,52 @@ test('every page of the menu opens, has a title, and has no barriers', async ({ 
   await broker.fail('orders', 1, { action: 'deadLetter', reason: 'no stock' })
   await page.goto(broker.url)
   const menu = page.getByRole('navigation', { name: 'Pages' }).getByRole('link')
-  await expect(menu).not.toHaveCount(0)
+  expect(await menu.count()).toBeGreaterThan(0)
   for (const name of await menu.allTextContents()) {
     await menu.getByText(name, { exact: true }).click()
     await expect(page.getByRole('heading', { level: 1 })).toHaveText(name)
     await expect(page).toHaveTitle(`${name} · Leat`)
     await expectAccessible(page)
   }
+})
+
+test('on a slow link, a page is busy until all its parts have loaded', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/slow.orders', {})
+  await broker.api('PUT', '/v1/channels/slow.prices', { kind: 'stream' })
+  const [order] = await broker.publish('slow.orders', { payload: 'slow order' })
+  await broker.publish('slow.orders', { payload: 1, causedBy: [order] })
+  await slowDown(page, 200)
+  // Nothing here retries, so each check sees the page as it is right after the signal.
+  const shows = async (selector: string) => {
+    const counts = await page.evaluate((all) => all.map((s) => document.querySelectorAll(s).length), [selector, '.loading'])
+    expect([counts[0] !== 0, counts[1]], `${selector} at ${page.url()}`).toEqual([true, 0])
+  }
+  await page.goto('/')
+  await shows('.chart canvas') // the status loads first, then the statistics, and an effect draws them
+  await page.goto('/channels/slow.orders')
+  await shows('.chart canvas') // the code of a tab loads after the channel
+  await page.getByLabel('Views of slow.orders').getByRole('link', { name: 'Messages' }).click()
+  await shows(`a[href="/messages/${order}"]`)
+  await page.getByRole('link', { name: String(order), exact: true }).click()
+  await shows('[aria-label=Flow] .node') // a flow has no placeholder while it loads
+  await page.goBack()
+  expect(await page.title()).toBe('slow.orders · Leat')
+  await page.goto('/find?text=slow+order')
+  await shows('main [role=status]')
+  await page.goto('/channels/slow.prices')
+  await shows('.state.done')
+})
+
+test('a failed load ends the busy state, and a poll does not begin it', async ({ page }) => {
+  await page.route('**/v1/users', (route) => route.abort())
+  await page.goto('/users')
+  expect(await page.getByRole('alert').first().textContent()).toBe('The broker is not responding.')
+
+  await page.goto('/republish')
+  const release = await hold(page, '**/v1/republishes')
+  await page.waitForRequest('**/v1/republishes')
+  expect(await page.locator('#app').getAttribute('aria-busy')).toBe('false')
+  release()
 })
 
 test('the addresses of earlier releases lead to their pages', async ({ page }) => {
@@ -35,8 +74,6 @@ test('a filter keeps what is typed as soon as it appears', async ({ page }) => {
     }).observe(document, { childList: true, subtree: true })
   })
   await page.goto('/republish')
-  await expect(page).toHaveTitle('Republish · Leat')
-  await expectLoaded(page)
   await expect(page.getByLabel('Source')).toHaveValue('early')
 })
 
@@ -45,8 +82,8 @@ test('the broker goes away, and comes back', async ({ page, broker }) => {
   await page.goto('/channels')
   await expect(page.getByRole('link', { name: 'away' })).toBeVisible()
   await broker.kill()
-  await expect(page.getByText('The broker is not responding.')).toBeVisible()
+  await expect(page.getByText('The broker is not responding.')).toBeVisible(eventually)
   await expect(page.getByRole('link', { name: 'away' })).toBeVisible()
   await broker.restart()
-  await expect(page.getByText('The broker is not responding.')).toBeHidden()
+  await expect(page.getByText('The broker is not responding.')).toBeHidden(eventually)
 })

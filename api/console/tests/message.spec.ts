@@ -11,7 +11,6 @@ test('find out why an order was not billed, who saw it and what else failed, and
   await broker.fail('life.invoices', 2, { action: 'deadLetter', reason: 'no VAT number', errorClass: 'InvalidCustomer' })
 
   await page.goto('/')
-  await expect(page).toHaveTitle('Overview · Leat') // by now the page listens for the key
   await page.keyboard.press('/')
   await expect(page.getByRole('searchbox', { name: 'Find a message' })).toBeFocused()
   await page.keyboard.type('order 884711')

@@ -1,4 +1,4 @@
-import { expect, expectAccessible, expectFits, expectLoaded, hold, phone, test } from './broker'
+import { expect, expectAccessible, expectFits, hold, phone, test } from './broker'
 
 test('a queue now: what it holds, who works on it, and the commands', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/now.orders', { mode: 'fifo', policy: { limit: { messages: 10 } } })
@@ -278,7 +278,6 @@ test('charts fit a phone, and follow a change of the theme', async ({ page, brok
   await broker.publish('charted', { payload: 1 })
   await page.setViewportSize(phone)
   await page.goto('/channels/charted')
-  await expectLoaded(page)
   const colour = () => page.locator('.u-marker').last().getAttribute('style')
   const light = await colour()
   await expectFits(page)

@@ -2,7 +2,7 @@
 
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { type Broker, expect, test } from './broker'
+import { type Broker, test } from './broker'
 
 const pages: Record<string, (broker: Broker) => Promise<string>> = {
   overview: async () => '/',
@@ -119,9 +119,7 @@ test('pictures', async ({ page, broker }) => {
     const address = await find(broker)
     for (const colorScheme of ['light', 'dark'] as const) {
       await page.emulateMedia({ colorScheme, reducedMotion: 'reduce' })
-      await page.goto(address, { waitUntil: 'networkidle' })
-      await expect(page.getByRole('heading', { level: 1 })).toBeVisible()
-      await expect(page.locator('.loading')).toHaveCount(0)
+      await page.goto(address)
       for (const [size, width] of Object.entries({ wide: 1200, narrow: 360 })) {
         await page.setViewportSize({ width, height: name === 'overview' && size === 'wide' ? 1240 : 760 })
         const file = `${name}-${size}-${colorScheme}.png`

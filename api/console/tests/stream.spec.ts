@@ -1,5 +1,5 @@
 import type { Page } from '@playwright/test'
-import { type Broker, expect, expectAccessible, expectFits, phone, test } from './broker'
+import { type Broker, eventually, expect, expectAccessible, expectFits, phone, test } from './broker'
 
 const stream = async (broker: Broker, name: string, policy = {}) => {
   await broker.api('PUT', `/v1/channels/${name}`, { kind: 'stream', policy })
@@ -148,7 +148,7 @@ test('the tail survives the broker, and says what was trimmed, or deleted and de
   await hide(page, true)
   await publish(broker, 'broken', 4, 400)
   await broker.api('PATCH', '/v1/channels/broken', { policy: { retention: { messages: 2 } } })
-  await expect.poll(async () => (await broker.api('GET', '/v1/channels/broken')).stream.first).toBe(398)
+  await expect.poll(async () => (await broker.api('GET', '/v1/channels/broken')).stream.first, eventually).toBe(398)
   await hide(page, false)
   await expect(page.getByText(/keeps messages from offset 398 on.* goes on with offset 398/)).toBeVisible()
   await expect(page.getByRole('button', { name: '{"n":399}' })).toBeVisible()
@@ -156,7 +156,7 @@ test('the tail survives the broker, and says what was trimmed, or deleted and de
   await broker.api('DELETE', '/v1/channels/broken?force=true')
   await stream(broker, 'broken')
   await publish(broker, 'broken', 1000, 1001)
-  await expect(page.getByText(/was deleted and declared again/)).toBeVisible()
+  await expect(page.getByText(/was deleted and declared again/)).toBeVisible(eventually)
   await expect(page.getByRole('button', { name: '{"n":1000}' })).toBeVisible()
 })
 
@@ -199,7 +199,7 @@ test('a replication point is made, paused, moved with a look at the effect, and 
   const read = reading.text().catch(() => '') // the garbage collector would end a response that nobody reads
   await page.getByRole('link', { name: 'billing.v2' }).click()
   const detail = page.getByRole('region', { name: 'billing.v2' })
-  await expect(detail.getByRole('table', { name: 'Partitions' }).getByText('ann')).toHaveCount(4)
+  await expect(detail.getByRole('table', { name: 'Partitions' }).getByText('ann')).toHaveCount(4, eventually)
   await expect(page.getByRole('row', { name: /billing/ })).toContainText('60')
   await expectAccessible(page)
 

@@ -1,4 +1,4 @@
-import { Broker, expect, expectAccessible, expectLoaded, test } from './broker'
+import { Broker, expect, expectAccessible, test } from './broker'
 
 test('an administrator lets people in, and each sees only what he may', async ({ page }) => {
   const broker = await Broker.start() // of its own: other tests need one without users
@@ -45,7 +45,6 @@ test('an administrator lets people in, and each sees only what he may', async ({
     await page.getByRole('link', { name: 'Overview' }).click()
     await expect(page.getByText('These are the channels on which you have a permission.')).toBeVisible()
     await expect(page.getByRole('row', { name: /shop.orders/ })).toBeVisible()
-    await expectLoaded(page)
     await expect(page.getByText('secret')).toBeHidden()
     await expect(page.getByRole('alert')).toBeHidden()
   } finally {

@@ -3,7 +3,7 @@ import { useEffect, useState } from 'preact/hooks'
 import { Link, useSearchParams } from 'wouter-preact'
 import { address } from '../api'
 import { useGet } from '../live'
-import { Answer, Note, Page, Tabs } from '../ui/page'
+import { Answer, Loading, Note, Page, Tabs } from '../ui/page'
 import { Past, useTime } from '../ui/past'
 import { channelPath, kindOf } from '../ui/value'
 
@@ -84,7 +84,7 @@ function Channel({ name }: { name: string }) {
                   here: tab === chosen,
                 }))}
               />
-              <Suspense fallback={<p class="loading">Loading…</p>}>
+              <Suspense fallback={<Loading />}>
                 <Tab channel={channel} />
               </Suspense>
             </>

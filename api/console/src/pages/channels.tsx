@@ -4,7 +4,7 @@ import { many } from '../format'
 import { useGet } from '../live'
 import { ChannelTable } from '../ui/channels'
 import { Filter, Filters } from '../ui/filters'
-import { Answer, Page, Tabs } from '../ui/page'
+import { Answer, Loading, Page, Tabs } from '../ui/page'
 import { Pages } from '../ui/table'
 import { Declare } from './declare'
 
@@ -32,7 +32,7 @@ export default function Channels() {
         {!graph && <Choice name="sort" label="Order" none="by name" of={orders} />}
       </Filters>
       {graph ? (
-        <Suspense fallback={<p class="loading">Loading…</p>}>
+        <Suspense fallback={<Loading />}>
           <Topology search={query.get('search') || undefined} around={query.get('around') || undefined} />
         </Suspense>
       ) : (

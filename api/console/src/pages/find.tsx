@@ -1,6 +1,7 @@
 import { useEffect, useState } from 'preact/hooks'
 import { Link, useSearchParams } from 'wouter-preact'
 import { call, type Refusal, type Schemas } from '../api'
+import { useBusy } from '../busy'
 import { many, moment } from '../format'
 import { useGet } from '../live'
 import { Filter, Filters } from '../ui/filters'
@@ -77,6 +78,7 @@ function Results({ of: request }: { of: Request }) {
   const [found, setFound] = useState<Schemas['Found']>()
   const [running, setRunning] = useState(true)
   const [error, setError] = useState<Refusal>()
+  useBusy(running && !found) // later results appear as they come
   useEffect(() => {
     const control = new AbortController()
     const ended = (error?: Refusal) => {

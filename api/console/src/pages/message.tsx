@@ -6,7 +6,7 @@ import { moment } from '../format'
 import { write } from '../json'
 import { useGet } from '../live'
 import { dataOf, type Event } from '../ui/event'
-import { Answer, Note, Page, Refused, Section } from '../ui/page'
+import { Answer, Loading, Note, Page, Refused, Section } from '../ui/page'
 import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
 import { Ago, ChannelLink, gist, MessageLink, State, Trace } from '../ui/value'
@@ -60,7 +60,7 @@ function Story({ of: message }: { of: Message }) {
       <div class="beside">
         <Section title="History">
           <Life of={events} parent={own?.parentMessageId} />
-          {error ? <Refused error={error} /> : !complete && !family.error && <p class="loading">Loading…</p>}
+          {error ? <Refused error={error} /> : !complete && !family.error && <Loading />}
           {members.length > 1 && <h3>Lineage</h3>}
           {members.length > 1 && <Family of={members} here={id} />}
           {alone && <p class="quiet">Its origin and copies are not here, because you may not read all of their channels.</p>}

@@ -5,7 +5,7 @@ import { Link } from 'wouter-preact'
 import { call, type Refusal, type Schemas } from '../api'
 import { count, many, moment, span } from '../format'
 import { write } from '../json'
-import { Note, Refused, Section } from '../ui/page'
+import { Loading, Note, Refused, Section } from '../ui/page'
 import { MessageLink, State, Why } from '../ui/value'
 import { beginOf, endOf, type Step, stepsOf, unfinished } from './message_flow_steps'
 
@@ -61,7 +61,7 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
   )
   return (
     <Section title="Flow" actions={scopes}>
-      {flow.isPlaceholderData && <p class="loading old">Loading…</p>}
+      {flow.isPlaceholderData && <Loading replaces />}
       {partial && (
         <Note>
           These are {count(messages.length)} messages of a larger flow: this one and those nearest to it. Choose a part of the
@@ -71,7 +71,7 @@ export function MessageFlow({ of: message }: { of: Schemas['StoredMessage'] }) {
       {steps.length > 0 && (
         <>
           <Summary of={steps} partial={partial} />
-          <Suspense fallback={<p class="loading">Loading…</p>}>
+          <Suspense fallback={<Loading />}>
             <FlowGraph of={steps} here={id} />
           </Suspense>
           <small>Solid arrows lead to copies, dotted ones from a cause to its effect.</small>

@@ -2,6 +2,7 @@ import { memo } from 'preact/compat'
 import { useEffect, useLayoutEffect, useReducer, useRef, useState } from 'preact/hooks'
 import { useSearchParams } from 'wouter-preact'
 import { address, type Schemas } from '../api'
+import { useBusy } from '../busy'
 import { many, moment } from '../format'
 import { parse, write } from '../json'
 import { refresh } from '../live'
@@ -263,6 +264,7 @@ function Lines({ channel, filter }: { channel: Channel; filter: { from: string; 
   const box = useRef<HTMLDivElement>(null)
   tail.know(channel)
   tail.waits = paused || open !== undefined
+  useBusy(tail.epoch === 0 && !tail.fault && !tail.over && !tail.waits)
 
   // A page that nobody sees reads nothing.
   useEffect(() => {

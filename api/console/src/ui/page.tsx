@@ -3,6 +3,7 @@ import type { ComponentChildren } from 'preact'
 import { useEffect } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import type { Refusal } from '../api'
+import { useBusy } from '../busy'
 import { moment } from '../format'
 
 /** The frame of a page: its title, what can be done here, and its sections. */
@@ -79,6 +80,12 @@ export function Refused({ error, command }: { error: Refusal; command?: boolean 
   )
 }
 
+/** Stands for a part of the page that has not arrived yet. If that replaces what follows, the old content is dimmed. */
+export function Loading({ replaces }: { replaces?: boolean }) {
+  useBusy(true)
+  return <p class={replaces ? 'loading old' : 'loading'}>Loading…</p>
+}
+
 /** Shows the answer of a query. If the broker is away, the last answer stays, with its time. The page says so once. */
 export function Answer<T>({ of, children }: { of: UseQueryResult<T, Refusal>; children: (data: T) => ComponentChildren }) {
   const fault = of.error ?? of.failureReason
@@ -94,7 +101,7 @@ export function Answer<T>({ of, children }: { of: UseQueryResult<T, Refusal>; ch
   return (
     <>
       {fault?.status === 0 ? <div class="away">{note}</div> : note}
-      {(of.data === undefined ? !fault : of.isPlaceholderData) && <p class={of.data ? 'loading old' : 'loading'}>Loading…</p>}
+      {(of.data === undefined ? !fault : of.isPlaceholderData) && <Loading replaces={of.data !== undefined} />}
       {of.data !== undefined && children(of.data)}
     </>
   )
