@@ -127,7 +127,7 @@ test('a circuit holds back a routing key until somebody closes it', async ({ pag
   expect((await broker.api('GET', '/v1/circuits?channel=shipments')).circuits).toEqual([])
 })
 
-test('the broker goes away in the middle of a recovery', async ({ page, broker }) => {
+test('the broker goes away in the middle of a recovery', async ({ page, own: broker }) => {
   const all = 40_000
   await broker.api('PUT', '/v1/channels/flood', { mode: 'fifo' })
   await broker.api('PUT', '/v1/channels/basin', {})
@@ -136,8 +136,14 @@ test('the broker goes away in the middle of a recovery', async ({ page, broker }
   }
   await broker.api('POST', '/v1/queues/flood/circuits/open?routingKey=')
   await broker.api('POST', '/v1/queues/flood/circuits/close?routingKey=', { recover: false })
+  // The second transaction of the recovery stalls, so the broker is killed in the middle however slow the browser is.
+  await broker.sql(`create function public.stall() returns trigger language plpgsql as $$ begin
+      perform pg_sleep(120) where exists (select from leat.events e where e.kind = new.kind and e.channel_id = new.channel_id and e.at < now());
+      return new;
+    end $$;
+    create trigger stall before insert on leat.events for each row when (new.kind = 'message.redriven') execute function public.stall()`)
 
-  await page.goto('/dead-letters?channel=flood')
+  await page.goto(`${broker.url}/dead-letters?channel=flood`)
   for (const first of ['50', '100']) {
     await page.getByRole('link', { name: 'Next page' }).click()
     await expect(page.getByRole('button', { name: first, exact: true })).toBeVisible()
@@ -151,6 +157,8 @@ test('the broker goes away in the middle of a recovery', async ({ page, broker }
   await broker.kill()
   await expect(dialog).toContainText(/The broker went away. Before, \d+,000 dead letters were recovered/)
   await broker.restart()
+  await broker.sql(`select pg_terminate_backend(pid) from pg_stat_activity where wait_event = 'PgSleep';
+    drop function public.stall cascade`)
 
   // The number of what is left is true again, and the command goes on from there.
   const left = async () => (await broker.api('GET', '/v1/channels/flood')).counts.dead
