@@ -92,7 +92,7 @@ const wholeMessage = `{"payload":"@payload","routingKey":"@key","headers":{"who"
 // queues plants copies, failures, dead letters, circuits and a transaction.
 func (g *gardener) queues() {
 	g.send("PUT /v1/channels/graveyard", `{}`)
-	g.send("PUT /v1/channels/jobs", `{"policy":{"keyConcurrency":10,"deadLetterTo":"graveyard","retry":{"baseDelay":"1ms","maxDelay":"1ms"}}}`)
+	g.send("PUT /v1/channels/jobs", `{"policy":{"deadLetterTo":"graveyard","retry":{"baseDelay":"1ms","maxDelay":"1ms"}}}`)
 	g.send("PUT /v1/channels/ordered", `{"mode":"fifo"}`)
 	g.send("PUT /v1/channels/ledger", `{"kind":"stream","policy":{"versioned":true}}`)
 	g.send("PUT /v1/channels/all", `{"kind":"exchange","type":"fanout"}`)
@@ -104,6 +104,9 @@ func (g *gardener) queues() {
 	g.nack("jobs", "discard")
 	g.nack("ordered", "deadLetter")
 	g.nack("graveyard", "retry")
+	g.send("PUT /v1/channels/turns", `{"policy":{"keyConcurrency":1}}`) // its deliveries record the routing key
+	g.publish("turns", wholeMessage)
+	g.nack("turns", "discard")
 	g.send("POST /v1/transactions", `{"publish":[{"channel":"ordered","messages":[`+wholeMessage+`]},{"channel":"ledger","messages":[`+wholeMessage+`]}]}`)
 	g.raw("POST /v1/channels/jobs/messages?routingKey=@key", "@raw", "Content-Type", "text/plain; n=@type", "Leat-Header-Who", "@header",
 		"Ce-Specversion", "1.0", "Ce-Id", "@id", "Ce-Source", "@source", "Ce-Type", "@kind", "Ce-Subject", "@subject")
