@@ -36,6 +36,7 @@ func Statements() []string {
 		declaredChannelsSQL, declaredLinksSQL, declaredRelaysSQL, configurationSQL, configuredSQL, pastPlansSQL, revisionsSQL, channelStatesSQL, outdatedSQL,
 		recentCausesSQL, causedSQL, observedFlowsSQL, latestEffectsSQL,
 		keySQL, keysSQL, backlogsSQL, backlogFrontsSQL, edgesSQL,
+		causesIndexSQL, timeAtSQL, firstEventsSQL, logPartsSQL, unindexedCausesSQL, arrivalsSQL, arrivalsAtSQL, nextEventSQL, claimsSQL, claimsBetweenSQL, channelLifeSQL, nearChangesSQL, lateChangesSQL,
 		archivedToSQL, erasedSinceSQL, orphansSQL, eventAtSQL, channelThenSQL,
 		accessVersionSQL, tokensSQL, userSessionsSQL, usersSQL, vhostsSQL,
 		republishSQL, republishesSQL, statusSQL, streamIDSQL, streamMessagesSQL, streamSQL, viewsAliveSQL, windowSQL,
@@ -88,4 +89,11 @@ func CursorAt(p eventstore.Position, backwards bool) string {
 func (q *Queries) EffectTables(ctx context.Context) (live, archived any, err error) {
 	live, err = q.readEffects(ctx)
 	return live, archivedEffects, err
+}
+
+// SetReconcileBounds lowers the size of a walk, and the number of unindexed events that are searched.
+func SetReconcileBounds(size, unindexed int) (restore func()) {
+	oldSize, oldUnindexed := walkSize, unindexedEvents
+	walkSize, unindexedEvents = size, unindexed
+	return func() { walkSize, unindexedEvents = oldSize, oldUnindexed }
 }

@@ -1,0 +1,284 @@
+package queries
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/matching"
+	"leat/eventstore/spec"
+)
+
+// Bounds of a page of a reconciliation. It ends as soon as it has reached one of them.
+const (
+	reconcileWindow      = 1 << 16   // positions that one statement searches for messages
+	reconcileWindows     = 16        // such statements
+	reconcileMessages    = 30_000    // messages to judge; the last window may add more
+	reconcileDifferences = 10_000    // the last batch may add more
+	reconcileWork        = 1_000_000 // messages that its walks visit
+)
+
+// ReconcileFilter selects the messages to check, and says what is expected of them.
+type ReconcileFilter struct {
+	Source, Target string              // names; they include deleted channels that had the name
+	From, To       eventstore.Position // when messages came to Source, inclusive
+	Since, Until   time.Time           // the same as times: Since inclusive, Until exclusive
+	Match          *spec.Match         // selects among the messages of Source; nil selects all
+	Within         *time.Duration      // an older message is due, and a slower effect is late; nil: no limit
+	AtLeastOne     bool                // more than one effect is no difference
+	Via            []string            // the only other channels to follow; nil follows all
+	Cursor         string              // Next of the previous page
+	// MayRead says of which channels the result may tell. Others are followed all the same. nil allows all.
+	MayRead func(channel string) bool
+}
+
+// Reconciliation is a page of the comparison of two channels. Each of its Messages is matched, in one of the three lists, or
+// counted in Apart.
+type Reconciliation struct {
+	Messages, Matched       int64
+	Missing, Repeated, Late []ReconciledMessage // in the order in which the messages came
+	Apart                   []ReconciledApart   // in the order of reasons and channels
+
+	From, To eventstore.Position // the period of all pages
+	Reached  eventstore.Position // the pages so far cover the period up to here
+	Dropped  bool                // the period would begin earlier, but retention has dropped those events
+	AsOf     Moment              // later events are not judged
+	Behind   string              // what keeps AsOf from the end of the log: "transaction", "projection" or ""
+	Next     string              // cursor of the next page; "" on the last one
+}
+
+// ReconciledMessage is a message that has not had exactly one effect in time.
+type ReconciledMessage struct {
+	ID      eventstore.MessageID
+	At      time.Time
+	State   State
+	Effects []eventstore.MessageID // the first 10
+	Took    time.Duration          // until the first of them
+}
+
+// ReconciledApart counts the messages that are not judged for one reason, by where they, or those that they led to, have stopped.
+type ReconciledApart struct {
+	Reason   string // underWay, dead, expired, cancelled or undecided
+	Channel  string // "" if the reason is undecided
+	Messages int64
+}
+
+// Reconcile returns a page of the check that each message of one channel has caused exactly one message in another.
+// docs/guides/reconcile.md has the rules. All pages judge the log as it was at the first one.
+func (q *Queries) Reconcile(ctx context.Context, f ReconcileFilter) (page Reconciliation, err error) {
+	selects, err := f.check()
+	if err != nil {
+		return page, err
+	}
+	c, err := parseReconcileCursor(f.Cursor)
+	if err == nil && f.Cursor == "" {
+		c, err = q.beginReconcile(ctx, &f)
+	}
+	if err == nil {
+		err = q.fromHistory(ctx, func(q *Queries) error {
+			r := &reconciler{ReconcileFilter: &f, selects: selects, cursor: c}
+			err := r.run(ctx, q.source)
+			page = r.page
+			return err
+		})
+	}
+	return page, wrap(err, "reconcile %s with %s", f.Source, f.Target)
+}
+
+func (f *ReconcileFilter) period() *EventsFilter {
+	return &EventsFilter{From: f.From, To: f.To, Since: f.Since, Until: f.Until}
+}
+
+func (f *ReconcileFilter) check() (matching.Filter, error) {
+	selects, badMatch := matching.NewFilter(f.Match)
+	_, badPeriod := f.period().check()
+	faults := []error{badMatch, badPeriod}
+	require := func(holds bool, field, rule string) {
+		if !holds {
+			faults = append(faults, invalid(field, "%s", rule))
+		}
+	}
+	require(f.Source != "", "source", "must name a channel")
+	require(f.Target != "", "target", "must name a channel")
+	require(f.Source != f.Target || f.Source == "", "target", "must be another channel than the source")
+	require(f.From >= 0, "from", "must be a position of the log")
+	require(f.To >= 0, "to", "must be a position of the log")
+	require(f.Within == nil || *f.Within >= 0, "within", "must not be negative")
+	require(len(f.Via) <= MaxLimit, "via", "must name at most 1000 channels")
+	return selects, errors.Join(faults...)
+}
+
+// beginReconcile fixes the period, and the moment as of which all pages judge.
+func (q *Queries) beginReconcile(ctx context.Context, f *ReconcileFilter) (c reconcileCursor, err error) {
+	if err := q.requireChannels(ctx, append([]string{f.Source, f.Target}, f.Via...)); err != nil {
+		return c, err
+	}
+	if q.pool != nil {
+		if c.horizon, err = q.liveHorizon(ctx); err != nil {
+			return c, err
+		}
+	}
+	err = q.fromPrimary(ctx, func(q *Queries) error {
+		if a, alone := q.source.(*archivedLog); alone {
+			if c.horizon, err = a.horizon(); err != nil {
+				return err
+			}
+		}
+		period, err := q.source.findRange(ctx, f.period())
+		if err != nil {
+			return err
+		}
+		c.From, c.To, c.Next = period.low, min(period.high, c.Judged), period.low
+		c.Dropped, err = beginsAtDrop(ctx, q.source, f, period.low)
+		return err
+	})
+	return c, err
+}
+
+// requireChannels refuses a name that no channel has had. Only an archive has to list all its channels for that.
+func (q *Queries) requireChannels(ctx context.Context, names []string) (err error) {
+	var archived []ChannelName
+	if q.pool == nil {
+		archived, err = q.ChannelNames(ctx)
+	}
+	for _, name := range names {
+		switch {
+		case err != nil:
+		case q.pool != nil && name != "" && checkText("", name) == nil:
+			_, err = q.channelsNamed(ctx, name)
+		case !slices.ContainsFunc(archived, func(c ChannelName) bool { return c.Name == name }):
+			err = channelNotFound(name)
+		}
+	}
+	return err
+}
+
+// beginsAtDrop reports whether it is retention that makes a period begin at low.
+func beginsAtDrop(ctx context.Context, s source, f *ReconcileFilter, low eventstore.Position) (bool, error) {
+	if f.From > 0 || low <= 1 {
+		return false, nil
+	}
+	err := s.stillThere(ctx, low-1)
+	if errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
+		return true, nil
+	}
+	return false, err
+}
+
+// reconciler computes one page.
+type reconciler struct {
+	*ReconcileFilter
+	selects matching.Filter // nil selects all
+	cursor  reconcileCursor
+	tiers   []effectTier // in the order of their positions
+	nearby  []arrival    // messages that were published to the target among those of the page, in order
+	work    int
+	page    Reconciliation
+}
+
+func (r *reconciler) run(ctx context.Context, s source) (err error) {
+	c := &r.cursor
+	r.page = Reconciliation{
+		From: c.From, To: c.To, Reached: c.To, Dropped: c.Dropped,
+		AsOf: Moment{Position: c.Judged, At: time.UnixMicro(c.Now)}, Behind: c.Behind,
+	}
+	if c.Next > c.To {
+		return nil
+	}
+	if r.tiers, err = effectTiers(ctx, s, reach{c.Next, c.Seen}, c.Judged); err != nil {
+		return err
+	}
+	messages, last, err := r.readSources(ctx)
+	if err != nil {
+		return err
+	}
+	judged, err := r.judgeInBatches(ctx, messages)
+	if err != nil {
+		return err
+	}
+	if c.Next, c.After = last+1, 0; judged < len(messages) {
+		c.Next, c.After = messages[judged-1].position, messages[judged-1].id
+	}
+	if c.Next <= c.To {
+		r.page.Reached, r.page.Next = c.Next-1, c.String()
+	}
+	for _, t := range r.tiers {
+		if err := t.unchanged(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// judgeInBatches judges the first messages, at least one, and returns their number. If a batch has more descendants than a
+// walk may hold, it tries a smaller one.
+func (r *reconciler) judgeInBatches(ctx context.Context, messages []arrival) (judged int, err error) {
+	for size := walkBatch; judged < len(messages); {
+		batch := messages[judged:min(judged+size, len(messages))]
+		w := &effectWalk{reconciler: r}
+		if err := w.run(ctx, batch); err != nil {
+			return 0, err
+		}
+		if r.work += len(w.nodes); w.full && len(batch) > 1 {
+			size = (len(batch) + 3) / 4
+			continue
+		}
+		for i := range batch {
+			r.judge(&batch[i], &w.sources[i])
+		}
+		judged += len(batch)
+		if p := &r.page; r.work >= reconcileWork || len(p.Missing)+len(p.Repeated)+len(p.Late) >= reconcileDifferences {
+			break
+		}
+	}
+	return judged, nil
+}
+
+// judge counts a message whose descendants are known.
+func (r *reconciler) judge(m *arrival, n *effectNode) {
+	p := &r.page
+	p.Messages++
+	tooLong := func(end int64) bool { return r.Within != nil && end-m.at > r.Within.Microseconds() }
+	why := n.excuse(tooLong(r.cursor.Now))
+	switch {
+	case m.unknown:
+		r.countApart(excuse{rank: undecided})
+	case len(n.effects) > 1 && !r.AtLeastOne:
+		p.Repeated = append(p.Repeated, differenceOf(m, n))
+	case n.cut && (len(n.effects) == 0 || !r.AtLeastOne):
+		r.countApart(excuse{rank: undecided})
+	case len(n.effects) > 0 && tooLong(n.effects[0].at):
+		p.Late = append(p.Late, differenceOf(m, n))
+	case len(n.effects) > 0:
+		p.Matched++
+	case why.rank != noExcuse:
+		r.countApart(why)
+	default:
+		p.Missing = append(p.Missing, differenceOf(m, n))
+	}
+}
+
+func (r *reconciler) countApart(why excuse) {
+	a := ReconciledApart{Reason: excuseNames[why.rank], Channel: why.channel}
+	i, found := slices.BinarySearchFunc(r.page.Apart, a, func(a, b ReconciledApart) int {
+		return cmp.Or(cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Channel, b.Channel))
+	})
+	if !found {
+		r.page.Apart = slices.Insert(r.page.Apart, i, a)
+	}
+	r.page.Apart[i].Messages++
+}
+
+func differenceOf(m *arrival, n *effectNode) ReconciledMessage {
+	d := ReconciledMessage{ID: m.id, At: time.UnixMicro(m.at), State: n.state}
+	for _, e := range n.effects {
+		d.Effects = append(d.Effects, e.id)
+	}
+	if len(n.effects) > 0 {
+		d.Took = time.Duration(max(0, n.effects[0].at-m.at)) * time.Microsecond
+	}
+	return d
+}

@@ -1,0 +1,113 @@
+package queries
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+	"leat/eventstore/archive"
+	"leat/eventstore/wire"
+)
+
+// horizon is the end of the archive. Its time is that of the last events, because the archive cannot tell what came later.
+func (a *archivedLog) horizon() (horizon, error) {
+	end, at, err := a.archive.End()
+	return horizon{Judged: end, Seen: a.end, Now: at.UnixMicro()}, err
+}
+
+// archivedEffectLog is the effectLog of an archive.
+type archivedEffectLog struct {
+	archive *archive.Snapshot
+	reach
+	judged   eventstore.Position
+	rest     *liveEffectLog // has the later events; nil without a database
+	channels map[*archive.Channel]*channelLife
+}
+
+func newArchivedEffectLog(a *archivedLog, r reach, judged eventstore.Position, rest *liveEffectLog) *archivedEffectLog {
+	return &archivedEffectLog{a.archive, r, judged, rest, map[*archive.Channel]*channelLife{}}
+}
+
+func (a *archivedEffectLog) arrivals(_ context.Context, channels []string, r reach, _ bool, visit func(*Event)) (eventstore.Position, error) {
+	last, begun := r.high, false
+	err := a.archive.Arrivals(channels, r.low, r.high, func(e *wire.Event) (bool, error) {
+		if !begun {
+			last, begun = min(last, e.Position+reconcileWindow-1), true
+		}
+		if e.Position <= last {
+			visit(fromWire(e))
+		}
+		return e.Position < last, nil
+	})
+	return last, err
+}
+
+func (a *archivedEffectLog) arrivalsAt(_ context.Context, positions []eventstore.Position, _ bool, visit func(*Event)) error {
+	for _, p := range positions {
+		e, err := a.archive.Event(p)
+		if err != nil {
+			return err
+		}
+		if e != nil && (e.Kind == string(eventstore.MessagePublished) || e.Kind == string(eventstore.MessageCopied)) {
+			visit(fromWire(e))
+		}
+	}
+	return nil
+}
+
+func (a *archivedEffectLog) causes(_ context.Context, ids []eventstore.MessageID, limit int) (claims []claim, err error) {
+	effects, err := a.archive.Effects(ids, a.high, limit)
+	for i := 0; err == nil && i < len(effects) && len(claims) < limit; i++ {
+		var e *wire.Event
+		if e, err = a.archive.Event(eventstore.Position(effects[i])); e == nil {
+			continue
+		}
+		for _, cause := range arrivalDataOf(&Event{Event: eventstore.Event{Data: e.Data}}).CausedBy {
+			if _, wanted := slices.BinarySearch(ids, cause); wanted {
+				claims = append(claims, claim{cause, effects[i]})
+			}
+		}
+	}
+	return claims, err
+}
+
+func (a *archivedEffectLog) changes(_ context.Context, c *channelLife, nodes []*effectNode, visit func(*Event)) error {
+	ids := make([]eventstore.MessageID, len(nodes))
+	for i, n := range nodes {
+		ids[i] = n.id
+	}
+	var last eventstore.Position // Naming comes once for each message of an event
+	return a.archive.Naming(ids, a.high, func(_ eventstore.MessageID, e *wire.Event) bool {
+		if e.Position != last && e.Channel == c.name && changeStates[eventstore.Kind(e.Kind)] != "" {
+			visit(fromWire(e))
+		}
+		last = e.Position
+		return true
+	})
+}
+
+// channelOf prefers the catalog, which knows what has become of the channel after the archive.
+func (a *archivedEffectLog) channelOf(ctx context.Context, m *arrival) (*channelLife, error) {
+	found, err := a.archive.Channel(m.channelName, m.position)
+	if c := a.channels[found]; c != nil || err != nil {
+		return c, err
+	}
+	c := &channelLife{name: m.channelName, exchange: found.Kind == "exchange", deleted: found.Deleted > 0 && found.Deleted <= a.judged}
+	if a.rest != nil {
+		var id eventstore.ChannelID
+		err = a.rest.q.pool.QueryRow(ctx, channelThenSQL, m.channelName, m.position, nil).Scan(&id, nil, nil, nil)
+		if err == nil {
+			c, err = a.rest.channelOf(ctx, &arrival{channelID: id})
+		} else if errors.Is(err, pgx.ErrNoRows) {
+			c.deleted, err = true, nil
+		}
+	}
+	a.channels[found] = c
+	return c, err
+}
+
+// unchanged accepts all, because a snapshot does not change.
+func (*archivedEffectLog) unchanged(context.Context) error { return nil }

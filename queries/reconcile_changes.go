@@ -1,0 +1,152 @@
+package queries
+
+import (
+	"context"
+	"slices"
+
+	"leat/eventstore"
+)
+
+// A history finds the events of one message. These statements use the same two indexes for many messages at once, and read
+// each event once for all of them.
+
+// changeColumns are the columns of the events e that eachChange reads. The last one is for nearChangesSQL.
+const changeColumns = `
+select e.position,
+       e.kind::text,
+       e.message_ids,
+       case when e.message_ranges is not null then array(select unnest(array[lower(r), upper(r) - 1]) from unnest(e.message_ranges) r) end,
+       case when e.kind in ('message.routed', 'message.redriven', 'message.purged') then e.data end,
+       null::bigint[]`
+
+// isChangeSQL selects the kinds of changeStates.
+const isChangeSQL = `
+      and (e.position between $1 and $2 or e.position < 0)
+      and e.channel_id = $3
+      and e.message_ids is not null
+      and e.kind in ('message.acked', 'message.discarded', 'message.purged', 'message.expired', 'message.dead_lettered',
+          'message.recovered', 'message.redriven', 'message.routed')`
+
+// nearChangesSQL reads ranges of positions from the index events_batches. Many consumers ack each message alone. These acks
+// share a row, with their positions in its last column, because sending a row costs more than finding it.
+const nearChangesSQL = `-- queries.nearChanges
+with changes as materialized (
+    select e.*, e.kind = 'message.acked' and cardinality(e.message_ids) = 1 as lone
+    from unnest($4::bigint[], $5::bigint[]) r (low, high)
+    cross join lateral (
+        select e.position, e.kind, e.message_ids, e.message_ranges, e.data
+        from leat.events e
+        where e.position between r.low and r.high` + isChangeSQL + `
+        offset 0
+    ) e
+)` + changeColumns + `
+from changes e
+where not e.lone
+union all
+select 0, 'message.acked', array_agg(e.message_ids[1]), null, null, array_agg(e.position)
+from changes e
+where e.lone`
+
+// lateChangesSQL reads the events that name messages from $4 to $5 from the index events_late. Unless some of them are open ($6),
+// it does so only if the channel has republishes.
+const lateChangesSQL = `-- queries.lateChanges` + changeColumns + `
+from (
+    select e.*
+    from (values (0), (4096), (1048576)) w (spread)
+    cross join lateral (
+        select e.position, e.kind, e.message_ids, e.message_ranges, e.data
+        from leat.events e
+        where leat_core.spread(e.position, e.message_ids, e.message_ranges) = w.spread
+          and e.message_ids[1] between $4::bigint - w.spread and $5::bigint + w.spread` + isChangeSQL + `
+        offset 0
+    ) e
+    union all
+    select e.position, e.kind, e.message_ids, e.message_ranges, e.data
+    from leat.events e
+    where leat_core.spread(e.position, e.message_ids, e.message_ranges) = -1` + isChangeSQL + `
+) e
+where (e.message_ranges && int8range($4, $5, '[]') or $4 <= any (e.message_ids) and $5 >= any (e.message_ids))
+  and ($6 or exists (
+      select from leat.events r
+      where (r.position between $1 and $2 or r.position < 0) and r.kind = 'message.routed' and r.channel_id = $3 and leat_core.is_rare(r.kind, r.data)))`
+
+// lateGap is the distance between two messages from which their late events are looked up separately.
+const lateGap = 1 << 20
+
+func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*effectNode, visit func(*Event)) error {
+	if c.id == 0 {
+		return nil
+	}
+	// All near events come first, because they end most messages, which spares the search for their late ones.
+	near := neighbours(nodes, nearPositions)
+	for _, p := range l.parts {
+		var lows, highs []int64
+		for _, group := range near {
+			first, last := eventstore.Position(group[0].id), eventstore.Position(group[len(group)-1].id)
+			if r := (reach{max(first, p.low), min(last+nearPositions, p.high)}); !r.empty() {
+				lows, highs = append(lows, int64(r.low)), append(highs, int64(r.high))
+			}
+		}
+		if len(lows) > 0 {
+			if err := l.eachChange(ctx, visit, nearChangesSQL, lows[0], highs[len(highs)-1], c.id, lows, highs); err != nil {
+				return err
+			}
+		}
+	}
+	for _, group := range neighbours(nodes, lateGap) {
+		if err := l.lateChanges(ctx, c, group, visit); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (l *liveEffectLog) lateChanges(ctx context.Context, c *channelLife, nodes []*effectNode, visit func(*Event)) error {
+	first, last := nodes[0].id, nodes[len(nodes)-1].id
+	for _, p := range l.parts {
+		if p.high <= eventstore.Position(first)+nearPositions || p.late != nil && !slices.Contains(p.late, c.id) {
+			continue
+		}
+		open := slices.ContainsFunc(nodes, func(n *effectNode) bool {
+			return n.end >= p.low && n.end > eventstore.Position(n.id)+nearPositions
+		})
+		if open || p.republishes {
+			if err := l.eachChange(ctx, visit, lateChangesSQL, p.low, p.high, c.id, first, last, open); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// neighbours splits messages, which are in order, wherever two are more than gap apart.
+func neighbours(nodes []*effectNode, gap eventstore.MessageID) (groups [][]*effectNode) {
+	first := 0
+	for i := range nodes {
+		if i+1 == len(nodes) || nodes[i+1].id-nodes[i].id > gap {
+			groups, first = append(groups, nodes[first:i+1]), i+1
+		}
+	}
+	return groups
+}
+
+func (l *liveEffectLog) eachChange(ctx context.Context, visit func(*Event), sql string, args ...any) error {
+	var (
+		e                 Event
+		kind, data        borrowed
+		ids, ranges, lone idList
+	)
+	return l.each(ctx, []any{(*int64)(&e.Position), &kind, &ids, &ranges, &data, &lone}, func() {
+		e.Kind, e.MessageIDs, e.MessageRanges, e.Data = eventstore.Kind(same(string(e.Kind), kind)), ids, e.MessageRanges[:0], []byte(data)
+		for i := 0; i+1 < len(ranges); i += 2 {
+			e.MessageRanges = append(e.MessageRanges, eventstore.MessageRange{First: ranges[i], Last: ranges[i+1]})
+		}
+		if e.Position != 0 {
+			visit(&e)
+		}
+		for i, position := range lone {
+			e.Position, e.MessageIDs = eventstore.Position(position), ids[i:i+1]
+			visit(&e)
+		}
+	}, sql, args...)
+}

@@ -1,0 +1,41 @@
+package queries
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"slices"
+
+	"leat/eventstore"
+)
+
+// reconcileCursor has what the first page has fixed, and the place of the next page.
+type reconcileCursor struct {
+	horizon
+	From    eventstore.Position  `json:"f"`
+	To      eventstore.Position  `json:"t"`
+	Dropped bool                 `json:"d,omitempty"`
+	Next    eventstore.Position  `json:"p"`
+	After   eventstore.MessageID `json:"a,omitempty"` // the event at Next is judged up to this message
+}
+
+// lastPosition leaves room for the distances that are added to the positions of a cursor.
+const lastPosition = 1 << 62
+
+func (c *reconcileCursor) String() string {
+	text, _ := json.Marshal(c) // it has only numbers and texts
+	return base64.RawURLEncoding.EncodeToString(text)
+}
+
+// parseReconcileCursor parses the result of String. "" is the zero cursor.
+func parseReconcileCursor(s string) (c reconcileCursor, err error) {
+	if s == "" {
+		return c, nil
+	}
+	text, err := base64.RawURLEncoding.DecodeString(s)
+	if err != nil || json.Unmarshal(text, &c) != nil || c.String() != s ||
+		!slices.IsSorted([]eventstore.Position{1, c.From, c.Next, c.To, c.Judged, c.Seen, lastPosition}) ||
+		!slices.Contains([]string{"", behindTransaction, behindProjection}, c.Behind) {
+		return c, invalid("cursor", "must be the nextCursor of an earlier page")
+	}
+	return c, nil
+}

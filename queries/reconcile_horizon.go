@@ -1,0 +1,110 @@
+package queries
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// horizon is the end of what a reconciliation knows.
+//
+// The events up to Judged are settled, but a transaction among them may have drawn later positions too. Those are at most
+// Seen. So a message whose effect lies between the two is still under way, even if its ack is judged.
+type horizon struct {
+	Judged eventstore.Position `json:"j"`
+	Seen   eventstore.Position `json:"s"`
+	Now    int64               `json:"n"` // the time at Judged, in Unix microseconds
+	Behind string              `json:"b,omitempty"`
+}
+
+// What keeps a horizon from the end of the log.
+const (
+	behindTransaction = "transaction"
+	behindProjection  = "projection"
+)
+
+// unindexedEvents bounds the events after the position of the projection causes that a reconciliation searches itself. Tests
+// use less.
+var unindexedEvents = 100_000
+
+const causesIndexSQL = `-- queries.causesIndex
+select coalesce(max(p.generation), 0),
+       greatest(max(p.position), (select b.first_position - 1 from leat.log_begin b), 0)
+from leat.projections p
+where p.name = 'causes' and p.state = 'live'`
+
+const timeAtSQL = `-- queries.timeAt
+select coalesce((select e.at from leat_core.events_before($1, 1) e), $2)`
+
+// liveHorizon waits a moment for open transactions, and then takes what has settled.
+func (q *Queries) liveHorizon(ctx context.Context) (h horizon, err error) {
+	_, drawn, now, err := q.now(ctx)
+	if err != nil {
+		return h, err
+	}
+	if _, err = q.log.Settle(ctx, drawn, time.Time{}, min(q.patience, time.Second)); errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
+		h.Behind = behindTransaction
+	} else if err != nil {
+		return h, err
+	}
+	settled, err := q.log.DurablePosition(ctx)
+	if err != nil {
+		return h, err
+	}
+	if _, h.Seen, _, err = q.now(ctx); err != nil {
+		return h, err
+	}
+	h.Judged = min(settled, drawn)
+	if err := q.limitToIndex(ctx, &h); err != nil {
+		return h, err
+	}
+	if h.Judged < drawn {
+		err = q.pool.QueryRow(ctx, timeAtSQL, h.Judged, now).Scan(&now)
+	}
+	h.Now = now.UnixMicro()
+	return h, err
+}
+
+// limitToIndex moves a horizon back if the projection causes is too far behind it.
+func (q *Queries) limitToIndex(ctx context.Context, h *horizon) error {
+	var indexed eventstore.Position
+	if err := q.pool.QueryRow(ctx, causesIndexSQL).Scan(nil, &indexed); err != nil {
+		return err
+	}
+	seen, err := q.endOfEvents(ctx, reach{indexed + 1, h.Seen}, unindexedEvents)
+	if err != nil || seen == h.Seen {
+		return err
+	}
+	half, err := q.endOfEvents(ctx, reach{indexed + 1, seen}, unindexedEvents/2)
+	if h.Seen = seen; half < h.Judged {
+		h.Judged, h.Behind = half, behindProjection
+	}
+	return err
+}
+
+const firstEventsSQL = `-- queries.firstEvents
+select count(*), coalesce(max(e.position), 0)
+from (select e.position from leat.events e where e.position between $1 and $2 order by e.position limit $3) e`
+
+// endOfEvents returns where the first n events of a range end, or the end of the range if it has no more.
+func (q *Queries) endOfEvents(ctx context.Context, r reach, n int) (eventstore.Position, error) {
+	if r.high-r.low < eventstore.Position(n) {
+		return r.high, nil
+	}
+	parts, err := q.logParts(ctx, r)
+	for i := 0; err == nil && i < len(parts); i++ {
+		var (
+			found int
+			last  eventstore.Position
+		)
+		err = q.pool.QueryRow(ctx, firstEventsSQL, pgx.QueryExecModeCacheDescribe, parts[i].low, parts[i].high, n+1).Scan(&found, &last)
+		if n -= found; n < 0 {
+			return last - 1, err
+		}
+	}
+	return r.high, err
+}

@@ -1,0 +1,301 @@
+package queries
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"leat/eventstore"
+)
+
+// logPart is a closed partition, or some active ones. A statement that is planned for it opens no others.
+type logPart struct {
+	reach
+	late        []eventstore.ChannelID // the channels that have entries in events_late; nil: any
+	republishes bool                   // it may have some
+}
+
+const logPartsSQL = `-- queries.logParts
+select lower(p.range), upper(p.range) - 1, c.late, coalesce('message.routed' = any (c.rare), true)
+from unnest(leat_core.parts($1::bigint - 1, $2)) p (range)
+left join lateral (select * from leat.closed_partitions c where c.high = upper(p.range) and c.low <= lower(p.range) offset 0) c on true
+order by 1`
+
+func (q *Queries) logParts(ctx context.Context, r reach) ([]logPart, error) {
+	return collect(ctx, q.pool, func(row pgx.CollectableRow) (p logPart, err error) {
+		err = row.Scan(&p.low, &p.high, &p.late, &p.republishes)
+		return p, err
+	}, logPartsSQL, r.low, r.high)
+}
+
+// liveEffectLog is the effectLog of PostgreSQL.
+type liveEffectLog struct {
+	q *Queries
+	reach
+	judged     eventstore.Position
+	parts      []logPart
+	generation int
+	indexed    eventstore.Position                             // leat.message_causes has the effects up to here,
+	recent     map[eventstore.MessageID][]eventstore.MessageID // and this the later ones, by cause
+	channels   map[eventstore.ChannelID]*channelLife
+}
+
+func newLiveEffectLog(ctx context.Context, q *Queries, r reach, judged eventstore.Position) (l *liveEffectLog, err error) {
+	l = &liveEffectLog{q: q, reach: r, judged: judged, channels: map[eventstore.ChannelID]*channelLife{}}
+	if err := errors.Join(q.stillThere(ctx, r.low), q.checkGaps(ctx, r.low, r.high)); err != nil {
+		return nil, err
+	}
+	if l.parts, err = q.logParts(ctx, r); err != nil {
+		return nil, err
+	}
+	if err := q.pool.QueryRow(ctx, causesIndexSQL).Scan(&l.generation, &l.indexed); err != nil {
+		return nil, err
+	}
+	return l, l.readRecent(ctx, reach{max(l.indexed+1, r.low), r.high})
+}
+
+const unindexedCausesSQL = `-- queries.unindexedCauses
+select e.position, leat_core.cause_ids(e.data -> 'causedBy')
+from leat.events e
+where e.position between $1 and $2 and e.kind = 'message.published' and e.data ? 'causedBy'`
+
+func (l *liveEffectLog) readRecent(ctx context.Context, r reach) error {
+	// The projection may be further back than at the first page: on a replica, or after a rebuild.
+	if end, err := l.q.endOfEvents(ctx, r, 2*unindexedEvents); err != nil || end < r.high {
+		if err == nil {
+			err = indexChanged()
+		}
+		return err
+	}
+	l.recent = map[eventstore.MessageID][]eventstore.MessageID{}
+	var (
+		effect int64
+		causes idList
+	)
+	for _, p := range l.parts {
+		if p.high < r.low || r.empty() {
+			continue
+		}
+		err := l.each(ctx, []any{&effect, &causes}, func() {
+			for _, id := range causes {
+				l.recent[id] = append(l.recent[id], eventstore.MessageID(effect))
+			}
+		}, unindexedCausesSQL, max(p.low, r.low), p.high)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func indexChanged() error {
+	e := eventstore.NewError(eventstore.Busy, "The projection causes has been rebuilt, or is too far behind; try again soon.")
+	e.RetryAfter = time.Second
+	return e
+}
+
+func (l *liveEffectLog) unchanged(ctx context.Context) error {
+	var generation int
+	if err := l.q.pool.QueryRow(ctx, causesIndexSQL).Scan(&generation, nil); err != nil {
+		return err
+	}
+	if generation != l.generation && l.generation != 0 {
+		return indexChanged()
+	}
+	return l.q.stillThere(ctx, l.low)
+}
+
+// each scans the rows of a statement into the same targets. PostgreSQL plans it for its parameters, so that it opens only the
+// partitions in question.
+func (l *liveEffectLog) each(ctx context.Context, targets []any, visit func(), sql string, args ...any) error {
+	settings := &pgx.Batch{}
+	settings.Queue(ownPlanSQL)
+	_, err := plannedIn(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (none struct{}, err error) {
+		if err = row.Scan(targets...); err == nil {
+			visit()
+		}
+		return none, err
+	}, sql, args...)
+	return err
+}
+
+// Most published messages need no data here, and turning it into text would cost more than all other columns.
+const arrivalColumns = `
+select e.position,
+       e.at,
+       e.channel_id,
+       e.stream_offset,
+       e.message_ids,
+       e.origin_ids,
+       case when $4 then e.routing_key end,
+       case when $4 then e.headers end,
+       case when e.data ?| '{corrects,parents}' or $4 and e.origin_ids is not null then e.data end
+from leat.events e`
+
+const arrivalsSQL = `-- queries.arrivals` + arrivalColumns + `
+where e.position between $1 and $2
+  and e.channel_id + 0 = any ($3::integer[]) -- no index of channels has published messages
+  and e.kind in ('message.published', 'message.copied')
+order by e.position`
+
+// The subquery keeps the planner from estimating each position. The "or" excludes partitions, as in leat_core.is_active.
+const arrivalsAtSQL = `-- queries.arrivalsAt` + arrivalColumns + `
+where e.position = any ((select $3::bigint[])::bigint[])
+  and (e.position between $1 and $2 or e.position < 0)
+  and e.kind in ('message.published', 'message.copied')
+order by e.position`
+
+const nextEventSQL = `-- queries.nextEvent
+select coalesce((select e.position from leat_core.next_event($1::bigint) e), $2)`
+
+func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r reach, content bool, visit func(*Event)) (eventstore.Position, error) {
+	if r.high-r.low >= reconcileWindow { // the rollover of a partition skips millions of positions
+		if err := l.q.pool.QueryRow(ctx, nextEventSQL, r.low, r.high).Scan(&r.low); err != nil {
+			return 0, err
+		}
+	}
+	if r.high = min(r.high, r.low+reconcileWindow-1); r.empty() {
+		return r.high, nil
+	}
+	var all []int32
+	names := map[eventstore.ChannelID]string{}
+	for _, name := range channels {
+		ids, err := collect(ctx, l.q.pool, pgx.RowTo[int32], channelIDsSQL, name)
+		if err != nil {
+			return 0, err
+		}
+		for _, id := range ids {
+			all, names[eventstore.ChannelID(id)] = append(all, id), name
+		}
+	}
+	return r.high, l.eachArrival(ctx, func(e *Event) {
+		e.Channel = names[e.ChannelID]
+		visit(e)
+	}, arrivalsSQL, r.low, r.high, all, content)
+}
+
+func (l *liveEffectLog) arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) (err error) {
+	parts := l.parts
+	if positions[0] < l.low { // origins of copies
+		if parts, err = l.q.logParts(ctx, reach{positions[0], positions[len(positions)-1]}); err != nil {
+			return err
+		}
+	}
+	for _, p := range parts {
+		first, _ := slices.BinarySearch(positions, p.low)
+		end, _ := slices.BinarySearch(positions, p.high+1)
+		if first < end {
+			err := l.eachArrival(ctx, visit, arrivalsAtSQL, positions[first], positions[end-1], int64s(positions[first:end]), content)
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (l *liveEffectLog) eachArrival(ctx context.Context, visit func(*Event), sql string, args ...any) error {
+	var (
+		e                  Event
+		at                 pgtype.Timestamptz
+		offset             pgtype.Int8
+		ids, origins       idList
+		key, headers, data borrowed
+	)
+	targets := []any{(*int64)(&e.Position), &at, (*int32)(&e.ChannelID), &offset, &ids, &origins, &key, &headers, &data}
+	return l.each(ctx, targets, func() {
+		e.At, e.Kind, e.MessageIDs, e.OriginIDs, e.Headers, e.Data = at.Time, eventstore.MessagePublished, ids, origins, []byte(headers), []byte(data)
+		if e.Offset, e.RoutingKey = nil, nil; offset.Valid {
+			e.Offset = (*eventstore.Offset)(&offset.Int64)
+		}
+		if key != nil {
+			e.RoutingKey = new(string(key))
+		}
+		if len(origins) > 0 {
+			e.Kind = eventstore.MessageCopied
+		}
+		visit(&e)
+	}, sql, args...)
+}
+
+const claimsSQL = `-- queries.claims
+select array_agg(m.cause), array_agg(m.effect)
+from (
+    select m.cause, m.effect
+    from leat.message_causes m
+    where m.generation = $1 and m.cause = any ($5::bigint[]) and m.effect + 0 between $2 and $3
+    limit $4
+) m`
+
+const claimsBetweenSQL = `-- queries.claimsBetween
+select array_agg(m.cause), array_agg(m.effect)
+from (
+    select m.cause, m.effect
+    from leat.message_causes m
+    where m.generation = $1 and m.cause between $5 and $6 and m.effect + 0 between $2 and $3
+    order by m.cause
+    limit $4
+) m`
+
+// denseClaims is how many entries of the index cost as much as descending it for one message.
+const denseClaims = 8
+
+// indexedClaims first tries to read the range of the messages, which is faster unless most of it is about other messages.
+func (l *liveEffectLog) indexedClaims(ctx context.Context, ids []eventstore.MessageID, limit int) (claims []claim, err error) {
+	var causes, effects idList
+	read := func(sql string, args ...any) error {
+		_, err := plannedOnce(ctx, l.q.pool, func(row pgx.CollectableRow) (none struct{}, err error) {
+			return none, row.Scan(&causes, &effects)
+		}, sql, append([]any{l.generation, l.low, min(l.indexed, l.high)}, args...)...)
+		return err
+	}
+	first, last, most := ids[0], ids[len(ids)-1], min(denseClaims*len(ids), 2*walkSize)
+	dense := int(last-first) < 4*most
+	if dense {
+		err = read(claimsBetweenSQL, most, first, last)
+	}
+	if err == nil && (!dense || len(causes) == most) {
+		err = read(claimsSQL, limit, int64s(ids))
+	}
+	claims = make([]claim, 0, min(len(causes), limit))
+	for i := 0; err == nil && i < len(causes) && len(claims) < limit; i++ {
+		if _, wanted := slices.BinarySearch(ids, causes[i]); wanted {
+			claims = append(claims, claim{causes[i], effects[i]})
+		}
+	}
+	return claims, err
+}
+
+func (l *liveEffectLog) causes(ctx context.Context, ids []eventstore.MessageID, limit int) ([]claim, error) {
+	claims, err := l.indexedClaims(ctx, ids, limit)
+	for _, id := range ids {
+		recent := l.recent[id]
+		for _, effect := range recent[:min(len(recent), limit-len(claims))] {
+			claims = append(claims, claim{id, effect})
+		}
+	}
+	return claims, err
+}
+
+// A channel counts as deleted from its event on, which the index events_rare has.
+const channelLifeSQL = `-- queries.channelLife
+select c.name,
+       c.kind = 'exchange',
+       case when c.deleted_at is null then false else not exists (select from leat_core.rare_log('{channel.deleted}', $2, null, array[c.id])) end
+from leat.channels c
+where c.id = $1`
+
+func (l *liveEffectLog) channelOf(ctx context.Context, m *arrival) (*channelLife, error) {
+	c := l.channels[m.channelID]
+	if c != nil {
+		return c, nil
+	}
+	c = &channelLife{id: m.channelID}
+	l.channels[c.id] = c
+	err := l.q.pool.QueryRow(ctx, channelLifeSQL, c.id, l.judged).Scan(&c.name, &c.exchange, &c.deleted)
+	return c, err
+}

@@ -1,0 +1,201 @@
+package queries
+
+import (
+	"cmp"
+	"encoding/json"
+	"slices"
+
+	"leat/eventstore"
+)
+
+// waiting is the state of a message that is in its queue, and not dead. A reconciliation does not read deliveries, so it cannot
+// tell whether the message is ready, delayed or in flight.
+const waiting State = "waiting"
+
+// listedEffects is how many effects of a message are kept.
+const listedEffects = 10
+
+// nearPositions is near as a number.
+const nearPositions = 16384
+
+// effectNode is a message of the source, or one on the way to the target. After effectWalk.sumUp, its last four fields also
+// cover its descendants.
+type effectNode struct {
+	id        eventstore.MessageID
+	channel   *channelLife
+	state     State
+	changed   eventstore.Position // the event that has set the state
+	end       eventstore.Position // after it, only a republish can name the message
+	lost      bool                // a full queue has evicted it
+	died      bool                // it has left its queue as a dead letter, and nobody has asked for that
+	byHand    bool                // a user has redriven or corrected it
+	unsettled bool                // it has a child beyond the horizon
+
+	cut     bool       // not all descendants were followed
+	effects []effectOf // the first ones, in order
+	open    excuse     // of those that are under way
+	stopped excuse     // of the others
+}
+
+// effectOf is a message of the target.
+type effectOf struct {
+	id eventstore.MessageID
+	at int64 // Unix microseconds
+}
+
+func effectNodeOf(m *arrival, c *channelLife) effectNode {
+	n := effectNode{id: m.id, channel: c, state: waiting, end: never}
+	switch {
+	case c.exchange:
+		n.state = Unroutable
+	case m.inStream:
+		n.state = Streamed
+	}
+	return n
+}
+
+// change is an event about messages that are in a channel.
+type change struct {
+	position eventstore.Position
+	kind     eventstore.Kind
+	reason   string                // why they were purged or copied
+	made     []eventstore.Position // the events of their copies, or of the correction
+}
+
+// changeStates has the kinds of changes, with the state that each leads to. message.routed changes none in a queue.
+var changeStates = map[eventstore.Kind]State{
+	eventstore.MessageAcked: Acked, eventstore.MessageDiscarded: Discarded, eventstore.MessagePurged: Purged,
+	eventstore.MessageExpired: Expired, eventstore.MessageDeadLettered: Dead, eventstore.MessageRecovered: waiting,
+	eventstore.MessageRedriven: Redriven, eventstore.MessageRouted: Routed,
+}
+
+func changeOf(e *Event) change {
+	c := change{position: e.Position, kind: e.Kind}
+	switch e.Kind {
+	case eventstore.MessageRouted:
+		d := arrivalDataOf(e)
+		c.reason, c.made = d.Cause, d.To
+	case eventstore.MessageRedriven:
+		if id := correctionOf(e.Data); id != 0 {
+			c.reason, c.made = CauseCorrection, []eventstore.Position{eventstore.Position(id)}
+		}
+	case eventstore.MessagePurged:
+		var d struct {
+			Reason string `json:"reason"`
+		}
+		_ = json.Unmarshal(e.Data, &d) // a purge by hand has no data
+		c.reason = d.Reason
+	default:
+	}
+	return c
+}
+
+// apply gives the same result for any order of the changes.
+func (n *effectNode) apply(c *change, judged eventstore.Position) {
+	n.unsettled = n.unsettled || slices.ContainsFunc(c.made, func(p eventstore.Position) bool { return p > judged })
+	if c.position > judged {
+		return
+	}
+	n.byHand = n.byHand || c.reason == "redrive" || c.reason == CauseCorrection
+	if c.position <= n.changed || c.kind == eventstore.MessageRouted && (!n.channel.exchange || c.reason == CauseRepublish) {
+		return
+	}
+	n.state, n.changed, n.end = changeStates[c.kind], c.position, never
+	switch n.state {
+	case Acked, Discarded, Purged, Redriven:
+		n.end, n.lost, n.died = c.position, c.reason == "queue_full", c.reason == "retention"
+	case Expired:
+		n.end = c.position + nearPositions // the same transaction may dead-letter it
+	default:
+	}
+}
+
+// An excuse is a reason why a message has had no effect, and is not missing one. That of the highest rank counts.
+type excuse struct {
+	rank    excuseRank
+	channel string
+}
+
+type excuseRank int8
+
+const (
+	noExcuse excuseRank = iota
+	undecided
+	cancelled
+	expired
+	dead
+	underWay
+)
+
+var excuseNames = [...]string{undecided: "undecided", cancelled: "cancelled", expired: "expired", dead: "dead", underWay: "underWay"}
+
+func stronger(a, b excuse) excuse {
+	if cmp.Or(cmp.Compare(a.rank, b.rank), cmp.Compare(b.channel, a.channel)) >= 0 {
+		return a
+	}
+	return b
+}
+
+// ownRank is the excuse of the message itself. One that a consumer has acked or discarded has none, nor one that was evicted.
+func (n *effectNode) ownRank() excuseRank {
+	switch {
+	case n.state == Deleted, n.state == Purged && !n.lost && !n.died:
+		return cancelled
+	case n.state == Dead, n.died, n.state == Redriven && !n.byHand:
+		return dead
+	case n.state == Expired:
+		return expired
+	case n.state == waiting, n.state == Streamed:
+		return underWay
+	default:
+		return noExcuse
+	}
+}
+
+// finish sets the excuses of the message itself, after its last change. If its channel is hidden, they tell nothing of it.
+func (n *effectNode) finish(hidden bool) {
+	if n.channel.deleted && (n.state == waiting || n.state == Dead || n.state == Streamed) {
+		n.state = Deleted
+	}
+	here := func(rank excuseRank) excuse {
+		if hidden {
+			return excuse{rank: undecided}
+		}
+		return excuse{rank, n.channel.name}
+	}
+	switch rank := n.ownRank(); {
+	case n.unsettled: // no deadline ends this excuse
+		n.stopped = here(underWay)
+	case rank == underWay:
+		n.open = here(rank)
+	case rank != noExcuse:
+		n.stopped = here(rank)
+	}
+}
+
+func (n *effectNode) inherit(child *effectNode) {
+	n.cut, n.open, n.stopped = n.cut || child.cut, stronger(n.open, child.open), stronger(n.stopped, child.stopped)
+	for _, e := range child.effects {
+		n.addEffect(e)
+	}
+}
+
+// addEffect counts an effect once, however many paths lead to it.
+func (n *effectNode) addEffect(e effectOf) {
+	i, known := slices.BinarySearchFunc(n.effects, e, func(a, b effectOf) int { return cmp.Compare(a.id, b.id) })
+	if !known && i < listedEffects {
+		n.effects = slices.Insert(n.effects[:min(len(n.effects), listedEffects-1)], i, e)
+	}
+}
+
+// excuse returns the excuse of a message of the source. Once it is overdue, being under way is none.
+func (n *effectNode) excuse(overdue bool) excuse {
+	switch rank := n.ownRank(); {
+	case rank != noExcuse && rank != underWay && n.state != Redriven && !n.unsettled:
+		return excuse{rank, n.channel.name} // its own end says more than a copy that waits somewhere
+	case overdue:
+		return n.stopped
+	default:
+		return stronger(n.open, n.stopped)
+	}
+}

@@ -1,0 +1,219 @@
+package queries
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"leat/eventstore"
+)
+
+// effectLog reads for a reconciliation, from a range of the log or of an archive. It only selects events, so the rules are
+// the same for both. An event is valid until visit returns, and may lack the fields that no rule needs.
+type effectLog interface {
+	// arrivals visits, in order, the events that publish or copy messages to the channels of some names. It reads a window at
+	// the beginning of a range, and returns where that ends. With content, the events have their keys and headers.
+	arrivals(ctx context.Context, channels []string, r reach, content bool, visit func(*Event)) (last eventstore.Position, err error)
+	// arrivalsAt visits such events at some positions, which are in order.
+	arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) error
+	// causes returns up to limit of the claims about some messages, which are in order.
+	causes(ctx context.Context, ids []eventstore.MessageID, limit int) ([]claim, error)
+	// changes visits the events that end, revive or copy some messages of a channel, in any order, and perhaps twice. The
+	// messages are in order. It may leave out what follows the end of a message, except for republishes.
+	changes(ctx context.Context, c *channelLife, nodes []*effectNode, visit func(*Event)) error
+	// channelOf returns the channel of a message, and the same pointer for each of its messages.
+	channelOf(ctx context.Context, m *arrival) (*channelLife, error)
+	// unchanged returns an error if events or claims may have been removed while they were read.
+	unchanged(ctx context.Context) error
+}
+
+// effectTier is an effectLog with its range.
+type effectTier struct {
+	effectLog
+	reach
+}
+
+// claim says that a published message names another as its cause.
+type claim struct{ cause, effect eventstore.MessageID }
+
+// channelLife is a channel from its declaration to its deletion.
+type channelLife struct {
+	id                eventstore.ChannelID // 0: only an archive knows it
+	name              string
+	exchange, deleted bool
+}
+
+// arrival is a message as it came to its channel.
+type arrival struct {
+	id, parent  eventstore.MessageID // parent: what it copies or corrects; otherwise 0
+	position    eventstore.Position
+	at          int64  // Unix microseconds
+	channelName string // by which an archive knows the channel
+	channelID   eventstore.ChannelID
+	inStream    bool
+	unknown     bool // the filter needs the headers of its origin, which has left the log
+}
+
+// eachArrival visits the messages that an event brings into its channel, with their origins and routing keys.
+func eachArrival(e *Event, visit func(m arrival, origin eventstore.Position, key string)) {
+	m := arrival{position: e.Position, at: e.At.UnixMicro(), channelName: e.Channel, channelID: e.ChannelID, inStream: e.Offset != nil}
+	if e.Kind == eventstore.MessagePublished && len(e.Data) == 0 && e.RoutingKey == nil { // most events; this allocates nothing
+		m.id = eventstore.MessageID(e.Position)
+		visit(m, e.Position, "")
+		return
+	}
+	d := arrivalDataOf(e)
+	for _, b := range arrivalsOf(e, &d) {
+		m.id, m.parent = b.ID, b.Parent
+		visit(m, eventstore.Position(b.Origin), b.RoutingKey)
+	}
+}
+
+// push is append, but doubles a full list, so that a long one is copied less often.
+func push[T any](list []T, item T) []T {
+	if len(list) == cap(list) {
+		list = slices.Grow(list, max(len(list), 16))
+	}
+	return append(list, item)
+}
+
+// effectTiers divides a range among the archive and the log. judged is the position as of which channels count as deleted.
+func effectTiers(ctx context.Context, s source, r reach, judged eventstore.Position) (tiers []effectTier, err error) {
+	live, _ := s.(liveLog)
+	switch s := s.(type) {
+	case *archivedLog:
+		return []effectTier{{newArchivedEffectLog(s, r, judged, nil), r}}, s.stillThere(ctx, r.low)
+	case *twoTiers:
+		if live = s.liveLog; r.low >= s.border {
+			break
+		}
+		if err := s.stillThere(ctx, r.low); err != nil {
+			return nil, err
+		}
+		old, recent := reach{r.low, s.border - 1}, reach{s.border, max(r.high, s.border-1)}
+		l, err := newLiveEffectLog(ctx, live.q, recent, judged)
+		return []effectTier{{newArchivedEffectLog(s.old, old, judged, l), old}, {l, recent}}, err
+	}
+	l, err := newLiveEffectLog(ctx, live.q, r, judged)
+	return []effectTier{{l, r}}, err
+}
+
+// tierAt returns the tier of a position. The first and the last one also get the positions beyond their ranges.
+func (r *reconciler) tierAt(p eventstore.Position) effectTier {
+	if p <= r.tiers[0].high {
+		return r.tiers[0]
+	}
+	return r.tiers[len(r.tiers)-1]
+}
+
+// eachArrivalAt visits the arrival events at some positions, each once.
+func (r *reconciler) eachArrivalAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) error {
+	slices.Sort(positions)
+	for positions = slices.Compact(positions); len(positions) > 0; {
+		t, n := r.tierAt(positions[0]), len(positions)
+		if positions[0] <= t.high {
+			n, _ = slices.BinarySearch(positions, t.high+1)
+		}
+		if err := t.arrivalsAt(ctx, positions[:n], content, visit); err != nil {
+			return err
+		}
+		positions = positions[n:]
+	}
+	return nil
+}
+
+// readSources returns the next selected messages of the source in order, and the last position that it has searched.
+//
+// Effects mostly follow their causes closely. So unless a filter makes most of them irrelevant, it also keeps the messages of the
+// target that it passes, which spares looking each of them up.
+func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last eventstore.Position, err error) {
+	c := &r.cursor
+	last = c.Next - 1
+	for n := 0; n < reconcileWindows && last < c.To && len(messages) < reconcileMessages; n++ {
+		channels := []string{r.Source}
+		if r.selects == nil && len(r.nearby) < 2*reconcileMessages {
+			channels = append(channels, r.Target)
+		}
+		copies := map[eventstore.Position][]filteredCopy{} // by their origins
+		t := r.tierAt(last + 1)
+		last, err = t.arrivals(ctx, channels, reach{last + 1, min(t.high, c.To)}, r.selects != nil, func(e *Event) {
+			switch {
+			case e.Channel == r.Target:
+				r.nearby = appendEffect(r.nearby, e)
+			case (r.Since.IsZero() || !e.At.Before(r.Since)) && (r.Until.IsZero() || e.At.Before(r.Until)):
+				messages = r.selectFrom(e, messages, copies)
+			}
+		})
+		if err == nil {
+			messages, err = r.selectCopies(ctx, messages, copies)
+		}
+		if err != nil {
+			return nil, 0, err
+		}
+	}
+	slices.SortFunc(messages, func(a, b arrival) int { return cmp.Or(cmp.Compare(a.position, b.position), cmp.Compare(a.id, b.id)) })
+	return messages, last, nil
+}
+
+// appendEffect appends the message of an event if its causes count. A correction repeats those of its dead letter, but is no
+// second effect: only that message leads to it.
+func appendEffect(list []arrival, e *Event) []arrival {
+	if e.Kind == eventstore.MessagePublished {
+		eachArrival(e, func(m arrival, _ eventstore.Position, _ string) {
+			if m.parent == 0 {
+				list = push(list, m)
+			}
+		})
+	}
+	return list
+}
+
+// selectFrom appends the selected messages of an event. If there is a filter, it leaves the copies to selectCopies.
+func (r *reconciler) selectFrom(e *Event, messages []arrival, copies map[eventstore.Position][]filteredCopy) []arrival {
+	var own []byte // the headers that the copies of this event add
+	if e.Kind == eventstore.MessageCopied {
+		own = slices.Clone(e.Headers)
+	}
+	eachArrival(e, func(m arrival, origin eventstore.Position, key string) {
+		switch {
+		case e.Position == r.cursor.Next && m.id <= r.cursor.After:
+		case r.selects != nil && e.Kind == eventstore.MessageCopied:
+			copies[origin] = append(copies[origin], filteredCopy{m, key, own})
+		case r.selects == nil || r.selects(key, e.Headers):
+			messages = push(messages, m)
+		}
+	})
+	return messages
+}
+
+// filteredCopy is a copy that waits for the headers of its origin.
+type filteredCopy struct {
+	arrival
+	key     string
+	headers []byte
+}
+
+// selectCopies appends the copies that the filter selects.
+func (r *reconciler) selectCopies(ctx context.Context, messages []arrival, copies map[eventstore.Position][]filteredCopy) ([]arrival, error) {
+	err := r.eachArrivalAt(ctx, slices.Collect(maps.Keys(copies)), true, func(origin *Event) {
+		for _, c := range copies[origin.Position] {
+			headers := origin.Headers
+			if len(c.headers) > 0 {
+				headers = joined(headers, c.headers)
+			}
+			if r.selects(c.key, headers) {
+				messages = append(messages, c.arrival)
+			}
+		}
+		delete(copies, origin.Position)
+	})
+	for _, orphans := range copies {
+		for _, c := range orphans {
+			if c.unknown = r.Match.Pattern == nil; c.unknown || r.selects(c.key, c.headers) {
+				messages = append(messages, c.arrival)
+			}
+		}
+	}
+	return messages, err
+}

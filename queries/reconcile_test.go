@@ -1,0 +1,410 @@
+package queries_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/eventstore"
+	"leat/eventstore/spec"
+	"leat/migrations/dbtest"
+	"leat/queries"
+)
+
+// books is a database in which orders become invoices.
+type books struct {
+	bench
+	receipts map[eventstore.MessageID]string // of the messages in flight
+}
+
+func (b books) do(sql string, args ...any) {
+	b.t.Helper()
+	_, err := b.pool.Exec(b.t.Context(), sql, args...)
+	require.NoError(b.t, err)
+}
+
+func (b books) ok(_ any, err error) {
+	b.t.Helper()
+	require.NoError(b.t, err)
+}
+
+func (b books) send(channel string, causes ...eventstore.MessageID) eventstore.MessageID {
+	b.t.Helper()
+	return b.publish(channel, commands.Message{Payload: []byte("1"), CausedBy: causes})[0]
+}
+
+// take leases all ready messages of a queue, and returns the last one.
+func (b books) take(queue string) (last eventstore.MessageID) {
+	b.t.Helper()
+	deliveries, err := b.broker.Poll(b.t.Context(), commands.PollRequest{Queue: queue, Consumer: "worker", Max: 1000, Lease: time.Hour})
+	require.NoError(b.t, err)
+	for _, d := range deliveries {
+		b.receipts[d.MessageID], last = d.Receipt.String(), max(last, d.MessageID)
+	}
+	return last
+}
+
+// end settles a message with ack, or an action of nack.
+func (b books) end(queue string, id eventstore.MessageID, how string) eventstore.MessageID {
+	b.t.Helper()
+	if b.take(queue); how == "ack" {
+		b.ack(queue, []string{b.receipts[id]})
+	} else {
+		b.nack(queue, []string{b.receipts[id]}, how, "")
+	}
+	return id
+}
+
+func (b books) recover(queue, to string, id eventstore.MessageID) {
+	b.t.Helper()
+	b.ok(b.broker.Recover(b.t.Context(), commands.RecoverRequest{DeadLetters: commands.DeadLetters{Queue: queue, IDs: []eventstore.MessageID{id}}, To: to}))
+}
+
+func (b books) correct(queue string, id eventstore.MessageID) eventstore.MessageID {
+	b.t.Helper()
+	result, err := b.broker.Correct(b.t.Context(), commands.CorrectRequest{Queue: queue, ID: id, Payload: []byte("2")})
+	require.NoError(b.t, err)
+	return result.MessageID
+}
+
+// verdicts counts the results of all pages by name, such as "missing 17" or "dead in orders".
+type verdicts map[string]int64
+
+func (b books) reconcile(f queries.ReconcileFilter) (all verdicts, last queries.Reconciliation) {
+	b.t.Helper()
+	all = verdicts{}
+	for more := true; more; more = f.Cursor != "" {
+		var err error
+		last, err = b.Reconcile(b.t.Context(), f)
+		require.NoError(b.t, err)
+		sum := last.Matched
+		for name, list := range map[string][]queries.ReconciledMessage{"missing": last.Missing, "repeated": last.Repeated, "late": last.Late} {
+			for _, m := range list {
+				all[fmt.Sprint(name, " ", m.ID)]++
+				sum++
+			}
+		}
+		for _, a := range last.Apart {
+			all[a.Reason+" in "+a.Channel] += a.Messages
+			sum += a.Messages
+		}
+		require.Equal(b.t, last.Messages, sum, "each message is counted once")
+		all["matched"], f.Cursor = all["matched"]+last.Matched, last.Next
+	}
+	maps.DeleteFunc(all, func(_ string, n int64) bool { return n == 0 })
+	return all, last
+}
+
+// of returns the verdict on one message that was published to orders.
+func (b books) of(order eventstore.MessageID, f queries.ReconcileFilter) string {
+	b.t.Helper()
+	f.Source, f.Target, f.From, f.To = "orders", "invoices", eventstore.Position(order), eventstore.Position(order)
+	all, _ := b.reconcile(f)
+	require.Len(b.t, all, 1)
+	for verdict := range all {
+		for _, list := range []string{"missing", "repeated", "late"} {
+			if verdict == fmt.Sprint(list, " ", order) {
+				return list
+			}
+		}
+		return verdict
+	}
+	return ""
+}
+
+// orderStories says what becomes of an order. pause lets so much time pass that the later events are in another partition.
+var orderStories = []struct {
+	name, want string
+	tell       func(b books, order eventstore.MessageID, pause func())
+}{
+	{"billed", "matched", func(b books, o eventstore.MessageID, _ func()) {
+		b.send("invoices", o)
+		b.end("orders", o, "ack")
+	}},
+	{"forgotten", "missing", func(b books, o eventstore.MessageID, pause func()) {
+		pause()
+		b.end("orders", o, "ack")
+	}},
+	{"discarded", "missing", func(b books, o eventstore.MessageID, _ func()) { b.end("orders", o, "discard") }},
+	{"billed again much later", "repeated", func(b books, o eventstore.MessageID, pause func()) {
+		b.send("invoices", b.end("orders", o, "ack"))
+		pause()
+		b.send("invoices", o)
+	}},
+	{"a duplicate of the invoice", "matched", func(b books, o eventstore.MessageID, _ func()) {
+		for range 2 {
+			b.publish("invoices", commands.Message{Payload: []byte("1"), DedupID: o.String(), CausedBy: []eventstore.MessageID{o}})
+		}
+	}},
+	{"two paths to one invoice", "matched", func(b books, o eventstore.MessageID, _ func()) {
+		b.send("invoices", o, b.send("billing", o), b.send("billing", o))
+	}},
+	{"an invoice that causes another", "matched", func(b books, o eventstore.MessageID, _ func()) {
+		b.send("invoices", b.send("invoices", o))
+	}},
+	{"through an exchange and a stream", "matched", func(b books, o eventstore.MessageID, _ func()) {
+		b.send("to-invoices", b.send("journal", o))
+	}},
+	{"in flight", "underWay in orders", func(b books, _ eventstore.MessageID, _ func()) { b.take("orders") }},
+	{"waiting on the way", "underWay in billing", func(b books, o eventstore.MessageID, _ func()) {
+		b.send("billing", b.end("orders", o, "ack"))
+	}},
+	{"dead on the way", "dead in billing", func(b books, o eventstore.MessageID, pause func()) {
+		step := b.send("billing", b.end("orders", o, "ack"))
+		pause()
+		b.end("billing", step, "deadLetter")
+	}},
+	{"forgotten on the way", "missing", func(b books, o eventstore.MessageID, _ func()) {
+		b.end("billing", b.send("billing", b.end("orders", o, "ack")), "ack")
+	}},
+	{"dead", "dead in orders", func(b books, o eventstore.MessageID, _ func()) {
+		b.send("journal", b.end("orders", o, "deadLetter"))
+	}},
+	{"recovered and forgotten", "missing", func(b books, o eventstore.MessageID, pause func()) {
+		b.end("orders", o, "deadLetter")
+		pause()
+		b.recover("orders", "", o)
+		b.end("orders", o, "ack")
+	}},
+	{"redriven and billed", "matched", func(b books, o eventstore.MessageID, pause func()) {
+		b.end("orders", o, "deadLetter")
+		pause()
+		b.recover("orders", "billing", o)
+		b.send("invoices", b.take("billing"))
+	}},
+	{"redriven and forgotten", "missing", func(b books, o eventstore.MessageID, _ func()) {
+		b.recover("orders", "billing", b.end("orders", o, "deadLetter"))
+		b.end("billing", b.take("billing"), "ack")
+	}},
+	{"forwarded as a dead letter", "dead in fragile", func(b books, o eventstore.MessageID, _ func()) {
+		b.end("fragile", b.send("fragile", b.end("orders", o, "ack")), "deadLetter")
+		b.end("graves", b.take("graves"), "ack")
+	}},
+	{"corrected and billed", "matched", func(b books, o eventstore.MessageID, pause func()) {
+		b.end("orders", o, "deadLetter")
+		pause()
+		b.send("invoices", b.correct("orders", o))
+	}},
+	{"a corrected invoice", "matched", func(b books, o eventstore.MessageID, _ func()) {
+		b.correct("invoices", b.end("invoices", b.send("invoices", o), "deadLetter"))
+	}},
+	{"republished and billed again", "repeated", func(b books, o eventstore.MessageID, pause func()) {
+		b.send("invoices", b.end("orders", o, "ack"))
+		pause()
+		p := eventstore.Position(o)
+		b.ok(b.broker.Republish(b.t.Context(), commands.RepublishRequest{Source: "orders", Target: "billing", From: p, To: p}))
+		b.send("invoices", b.take("billing"))
+	}},
+	{"cancelled", "cancelled in orders", func(b books, o eventstore.MessageID, _ func()) {
+		require.NoError(b.t, b.broker.CancelMessage(b.t.Context(), "test", "orders", o))
+	}},
+	{"purged with many others", "cancelled in crowded", func(b books, o eventstore.MessageID, pause func()) {
+		b.do(`select count(*) from leat.publish_batch('crowded', array_fill('1'::text, array[5]), caused_by => array[$1::bigint])`, b.end("orders", o, "ack"))
+		pause()
+		b.ok(b.broker.Purge(b.t.Context(), "test", "crowded"))
+	}},
+	{"evicted", "missing", func(b books, o eventstore.MessageID, _ func()) {
+		b.send("tiny", b.end("orders", o, "ack"))
+		b.send("tiny")
+	}},
+	{"expired on the way", "expired in brief", func(b books, o eventstore.MessageID, _ func()) {
+		b.publish("brief", commands.Message{Payload: []byte("1"), TTL: time.Millisecond, CausedBy: []eventstore.MessageID{b.end("orders", o, "ack")}})
+		b.do(`select pg_sleep(0.002); select leat.sweep('-infinity')`)
+	}},
+	{"erased while it waited", "cancelled in orders", func(b books, o eventstore.MessageID, _ func()) {
+		b.ok(b.broker.Erase(b.t.Context(), commands.EraseRequest{IDs: []eventstore.MessageID{o}}))
+	}},
+	{"erased with its invoice", "matched", func(b books, o eventstore.MessageID, _ func()) {
+		b.ok(b.broker.Erase(b.t.Context(), commands.EraseRequest{IDs: []eventstore.MessageID{o, b.send("invoices", b.end("orders", o, "ack"))}}))
+	}},
+	{"deleted with its channel", "cancelled in gone", func(b books, o eventstore.MessageID, _ func()) {
+		b.send("gone", b.end("orders", o, "ack"))
+		require.NoError(b.t, b.broker.DeleteChannel(b.t.Context(), "test", "gone", true))
+		b.declare("gone", commands.ChannelSpec{})
+	}},
+}
+
+func storyRounds() int { return dbtest.Rounds(1, 2) }
+
+// The steps share one database, and the bounds that some of them lower.
+func TestReconcile(t *testing.T) {
+	t.Parallel()
+	b := books{setupOn(t, dbtest.NewYoung(t)), map[eventstore.MessageID]string{}}
+	b.do(`select leat_core.declare_channel(n, 'queue', 'standard', '{}', 'test') from unnest('{orders,billing,invoices,graves,crowded,brief,gone,eu}'::text[]) n;
+		select leat_core.declare_channel('fragile', 'queue', 'standard', '{"dead_letter_to": "graves", "dead_letter_keep": false}', 'test'),
+			leat_core.declare_channel('tiny', 'queue', 'standard', '{"limit_messages": 1, "overflow": "dropOldest"}', 'test'),
+			leat_core.declare_channel('journal', 'stream', 'stream', '{}', 'test'),
+			leat_core.declare_channel('to-invoices', 'exchange', 'fanout', '{}', 'test'),
+			leat_core.declare_channel('shop', 'exchange', 'topic', '{}', 'test');
+		select leat.declare_link('to-invoices', 'invoices'), leat.declare_link('shop', 'eu', 'topic', 'eu.#')`)
+
+	// The first checks have no projection yet. The full test tells each story without its pause too.
+	orders, partitions := map[string]eventstore.MessageID{}, 0
+	for round := range storyRounds() {
+		for _, s := range orderStories {
+			orders[s.name] = b.send("orders")
+			s.tell(b, orders[s.name], func() {
+				if round == 0 {
+					partitions++
+					dbtest.Age(t, b.pool, partitions)
+				}
+			})
+			assert.Equal(t, s.want, b.of(orders[s.name], queries.ReconcileFilter{}), "%s, in round %d", s.name, round)
+		}
+	}
+	everything := queries.ReconcileFilter{Source: "orders", Target: "invoices"}
+	unindexed, _ := b.reconcile(everything)
+	dbtest.Age(t, b.pool, partitions+3)
+	b.checkProjectionBehind(everything)
+	(flows{t, b.pool, b.Queries}).project()
+	for _, s := range orderStories {
+		assert.Equal(t, s.want, b.of(orders[s.name], queries.ReconcileFilter{}), s.name)
+	}
+	indexed, _ := b.reconcile(everything)
+	assert.Equal(t, unindexed, indexed)
+
+	b.checkOptions(orders)
+	b.checkFilters()
+	b.checkOpenTransaction()
+	b.checkBounds(everything)
+	b.checkBadRequests()
+
+	// A short period opens no partition but those of its messages, also if one of them is still dead.
+	dbtest.BlockPartition(t, b.pool, partitions+2)
+	require.Equal(t, "matched", b.of(orders["billed"], queries.ReconcileFilter{}))
+	require.Equal(t, "dead in orders", b.of(orders["dead"], queries.ReconcileFilter{}))
+}
+
+func (b books) checkProjectionBehind(everything queries.ReconcileFilter) {
+	defer queries.SetReconcileBounds(100_000, 60)()
+	all, page := b.reconcile(everything)
+	require.Equal(b.t, "projection", page.Behind)
+	var events int
+	require.NoError(b.t, b.pool.QueryRow(b.t.Context(), `select count(*) from leat.events where position <= $1`, page.AsOf.Position).Scan(&events))
+	require.Equal(b.t, 30, events)
+	require.EqualValues(b.t, 1, all["matched"], "the first order")
+}
+
+func (b books) checkOptions(orders map[string]eventstore.MessageID) {
+	long, short := time.Hour, time.Microsecond
+	outsider := func(channel string) bool { return channel == "orders" || channel == "invoices" }
+	for _, c := range []struct {
+		story, want string
+		filter      queries.ReconcileFilter
+	}{
+		{"billed", "matched", queries.ReconcileFilter{Within: &long}},
+		{"billed", "late", queries.ReconcileFilter{Within: &short}},
+		{"forgotten", "missing", queries.ReconcileFilter{Within: &long}},
+		{"in flight", "underWay in orders", queries.ReconcileFilter{Within: &long}},
+		{"in flight", "missing", queries.ReconcileFilter{Within: &short}},
+		{"waiting on the way", "missing", queries.ReconcileFilter{Within: &short}},
+		{"dead on the way", "dead in billing", queries.ReconcileFilter{Within: &short}},
+		{"billed again much later", "repeated", queries.ReconcileFilter{Within: &short}},
+		{"billed again much later", "matched", queries.ReconcileFilter{AtLeastOne: true}},
+		{"forgotten", "missing", queries.ReconcileFilter{AtLeastOne: true}},
+		{"waiting on the way", "missing", queries.ReconcileFilter{Via: []string{}}},
+		{"waiting on the way", "underWay in billing", queries.ReconcileFilter{Via: []string{"billing"}}},
+		{"corrected and billed", "matched", queries.ReconcileFilter{Via: []string{}}},
+		{"through an exchange and a stream", "matched", queries.ReconcileFilter{MayRead: outsider}},
+		{"waiting on the way", "undecided in ", queries.ReconcileFilter{MayRead: outsider}},
+		{"dead on the way", "undecided in ", queries.ReconcileFilter{MayRead: outsider}},
+		{"forgotten on the way", "missing", queries.ReconcileFilter{MayRead: outsider}},
+	} {
+		assert.Equal(b.t, c.want, b.of(orders[c.story], c.filter), "%s with %+v", c.story, c.filter)
+	}
+}
+
+// checkFilters has sources of each kind: an exchange, a queue of copies, and a stream.
+func (b books) checkFilters() {
+	ids := b.publish("shop",
+		commands.Message{RoutingKey: "eu.de", Payload: []byte("1"), Headers: json.RawMessage(`{"paid":true}`)},
+		commands.Message{RoutingKey: "eu.fr", Payload: []byte("1")},
+		commands.Message{RoutingKey: "us", Payload: []byte("1")})
+	french := b.end("eu", b.take("eu"), "ack")
+	b.send("invoices", french-1)
+	paid, inFrance := &spec.Match{Headers: json.RawMessage(`{"paid":true}`)}, &spec.Match{Pattern: new("*.fr")}
+	entry := b.send("journal")
+	var at time.Time
+	require.NoError(b.t, b.pool.QueryRow(b.t.Context(), `select at from leat.events where position = $1`, entry).Scan(&at))
+	missing := func(id eventstore.MessageID) string { return fmt.Sprint("missing ", id) }
+	for _, c := range []struct {
+		filter queries.ReconcileFilter
+		want   verdicts
+	}{
+		{queries.ReconcileFilter{Source: "shop"}, verdicts{"matched": 1, missing(ids[1]): 1, missing(ids[2]): 1}},
+		{queries.ReconcileFilter{Source: "shop", Match: paid}, verdicts{"matched": 1}},
+		{queries.ReconcileFilter{Source: "shop", Match: inFrance}, verdicts{missing(ids[1]): 1}},
+		{queries.ReconcileFilter{Source: "eu", Match: paid}, verdicts{"matched": 1}},
+		{queries.ReconcileFilter{Source: "eu", Match: inFrance}, verdicts{missing(french): 1}},
+		{queries.ReconcileFilter{Source: "eu", Until: at.Add(-time.Hour)}, verdicts{}},
+		{queries.ReconcileFilter{Source: "journal", Since: at}, verdicts{"underWay in journal": 1}},
+		{queries.ReconcileFilter{Source: "journal", Since: at, Until: at}, verdicts{}},
+		{queries.ReconcileFilter{Source: "journal", Since: at, Within: new(time.Duration)}, verdicts{missing(entry): 1}},
+		{queries.ReconcileFilter{Source: "gone"}, verdicts{"cancelled in gone": int64(storyRounds())}},
+	} {
+		c.filter.Target = "invoices"
+		got, _ := b.reconcile(c.filter)
+		assert.Equal(b.t, c.want, got, "%+v", c.filter)
+	}
+}
+
+// The settled position may lie between the ack of a transaction and its invoice.
+func (b books) checkOpenTransaction() {
+	ctx := b.t.Context()
+	order := b.send("orders")
+	b.take("orders")
+	handler, err := b.pool.Begin(ctx)
+	require.NoError(b.t, err)
+	other, err := b.pool.Begin(ctx)
+	require.NoError(b.t, err)
+	b.ok(handler.Exec(ctx, `select leat.ack('orders', $1)`, []string{b.receipts[order]}))
+	b.ok(other.Exec(ctx, `select leat.publish('graves', '1')`))
+	b.ok(handler.Exec(ctx, `select leat.publish('invoices', '1', caused_by => array[$1::bigint])`, order))
+	require.NoError(b.t, handler.Commit(ctx))
+	got, page := b.reconcile(queries.ReconcileFilter{Source: "orders", Target: "invoices", From: eventstore.Position(order)})
+	require.Equal(b.t, verdicts{"underWay in orders": 1}, got)
+	require.Equal(b.t, "transaction", page.Behind)
+	require.NoError(b.t, other.Rollback(ctx))
+	require.Equal(b.t, "matched", b.of(order, queries.ReconcileFilter{}))
+}
+
+// Smaller batches give the same result, except for a message whose descendants alone are too many.
+func (b books) checkBounds(everything queries.ReconcileFilter) {
+	want, _ := b.reconcile(everything)
+	defer queries.SetReconcileBounds(4, 100_000)()
+	got, _ := b.reconcile(everything)
+	want["undecided in "] = want["cancelled in crowded"]
+	delete(want, "cancelled in crowded")
+	assert.Equal(b.t, want, got)
+}
+
+func (b books) checkBadRequests() {
+	for want, filters := range map[eventstore.Code][]queries.ReconcileFilter{
+		eventstore.ChannelNotFound: {{Source: "nowhere", Target: "invoices"}, {Source: "orders", Target: "nowhere"}, {Via: []string{"\x00"}}},
+		eventstore.PositionAhead:   {{From: 1 << 60}},
+		eventstore.InvalidField: {
+			{Source: "orders", Target: "orders"},
+			{Source: "orders"},
+			{Within: new(-time.Second)},
+			{From: 5, To: 4},
+			{Cursor: "e30"},
+			{Match: &spec.Match{Type: "exact"}},
+			{Match: &spec.Match{Headers: json.RawMessage(`[]`)}},
+			{Match: &spec.Match{Headers: json.RawMessage(`{"a":1e999999}`)}},
+		},
+	} {
+		for _, f := range filters {
+			if f.Source == "" {
+				f.Source, f.Target = "orders", "invoices"
+			}
+			_, err := b.Reconcile(b.t.Context(), f)
+			assert.Equal(b.t, want, code(err), "%+v: %v", f, err)
+		}
+	}
+}
