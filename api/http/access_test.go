@@ -122,6 +122,7 @@ GET /v1/flows: operator auditor configure publish consume recover read
 GET /v1/messages/{id}/proof: operator auditor configure publish consume recover read
 GET /v1/events: operator auditor
 POST /v1/find: operator auditor configure publish consume recover read
+POST /v1/reconcile: operator auditor configure publish consume recover read
 POST /v1/erase: operator
 POST /v1/republishes: operator
 GET /v1/republishes: operator auditor

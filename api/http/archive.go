@@ -17,5 +17,6 @@ func OfArchive(r *archive.Reader, logger *slog.Logger) http.Handler {
 	some := http.NewServeMux()
 	some.Handle("GET /v1/messages/", all)
 	some.Handle("POST /v1/find", all)
+	some.Handle("POST /v1/reconcile", all)
 	return some
 }

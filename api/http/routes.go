@@ -99,6 +99,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/messages/{id}/proof", access.SignedIn, s.getProof, getProofDoc},
 		{get, "/v1/events", access.Read, s.listEvents, listEventsDoc},
 		{post, "/v1/find", access.SignedIn, s.find, findDoc},
+		{post, "/v1/reconcile", access.SignedIn, s.reconcile, reconcileDoc},
 
 		{post, "/v1/erase", access.Operate, s.erase, eraseDoc},
 

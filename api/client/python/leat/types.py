@@ -1774,6 +1774,99 @@ class RebuildResult(TypedDict):
     """deprecated: use tookSeconds"""
     tookSeconds: float
 
+ReconcileRequest = TypedDict(
+    "ReconcileRequest",
+    {
+        # more than one effect is no difference
+        "atLeastOne": "NotRequired[bool]",
+        # nextCursor of the page before, whose other fields must be repeated
+        "cursor": "NotRequired[str]",
+        # follow no channel between source and target
+        "direct": "NotRequired[bool]",
+        # only messages that came at this position of the log or later
+        "from": "NotRequired[int]",
+        # only messages of the source that this filter selects, with a pattern or headers as for a replication point
+        "match": "NotRequired[Match]",
+        # only messages that came to the source at this time or later; default: the whole log. Their effects count whenever they came
+        "since": "NotRequired[str]",
+        # channel whose messages are checked; includes deleted channels that had the name
+        "source": "str",
+        # channel in which each of them should have caused a message
+        "target": "str",
+        # only messages that came at this position or earlier
+        "to": "NotRequired[int]",
+        # only messages that came before this time
+        "until": "NotRequired[str]",
+        # the only channels to follow between source and target; default: all
+        "via": "NotRequired[list[str] | None]",
+        # an older message is due even if it is still under way, and an effect that took longer is late; default: no limit
+        "within": "NotRequired[str]",
+    },
+)
+
+
+class ReconciledApart(TypedDict):
+    channel: NotRequired[str]
+    """where the messages, or those that they led to, have stopped; absent if they are undecided"""
+    messages: int
+    reason: Literal["underWay", "dead", "expired", "cancelled", "undecided"]
+
+
+class ReconciledMessage(TypedDict):
+    effects: NotRequired[list[int]]
+    """the first 10 messages that it has caused in the target"""
+    messageId: int
+    publishedAt: str
+    """for a copy, when the copy was made"""
+    state: str
+    """as in GET /v1/messages/{id}, except that waiting stands for ready, delayed and inFlight, and streamed also for trimmed"""
+    took: NotRequired[str]
+    """time until the first of them"""
+
+Reconciliation = TypedDict(
+    "Reconciliation",
+    {
+        # the last five counts, by the channel in which the messages have stopped
+        "apart": "list[ReconciledApart]",
+        # all pages judge the log as it was at this time
+        "asOf": "str",
+        # and at this position
+        "asOfPosition": "int",
+        # why later events are not judged: a transaction is open, or the projection causes is far behind
+        "behind": "NotRequired[Literal[\"transaction\", \"projection\"]]",
+        # no effect: it was cancelled, purged, erased while it waited, or deleted with its channel
+        "cancelled": "int",
+        # no effect: the message, or one that it led to, became a dead letter
+        "dead": "int",
+        # the period would begin before from, but retention has dropped those events
+        "dropped": "bool",
+        # no effect: it expired
+        "expired": "int",
+        # first position of the period
+        "from": "int",
+        # other messages whose first effect took longer than within
+        "late": "list[ReconciledMessage]",
+        # they have had their effect
+        "matched": "int",
+        # messages that were checked; each is in one of the three lists, or in one of the next six counts
+        "messages": "int",
+        # messages that are due, and have had no effect
+        "missing": "list[ReconciledMessage]",
+        # absent on the last page; a page before that may have no messages
+        "nextCursor": "NotRequired[str]",
+        # the pages so far cover the period up to this position
+        "reached": "int",
+        # messages that have had more than one effect
+        "repeated": "list[ReconciledMessage]",
+        # last position of the period that is judged; less than from if there is none
+        "to": "int",
+        # it has stopped in a channel that the user may not read, has too many descendants, or is a copy whose headers have left the log
+        "undecided": "int",
+        # no effect yet: the message, or one that it led to, is still in a queue or a stream
+        "underWay": "int",
+    },
+)
+
 
 class RecoverRequest(TypedDict):
     all: NotRequired[bool]

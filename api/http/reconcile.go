@@ -1,0 +1,76 @@
+package httpapi
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+	"time"
+
+	"leat/api"
+	"leat/api/access"
+	"leat/queries"
+)
+
+var reconcileDoc = operation{
+	id: "reconcile", summary: "Check that each message of one channel has caused exactly one message in another",
+	about: "The user needs the right read on the channels that the request names. Other channels on the way are followed too, " +
+		"but a message that has stopped in one that the user may not read is only counted as undecided.",
+	bodies:  takes[api.ReconcileRequest](),
+	answers: ok[api.Reconciliation]("A page of the result."),
+}
+
+func (s *server) reconcile(c *call) error {
+	var wire api.ReconcileRequest
+	if err := c.decode(&wire); err != nil {
+		return err
+	}
+	filter := queries.ReconcileFilter{
+		Source: wire.Source, Target: wire.Target, From: wire.From, To: wire.To,
+		Since: *cmp.Or(wire.Since, new(time.Time)), Until: *cmp.Or(wire.Until, new(time.Time)),
+		Match: wire.Match, Within: (*time.Duration)(wire.Within), AtLeastOne: wire.AtLeastOne, Cursor: wire.Cursor,
+		MayRead: func(channel string) bool { return s.may(c, access.Read, channel) },
+	}
+	switch {
+	case wire.Direct && len(wire.Via) > 0:
+		return invalid("direct", "cannot be combined with via")
+	case wire.Direct || len(wire.Via) > 0:
+		filter.Via = append([]string{}, wire.Via...)
+	}
+	named := slices.DeleteFunc(append([]string{wire.Source, wire.Target}, wire.Via...), func(name string) bool { return name == "" })
+	if err := s.allow(c, access.Read, named...); err != nil {
+		return err
+	}
+	page, err := s.Queries.Reconcile(c.ctx(), filter)
+	if err != nil {
+		return err
+	}
+	if err := s.noteRead(c, 0, wire.Source, wire.Target); err != nil {
+		return err
+	}
+	return c.answer(http.StatusOK, reconciliationOf(&page))
+}
+
+func reconciliationOf(page *queries.Reconciliation) api.Reconciliation {
+	r := api.Reconciliation{
+		Messages: page.Messages, Matched: page.Matched, Apart: []api.ReconciledApart{},
+		From: page.From, To: page.To, Reached: page.Reached, Dropped: page.Dropped,
+		AsOf: page.AsOf.At.UTC(), AsOfPosition: page.AsOf.Position, Behind: page.Behind, NextCursor: page.Next,
+	}
+	r.Missing, r.Repeated, r.Late = reconciledMessages(page.Missing), reconciledMessages(page.Repeated), reconciledMessages(page.Late)
+	counts := map[string]*int64{"underWay": &r.UnderWay, "dead": &r.Dead, "expired": &r.Expired, "cancelled": &r.Cancelled, "undecided": &r.Undecided}
+	for _, a := range page.Apart {
+		*counts[a.Reason] += a.Messages
+		r.Apart = append(r.Apart, api.ReconciledApart(a))
+	}
+	return r
+}
+
+func reconciledMessages(list []queries.ReconciledMessage) []api.ReconciledMessage {
+	messages := make([]api.ReconciledMessage, len(list))
+	for i, m := range list {
+		messages[i] = api.ReconciledMessage{
+			MessageID: m.ID, PublishedAt: m.At.UTC(), State: stateOf(m.State), Effects: m.Effects, Took: api.Duration(m.Took),
+		}
+	}
+	return messages
+}

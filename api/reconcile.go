@@ -1,0 +1,64 @@
+package api
+
+import (
+	"time"
+
+	"leat/eventstore/domain"
+)
+
+// ReconcileRequest asks whether each message of one channel has caused exactly one message in another.
+type ReconcileRequest struct {
+	Source     string          `json:"source" doc:"channel whose messages are checked; includes deleted channels that had the name"`
+	Target     string          `json:"target" doc:"channel in which each of them should have caused a message"`
+	Since      *time.Time      `json:"since,omitempty" doc:"only messages that came to the source at this time or later; default: the whole log. Their effects count whenever they came"`
+	Until      *time.Time      `json:"until,omitempty" doc:"only messages that came before this time"`
+	From       domain.Position `json:"from,omitempty" doc:"only messages that came at this position of the log or later"`
+	To         domain.Position `json:"to,omitempty" doc:"only messages that came at this position or earlier"`
+	Match      *Match          `json:"match,omitempty" doc:"only messages of the source that this filter selects, with a pattern or headers as for a replication point"`
+	Within     *Duration       `json:"within,omitempty" doc:"an older message is due even if it is still under way, and an effect that took longer is late; default: no limit"`
+	AtLeastOne bool            `json:"atLeastOne,omitempty" doc:"more than one effect is no difference"`
+	Via        []string        `json:"via,omitempty" maxItems:"1000" doc:"the only channels to follow between source and target; default: all"`
+	Direct     bool            `json:"direct,omitempty" doc:"follow no channel between source and target"`
+	Cursor     string          `json:"cursor,omitempty" doc:"nextCursor of the page before, whose other fields must be repeated"`
+}
+
+// Reconciliation is a page of the response to a ReconcileRequest. Its counts and lists cover only this page.
+type Reconciliation struct {
+	Missing  []ReconciledMessage `json:"missing" nullable:"false" doc:"messages that are due, and have had no effect"`
+	Repeated []ReconciledMessage `json:"repeated" nullable:"false" doc:"messages that have had more than one effect"`
+	Late     []ReconciledMessage `json:"late" nullable:"false" doc:"other messages whose first effect took longer than within"`
+
+	Messages  int64             `json:"messages" doc:"messages that were checked; each is in one of the three lists, or in one of the next six counts"`
+	Matched   int64             `json:"matched" doc:"they have had their effect"`
+	UnderWay  int64             `json:"underWay" doc:"no effect yet: the message, or one that it led to, is still in a queue or a stream"`
+	Dead      int64             `json:"dead" doc:"no effect: the message, or one that it led to, became a dead letter"`
+	Expired   int64             `json:"expired" doc:"no effect: it expired"`
+	Cancelled int64             `json:"cancelled" doc:"no effect: it was cancelled, purged, erased while it waited, or deleted with its channel"`
+	Undecided int64             `json:"undecided" doc:"it has stopped in a channel that the user may not read, has too many descendants, or is a copy whose headers have left the log"`
+	Apart     []ReconciledApart `json:"apart" nullable:"false" doc:"the last five counts, by the channel in which the messages have stopped"`
+
+	From         domain.Position `json:"from" doc:"first position of the period"`
+	To           domain.Position `json:"to" doc:"last position of the period that is judged; less than from if there is none"`
+	Reached      domain.Position `json:"reached" doc:"the pages so far cover the period up to this position"`
+	Dropped      bool            `json:"dropped" doc:"the period would begin before from, but retention has dropped those events"`
+	AsOf         time.Time       `json:"asOf" doc:"all pages judge the log as it was at this time"`
+	AsOfPosition domain.Position `json:"asOfPosition" doc:"and at this position"`
+	Behind       string          `json:"behind,omitempty" enum:"transaction,projection" doc:"why later events are not judged: a transaction is open, or the projection causes is far behind"`
+	NextCursor   string          `json:"nextCursor,omitempty" doc:"absent on the last page; a page before that may have no messages"`
+}
+
+// ReconciledMessage is a message that has not had exactly one effect in time.
+type ReconciledMessage struct {
+	MessageID   domain.MessageID   `json:"messageId"`
+	PublishedAt time.Time          `json:"publishedAt" doc:"for a copy, when the copy was made"`
+	State       string             `json:"state" doc:"as in GET /v1/messages/{id}, except that waiting stands for ready, delayed and inFlight, and streamed also for trimmed"`
+	Effects     []domain.MessageID `json:"effects,omitempty" nullable:"false" doc:"the first 10 messages that it has caused in the target"`
+	Took        Duration           `json:"took,omitempty" doc:"time until the first of them"`
+}
+
+// ReconciledApart counts messages that are neither matched nor a difference.
+type ReconciledApart struct {
+	Reason   string `json:"reason" enum:"underWay,dead,expired,cancelled,undecided"`
+	Channel  string `json:"channel,omitempty" doc:"where the messages, or those that they led to, have stopped; absent if they are undecided"`
+	Messages int64  `json:"messages"`
+}
