@@ -99,6 +99,16 @@ func answers(p *clitest.Process, ids []string, to string, more ...string) map[st
 	for _, search := range searches {
 		run(append([]string{"find", "-o", "json", "--since", "2000-01-01T00:00:00Z", "--to", to}, search...)...)
 	}
+	// The time and the position as of which a reconciliation judges move on with the log.
+	for _, question := range [][]string{{"shop", "graves"}, {"orders", "graves", "--pattern", "bob@example.org"}, {"news", "keyed", "--headers", `{"n":1}`}, {"keyed", "graves"}} {
+		args := slices.Concat([]string{"reconcile", "-o", "json", "--to", to}, question)
+		got := command(p.T.Context(), "", p.Args(append(args, more...)...)...)
+		require.Contains(p.T, []int{exitOK, exitDifferent}, got.Code, got.Errs)
+		r := clitest.Decode[api.Reconciliation](p.T, []byte(got.Out))
+		require.NotZero(p.T, r.Messages, args)
+		r.AsOf, r.AsOfPosition = time.Time{}, 0
+		all[strings.Join(args, " ")] = fmt.Sprintf("%+v", r)
+	}
 	return all
 }
 

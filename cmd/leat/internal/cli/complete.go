@@ -19,6 +19,7 @@ import (
 // channelArguments are the names of arguments in Use, and of flags, that are channels, each with the kind that it must have.
 var channelArguments = map[string]string{
 	"channel": "", "channels": "", "source": "", "target": "", "queue": "queue", "stream": "stream", "to": "", "dead-letter-to": "", "park-in": "queue",
+	"via": "",
 }
 
 // fileArguments are the names of arguments in Use, and of flags, that are files or directories. Flags whose names end

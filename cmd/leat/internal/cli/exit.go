@@ -33,7 +33,7 @@ const exitCodes = `Exit codes:
   0    done
   1    failed; the reason is on stderr, with the code of the HTTP API
   2    wrong usage; nothing was tried
-  3    verify: the queue views differ from the log, or the log, a proof or an archive differs from its seals; config plan: there are changes
+  3    verify: the queue views differ from the log, or the log, a proof or an archive differs from its seals; config plan: there are changes; reconcile: there are differences
   4    nothing found: poll got no message, there is no such channel or message, or there are no seals to verify
   5    partly done: some receipts, ids, or messages of --partial were refused; config plan: some changes are impossible
   130  interrupted`

@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
 
+	"leat/api"
 	"leat/eventstore/literal"
 )
 
@@ -43,12 +45,15 @@ func (c *call) countBack() (err error) {
 }
 
 // now returns the time of the database, because the log has its times. An archive is read
-// without a database.
+// without a database, and a user with limited permissions may not read the status.
 func (c *call) now() (time.Time, error) {
 	if c.cmd.Flags().Changed("archive") {
 		return time.Now(), nil
 	}
 	status, err := c.broker.Status(c.ctx())
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.Forbidden {
+		return time.Now(), nil
+	}
 	return status.Database.Now, err
 }
 

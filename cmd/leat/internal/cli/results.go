@@ -105,6 +105,7 @@ var results = func() map[string][]result {
 	add(objectOf[archive.Manifest](), "archive")
 	add(objectOf[archive.Restored](), "restore")
 	add(objectOf[eraseResult](), "erase")
+	add(objectOf[api.Reconciliation](), "reconcile")
 	add(objectOf[api.VerifyResult](), "verify")
 	add(objectOf[chainResult](), "verify")
 	add(objectOf[evidence.Verified](), "verify")

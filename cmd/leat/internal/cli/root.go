@@ -91,7 +91,7 @@ func addCommands(c *cli, root *cobra.Command) {
 	group("Manage messages and failures",
 		deadLettersCommand(c), circuitCommand(c), pauseCommand(c), resumeCommand(c), alterCommand(c), cancelCommand(c), purgeCommand(c))
 	group("Control access", userCommand(c), tokenCommand(c))
-	group("Audit, archive and erase", verifyCommand(c), signingKeyCommand(c), archiveCommand(c), restoreCommand(c), eraseCommand(c))
+	group("Audit, archive and erase", verifyCommand(c), reconcileCommand(c), signingKeyCommand(c), archiveCommand(c), restoreCommand(c), eraseCommand(c))
 	group("Operate", doctorCommand(c), readyCommand(c), migrateCommand(c), rebuildCommand(c), projectionCommand(c), benchCommand(c))
 	group("Reference", openAPICommand(), versionCommand(c))
 	root.SetHelpCommandGroupID("Reference")

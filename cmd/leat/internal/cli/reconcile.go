@@ -1,0 +1,189 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"leat/api"
+	"leat/eventstore"
+)
+
+var errUnreconciled = &exitError{exitDifferent, "there are differences: leat trace MESSAGE --flow shows what a message has caused"}
+
+func reconcileCommand(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "reconcile <source> <target>",
+		Short: "Check that each message of one channel has caused exactly one message in another",
+		Long: "Check that each message of the source has caused exactly one message in the target, directly or through copies and\n" +
+			"other channels, and list those whose effect is missing, repeated or late. A message is due when it is finished, or older\n" +
+			"than --within. Dead, cancelled and expired messages, and those still under way, are counted apart.\n" +
+			"Exit code 3: there are differences.",
+		Example: `  leat reconcile orders invoices
+  leat reconcile orders invoices --since 24h --within 15m --pattern 'order.placed.#'
+  leat reconcile orders mails --at-least-one --archive s3://acme-audit/leat`,
+	}
+	request := api.ReconcileRequest{}
+	var since, until moment
+	flags := cmd.Flags()
+	flags.Var(&since, "since", "only messages that came to the source at this time or later, or at most this long ago (default: the whole log)")
+	flags.Var(&until, "until", "only messages that came before this time, or longer ago; their effects may be later")
+	from := flags.Int64("from", 0, "only messages that came at this position of the log or later")
+	to := flags.Int64("to", 0, "only messages that came at this position or earlier")
+	within := flags.Duration("within", 0, "an older message is due even if it is still under way, and an effect that took longer is late (default: no limit)")
+	flags.BoolVar(&request.AtLeastOne, "at-least-one", false, "more than one effect is no difference")
+	flags.StringArrayVar(&request.Via, "via", nil, "follow only this channel between source and target (repeatable; default: all)")
+	flags.BoolVar(&request.Direct, "direct", false, "follow no channel between source and target")
+	filter := filterFlags(cmd)
+	flags.Lookup("match").Usage = "filter for the messages of the source: exact, topic, headers, or all for no filter (default: topic with --pattern, headers with --headers)"
+	run := c.remoteOrArchive(cmd, func(c *call) error {
+		request.Source, request.Target = c.args[0], c.args[1]
+		request.Since, request.Until = given(cmd, "since", &since.Time), given(cmd, "until", &until.Time)
+		request.From, request.To = eventstore.Position(*from), eventstore.Position(*to)
+		request.Within = given(cmd, "within", (*api.Duration)(within))
+		return c.reconcile(request)
+	})
+	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+		switch request.Match, err = filter(); {
+		case err != nil:
+			return err
+		case args[0] == args[1]:
+			return wrongUsage(cmd, "the target must be another channel than the source")
+		case *within < 0:
+			return wrongUsage(cmd, "--within must not be negative")
+		case request.Direct && len(request.Via) > 0:
+			return wrongUsage(cmd, "give either --via or --direct")
+		}
+		if err := checkPositive(cmd, "from", "to"); err != nil {
+			return err
+		}
+		return run(cmd, args)
+	}
+	return cmd
+}
+
+// reconcile reads all pages. It keeps only their counts, so its memory does not grow with the differences.
+func (c *call) reconcile(request api.ReconcileRequest) error {
+	out, err := c.reconcileOutput()
+	if err != nil {
+		return err
+	}
+	defer out.close()
+	show, hide := share("reconciling")
+	defer hide()
+	var total reconcileTotal
+	for more := true; more; more = request.Cursor != "" {
+		page, err := c.broker.Reconcile(c.ctx(), request)
+		if hide(); err != nil {
+			return err
+		}
+		if err := out.page(&page); err != nil {
+			return err
+		}
+		request.Cursor = page.NextCursor
+		total.add(page)
+		show(int64(page.Reached-page.From), int64(page.To-page.From))
+	}
+	hide()
+	if err := out.end(&total); err != nil {
+		return err
+	}
+	total.warn(c.errs, &request)
+	if total.differences != [3]int64{} {
+		return errUnreconciled
+	}
+	return nil
+}
+
+// differenceNames are the names of the lists that differencesOf returns.
+var differenceNames = [3]string{"missing", "repeated", "late"}
+
+func differencesOf(r *api.Reconciliation) [3][]api.ReconciledMessage {
+	return [3][]api.ReconciledMessage{r.Missing, r.Repeated, r.Late}
+}
+
+// reconcileTotal is the sum of pages, with the lengths of their lists instead of the lists.
+type reconcileTotal struct {
+	api.Reconciliation
+	differences [3]int64
+}
+
+func (t *reconcileTotal) add(page api.Reconciliation) {
+	for i, list := range differencesOf(&page) {
+		t.differences[i] += int64(len(list))
+	}
+	page.Missing, page.Repeated, page.Late = []api.ReconciledMessage{}, []api.ReconciledMessage{}, []api.ReconciledMessage{}
+	page.Messages += t.Messages
+	page.Matched += t.Matched
+	page.UnderWay += t.UnderWay
+	page.Dead += t.Dead
+	page.Expired += t.Expired
+	page.Cancelled += t.Cancelled
+	page.Undecided += t.Undecided
+	order := func(a, b api.ReconciledApart) int {
+		return cmp.Or(cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Channel, b.Channel))
+	}
+	for _, a := range t.Apart {
+		if i, found := slices.BinarySearchFunc(page.Apart, a, order); found {
+			page.Apart[i].Messages += a.Messages
+		} else {
+			page.Apart = slices.Insert(page.Apart, i, a)
+		}
+	}
+	t.Reconciliation = page
+}
+
+func (t *reconcileTotal) table(out *table) {
+	out.row("messages", t.Messages)
+	out.row("matched", t.Matched)
+	for i, name := range differenceNames {
+		out.row(name, t.differences[i])
+	}
+	for _, count := range []struct {
+		label, reason string
+		n             int64
+	}{
+		{"under way", "underWay", t.UnderWay},
+		{"dead", "dead", t.Dead},
+		{"expired", "expired", t.Expired},
+		{"cancelled", "cancelled", t.Cancelled},
+		{"undecided", "undecided", t.Undecided},
+	} {
+		var places []string
+		for _, a := range t.Apart {
+			if a.Reason == count.reason && a.Channel != "" {
+				places = append(places, fmt.Sprintf("%d in %s", a.Messages, plain(a.Channel)))
+			}
+		}
+		switch {
+		case len(places) > 0:
+			out.row(count.label, fmt.Sprintf("%d (%s)", count.n, strings.Join(places, ", ")))
+		case count.n > 0:
+			out.row(count.label, count.n)
+		}
+	}
+	if t.From <= t.To {
+		out.row("period", fmt.Sprintf("positions %d to %d", t.From, t.To))
+	}
+	out.row("as of", fmt.Sprintf("%s, position %d", cellText(t.AsOf), t.AsOfPosition))
+}
+
+// warn says what was not judged, so that nobody takes a short result for a complete one.
+func (t *reconcileTotal) warn(w io.Writer, request *api.ReconcileRequest) {
+	if t.Dropped {
+		fmt.Fprintf(w, "leat: messages before position %d are not checked: retention has dropped them\n", t.From)
+	}
+	switch t.Behind {
+	case "transaction":
+		fmt.Fprintf(w, "leat: events after position %d are not judged: a transaction that has published is still open; see leat doctor\n", t.AsOfPosition)
+	case "projection":
+		fmt.Fprintf(w, "leat: events after position %d are not judged: the projection causes is behind; see leat projection list\n", t.AsOfPosition)
+	}
+	if t.UnderWay > 0 && request.Within == nil {
+		fmt.Fprintln(w, "leat: messages that are under way, as those in a stream always are, become due only with --within")
+	}
+}

@@ -1,0 +1,156 @@
+package cli
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"io"
+	"os"
+	"reflect"
+	"slices"
+	"time"
+
+	"leat/api"
+)
+
+// reconcileOutput prints a reconciliation without holding its lists. A table and a field of a list are printed page by page.
+// JSON is one object, so its lists wait in spools.
+type reconcileOutput struct {
+	printer
+	ofList bool // the field is in one of the lists
+	begun  bool // the table has its header
+	spools [3]spool
+}
+
+func (c *call) reconcileOutput() (*reconcileOutput, error) {
+	out := &reconcileOutput{printer: c.printer}
+	if c.field != nil {
+		path, err := c.field.path(reflect.TypeFor[api.Reconciliation]())
+		if err != nil {
+			return nil, err
+		}
+		out.ofList = slices.Contains(differenceNames[:], path[0])
+	}
+	return out, nil
+}
+
+func (o *reconcileOutput) page(page *api.Reconciliation) error {
+	switch {
+	case o.ofList:
+		return o.show(page, nil)
+	case o.field != nil:
+		return nil
+	case !o.json:
+		return o.rows(page)
+	}
+	for i, list := range differencesOf(page) {
+		if len(list) == 0 {
+			continue
+		}
+		text, err := api.Marshal(list)
+		if err != nil {
+			return err
+		}
+		if text[0] = ','; o.spools[i].empty() {
+			text = text[1:]
+		}
+		if err := o.spools[i].write(text[:len(text)-1]); err != nil {
+			return fmt.Errorf("keep the %s messages for the output: %w", differenceNames[i], err)
+		}
+	}
+	return nil
+}
+
+// rows has columns of fixed widths, because the later pages are not known yet.
+func (o *reconcileOutput) rows(page *api.Reconciliation) error {
+	var text bytes.Buffer
+	row := func(cells ...any) {
+		fmt.Fprintf(&text, "%-*v  %-*v  %-10v  %-10v  %v\n", max(7, len(page.To.String())), cells[0], len(cellText(page.AsOf)), cells[1], cells[2], cells[3], cells[4])
+	}
+	for i, list := range differencesOf(page) {
+		for _, m := range list {
+			if !o.begun {
+				o.begun = true
+				row("MESSAGE", "TIME", "STATE", "DIFFERENCE", "EFFECTS")
+			}
+			effects := cmp.Or(api.FormatCauses(m.Effects), none)
+			if differenceNames[i] == "late" {
+				effects += " after " + time.Duration(m.Took).Round(time.Millisecond).String()
+			}
+			row(m.MessageID, cellText(m.PublishedAt), m.State, differenceNames[i], effects)
+		}
+	}
+	_, err := o.out.Write(text.Bytes())
+	return err
+}
+
+func (o *reconcileOutput) end(total *reconcileTotal) error {
+	switch {
+	case o.ofList:
+		return nil
+	case o.begun:
+		fmt.Fprintln(o.out)
+		fallthrough
+	case o.field != nil || !o.json:
+		return o.show(total.Reconciliation, total.table)
+	}
+	rest, err := api.Marshal(total.Reconciliation)
+	if err != nil {
+		return err
+	}
+	var pieces []io.Reader
+	for i, name := range differenceNames {
+		opening := []byte(`"` + name + `":[`)
+		n := bytes.Index(rest, opening) + len(opening)
+		pieces, rest = append(pieces, bytes.NewReader(rest[:n]), o.spools[i].reader()), rest[n:]
+	}
+	_, err = io.Copy(o.out, io.MultiReader(append(pieces, bytes.NewReader(append(rest, '\n')))...))
+	return err
+}
+
+func (o *reconcileOutput) close() {
+	for i := range o.spools {
+		o.spools[i].close()
+	}
+}
+
+// spoolMemory is how many bytes a spool holds before it moves them to a temporary file.
+const spoolMemory = 1 << 20
+
+// spool keeps bytes for later.
+type spool struct {
+	file   *os.File
+	size   int64  // of the file
+	recent []byte // they follow those in the file
+}
+
+func (s *spool) empty() bool { return s.size == 0 && len(s.recent) == 0 }
+
+func (s *spool) write(text []byte) (err error) {
+	if s.recent = append(s.recent, text...); len(s.recent) < spoolMemory {
+		return nil
+	}
+	if s.file == nil {
+		if s.file, err = os.CreateTemp("", "leat-reconcile-"); err != nil {
+			return err
+		}
+		_ = os.Remove(s.file.Name()) // so that no file stays if the process is killed; where that fails, close removes it
+	}
+	n, err := s.file.Write(s.recent)
+	s.size, s.recent = s.size+int64(n), s.recent[:0]
+	return err
+}
+
+func (s *spool) reader() io.Reader {
+	if s.file == nil {
+		return bytes.NewReader(s.recent)
+	}
+	return io.MultiReader(io.NewSectionReader(s.file, 0, s.size), bytes.NewReader(s.recent))
+}
+
+func (s *spool) close() {
+	if s.file != nil {
+		_ = s.file.Close()
+		_ = os.Remove(s.file.Name())
+	}
+}
