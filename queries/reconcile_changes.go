@@ -16,10 +16,11 @@ select e.position,
        e.kind::text,
        e.message_ids,
        case when e.message_ranges is not null then array(select unnest(array[lower(r), upper(r) - 1]) from unnest(e.message_ranges) r) end,
-       case when e.kind in ('message.routed', 'message.redriven', 'message.purged') then e.data end,
+       case when e.kind <> 'message.dead_lettered' then e.data end,
        null::bigint[]`
 
 // isChangeSQL selects the kinds of changeStates.
+// kinds: leaves + message.dead_lettered + message.recovered + message.routed
 const isChangeSQL = `
       and (e.position between $1 and $2 or e.position < 0)
       and e.channel_id = $3

@@ -63,6 +63,7 @@ type change struct {
 }
 
 // changeStates has the kinds of changes, with the state that each leads to. message.routed changes none in a queue.
+// kinds: leaves + message.dead_lettered + message.recovered + message.routed
 var changeStates = map[eventstore.Kind]State{
 	eventstore.MessageAcked: Acked, eventstore.MessageDiscarded: Discarded, eventstore.MessagePurged: Purged,
 	eventstore.MessageExpired: Expired, eventstore.MessageDeadLettered: Dead, eventstore.MessageRecovered: waiting,
