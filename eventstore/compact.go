@@ -253,6 +253,11 @@ func (c *compaction) copyEvents(ctx context.Context, table string, positions []i
 const dropLogSQL = `-- eventstore.dropLog
 select leat_core.drop_log($1, $2, $3, $4::jsonb || $5::jsonb)`
 
+// The transactions of a snapshot backfill follow each other without a pause, and each uses the log for longer than
+// the swap waits for its lock. They take this lock first.
+const pauseSnapshotsSQL = `-- eventstore.pauseSnapshots
+select pg_catalog.pg_advisory_xact_lock(leat_core.lock_class('snapshots'), 1)`
+
 // swap is the only step that locks the log.
 func (c *compaction) swap(ctx context.Context) error {
 	var base string // after the plan, so that it covers all trimmed messages that go
@@ -269,6 +274,9 @@ func (c *compaction) swap(ctx context.Context) error {
 	}
 	data, err := json.Marshal(c.next)
 	if err != nil {
+		return err
+	}
+	if _, err := c.tx.Exec(ctx, pauseSnapshotsSQL); err != nil {
 		return err
 	}
 	return exclusive(ctx, c.tx, retentionWait, tables, func(tx pgx.Tx) error {

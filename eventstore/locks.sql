@@ -6,7 +6,7 @@
 --   erase        1                    erases messages; shared: reads payloads for the chain or for a
 --                                     republish
 --   views        1                    fills the queue views, or writes them again
---   snapshots    1                    takes or drops view snapshots
+--   snapshots    1                    takes or drops view snapshots, or replaces partitions of the log
 --   publication  1                    makes the publication for streams
 --   topology     1                    declares a channel or a relay, changes links or the channels for
 --                                     dead letters, or applies a configuration

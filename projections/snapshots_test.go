@@ -123,6 +123,15 @@ func TestSnapshotsFollowRetention(t *testing.T) {
 	exec(t, pool, ack+`; select leat.close_circuit('f', 'closed later')`)
 	require.NoError(t, views.Snapshot(ctx, 0))
 	last := snapshotAt(t, pool, lastPosition)
+	// A backfill would keep retention from locking the log, so it has to wait during the swap.
+	exec(t, pool, `create function public.need_pause() returns trigger language plpgsql as $$
+		begin
+			if not exists (select from pg_locks where pid = pg_backend_pid() and locktype = 'advisory' and classid = leat_core.lock_class('snapshots')) then
+				raise exception 'snapshots are not paused';
+			end if;
+			return null;
+		end $$;
+		create trigger need_pause after insert on leat.log_begin execute function public.need_pause()`)
 	to, err := (&eventstore.Retention{Store: eventstore.New(pool), Age: 1}).Drop(ctx)
 	require.NoError(t, err)
 	require.EqualValues(t, 2*size, to)
