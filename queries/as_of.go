@@ -266,7 +266,7 @@ func (q *Queries) ChannelsAsOf(ctx context.Context, m Moment) ([]ChannelStatus, 
 	if err != nil {
 		return nil, wrap(err, "list channels as of %d", m.Position)
 	}
-	channels, err := past(ctx, q, scanChannel, channelsAsOfSQL, m.Position, nil, m.At)
+	channels, err := past(ctx, q, m, scanChannel, channelsAsOfSQL, m.Position, nil, m.At)
 	return channels, wrap(err, "list channels as of %d", m.Position)
 }
 
@@ -285,7 +285,7 @@ func (q *Queries) ChannelAsOf(ctx context.Context, name string, m Moment) (c Cha
 	if err != nil {
 		return c, wrap(err, "look at channel %q as of %d", name, m.Position)
 	}
-	channels, err := past(ctx, q, scanChannel, channelsAsOfSQL, m.Position, found.ID, m.At)
+	channels, err := past(ctx, q, m, scanChannel, channelsAsOfSQL, m.Position, found.ID, m.At)
 	if err != nil {
 		return c, wrap(err, "look at channel %q as of %d", name, m.Position)
 	}
@@ -328,7 +328,7 @@ func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after mark
 	if err := q.reaches(ctx, *f.AsOf, channel); err != nil {
 		return nil, err
 	}
-	return past(ctx, q, pgx.RowToStructByPos[Circuit], circuitsAsOfSQL, f.AsOf.Position, channel, f.RoutingKey, optional(f.State),
+	return past(ctx, q, *f.AsOf, pgx.RowToStructByPos[Circuit], circuitsAsOfSQL, f.AsOf.Position, channel, f.RoutingKey, optional(f.State),
 		after.number, after.text, limit+1)
 }
 
@@ -337,8 +337,8 @@ const timeoutSQL = `-- queries.timeout
 select set_config('statement_timeout', $1, true), set_config('jit', 'off', true), (select true from only leat.events limit 1)`
 
 // past is collect for statements about the past.
-func past[T any](ctx context.Context, q *Queries, scan pgx.RowToFunc[T], sql string, args ...any) (list []T, err error) {
-	err = q.readPast(ctx, func(tx pgx.Tx) (err error) {
+func past[T any](ctx context.Context, q *Queries, m Moment, scan pgx.RowToFunc[T], sql string, args ...any) (list []T, err error) {
+	err = q.readPast(ctx, m, func(tx pgx.Tx) (err error) {
 		list, err = collect(ctx, tx, scan, sql, args...)
 		return err
 	})
@@ -347,14 +347,14 @@ func past[T any](ctx context.Context, q *Queries, scan pgx.RowToFunc[T], sql str
 
 // readPast runs statements that replay the log. It runs one such query at a time, and bounds the time of each
 // statement, because a replay is long while an old log is still getting its snapshots.
-func (q *Queries) readPast(ctx context.Context, read func(pgx.Tx) error) error {
+func (q *Queries) readPast(ctx context.Context, m Moment, read func(pgx.Tx) error) error {
 	select {
 	case q.folding <- struct{}{}:
 		defer func() { <-q.folding }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	return q.fromLog(ctx, func(q *Queries) error {
+	err := q.fromLog(ctx, func(q *Queries) error {
 		err := pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 			if _, err := tx.Exec(ctx, timeoutSQL, strconv.FormatInt(asOfWithin.Milliseconds(), 10)); err != nil {
 				return err
@@ -368,6 +368,11 @@ func (q *Queries) readPast(ctx context.Context, read func(pgx.Tx) error) error {
 		}
 		return err
 	})
+	if err != nil {
+		return err
+	}
+	// If retention has passed the moment while the query waited for its turn, the result lacks the dropped messages.
+	return q.begun(ctx, m.Position)
 }
 
 const trimmedAtSQL = `-- queries.trimmedAt

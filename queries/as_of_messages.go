@@ -43,7 +43,7 @@ func (q *Queries) messagesAsOf(
 		return nil, err
 	}
 	after = min(after, cursor(m.Position))
-	err = q.readPast(ctx, func(tx pgx.Tx) error {
+	err = q.readPast(ctx, m, func(tx pgx.Tx) error {
 		for wanted := int64(limit + 1); ; wanted *= 4 {
 			var end *eventstore.MessageID
 			err := tx.QueryRow(ctx, pageEndSQL, m.Position, channel, after, state, wanted).Scan(&end)

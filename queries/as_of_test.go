@@ -362,4 +362,22 @@ func TestAsOfWhereTheLogIsGone(t *testing.T) {
 	changed, err := b.ChannelAsOf(ctx, "q", now)
 	require.NoError(t, err)
 	require.Equal(t, time.Minute, changed.Lease)
+
+	// The beginning of the log passes the moment after the query has checked it.
+	tx, err := b.pool.Begin(ctx)
+	require.NoError(t, err)
+	defer func() { _ = tx.Rollback(ctx) }()
+	_, err = tx.Exec(ctx, `lock table leat.snapshot_chunks; update leat.log_begin set first_position = (select last_value + 2 from leat.position_seq)`)
+	require.NoError(t, err)
+	done := make(chan error, 1)
+	go func() {
+		_, err := b.ChannelAsOf(ctx, "q", now)
+		done <- err
+	}()
+	require.Eventually(t, func() (waits bool) {
+		err := tx.QueryRow(ctx, `select exists (select from pg_locks where not granted and pg_backend_pid() = any (pg_blocking_pids(pid)))`).Scan(&waits)
+		return err == nil && waits
+	}, time.Minute, 10*time.Millisecond)
+	require.NoError(t, tx.Commit(ctx))
+	require.Equal(t, eventstore.EventsGone, code(<-done))
 }
