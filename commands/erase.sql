@@ -3,10 +3,10 @@
 -- Finds published messages to erase. A copy stands for its origin.
 --
 -- With ids, these messages are chosen. Otherwise the function looks at the events after the
--- position after, up to upto: those that the key index has for the key or the channel, or else at most 100,000
--- positions. It chooses messages that were published to the channels, or copied there, with that routing key and these headers. A condition
--- that is null chooses all. A channel may have been deleted. An erased message is chosen again while it
--- has its key, as earlier releases left it.
+-- position after, up to upto: those that the key index has for the key or the channel, with about 50,000 copies at most,
+-- or else 100,000 positions. It chooses messages that were published to the channels, or copied there, with that routing key and
+-- these headers. A condition that is null chooses all. A channel may have been deleted. An erased message is chosen again
+-- while it has its key, as earlier releases left it.
 --
 --   next     everything up to here is searched
 --   fresh    how many of the origins are not erased yet
@@ -64,6 +64,18 @@ begin
         if after < upto then
             select p.last, p.positions into next, likely from leat_core.search_index(find_erasable.key, null, channels, after + 1, upto, false, 10000) p;
             next := least(next, case when likely is null then after + 100000 end);
+        end if;
+        if likely <> '{}' then -- The page reads all copies in its range, and an event may have thousands.
+            next := coalesce((
+                select c.position
+                from (
+                    select e.position, sum(cardinality(e.origin_ids)) over (order by e.position rows unbounded preceding) as copies
+                    from leat.events e
+                    where e.position > after and e.position <= next and e.position = any (likely) and e.origin_ids is not null
+                ) c
+                where c.copies >= 50000
+                order by c.position
+                limit 1), next);
         end if;
         select coalesce(array_agg(distinct f.origin) filter (where f.taken), '{}') as origins,
             count(distinct f.origin) filter (where f.taken and f.size is not null) as fresh, min(f.position) filter (where not f.taken) as rest
@@ -236,11 +248,16 @@ begin
     select e.position
     from leat.events e
     where producers <> '{}' and e.kind = 'producer.advanced' and leat_core.is_rare(e.kind, e.data) and e.channel_id = any (channels)
-      and e.position >= low and e.position < high and e.data ->> 'producer' = any (array_remove(producers, ''))
-    union all -- No index has these events. The errors of the broker's own projections quote no message.
-    select e.position
-    from leat.events e
-    where exists (select from leat.projections p where p.name not in ('statistics', 'failures', 'consumers', 'causes'))
-      and e.position >= later and e.position < high and e.kind in ('projection.failed', 'projection.retried', 'projection.skipped');
+      and e.position >= low and e.position < high and e.data ->> 'producer' = any (array_remove(producers, ''));
+    -- The errors of the broker's own projections quote no message.
+    if exists (select from leat.projections p where p.name not in ('statistics', 'failures', 'consumers', 'causes')) then
+        for piece in select * from leat_core.index_pieces('{0}', later, high) loop
+            return query
+            select e.position
+            from leat.events e
+            where e.position between piece.first and piece.last and (piece.positions is null or e.position = any (piece.positions))
+              and e.kind in ('projection.failed', 'projection.retried', 'projection.skipped');
+        end loop;
+    end if;
 end
 $$;

@@ -150,3 +150,24 @@ func TestEraseSearchPassesALargeBatchOfCopies(t *testing.T) {
 			leat_core.find_erasable(null, null, 'copy', null, first.next, 100000, 2) second
 		where not first.origins && second.origins`))
 }
+
+func TestEraseSearchesThroughTheKeyIndex(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{})
+	b.publish("q", inTurns(1, 1)...)
+	exec(t, b.pool, `
+		insert into leat.projections (name, generation, version, state) values ('custom', 1, 1, 'live');
+		select leat_core.append('projection.failed', null, 'leat', null, '{"projection": "custom", "error": "bad payload"}');
+		insert into leat.events (kind, channel_id, message_ids, origin_ids, data)
+		select 'message.copied', e.channel_id, array_fill(e.position, '{25000}'), array_fill(e.position, '{25000}'), '{"keys": ["copy"]}'
+		from leat.events e, generate_series(1, 3)
+		where e.kind = 'message.published'`)
+	exec(t, b.pool, `select leat_core.index_keys(1)`)
+	require.Equal(t, []string{"1"}, texts(t, b.pool, `select count(*)::text
+		from leat.key_spans s, leat_core.find_erasable(null, null, 'copy', null, 0, s.high - 1, 10) f, leat.events e
+		where e.kind = 'message.copied' and e.position > f.next`), "a page reads a bounded number of copies")
+	require.Equal(t, []string{"projection.failed"}, texts(t, b.pool, `select e.kind::text
+		from leat.key_spans s, leat_core.echoes_of('{1}', '{}', '{}', '{}', 1, s.high) p, leat.events e
+		where e.position = p and e.kind = 'projection.failed'`), "an error may quote a message")
+}

@@ -38,8 +38,8 @@ $$;
 
 -- Returns the entries of the events from low on, below high, in any order; with positions, only of those. The term of a channel
 -- is its id. Copies also have the terms of their origins, and the events that an erasure may have to edit those of their messages.
--- Like leat_core.walk, it releases the locks of its partitions.
--- kinds: arrives + fails + message.discarded + message.redriven
+-- The errors of projections, which may quote any message, have the term 0. Like leat_core.walk, it releases the locks of its partitions.
+-- kinds: arrives + fails + message.discarded + message.redriven + projection.failed + projection.retried + projection.skipped
 create function leat_core.entries_in(low bigint, high bigint, positions bigint[] default null, out entries bigint[])
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan
 set max_parallel_workers_per_gather = 0 as $$
@@ -49,7 +49,8 @@ begin
     select array_agg(leat_core.key_entry(e.channel_id, e.position, e.channel_id)) filter (where e.channel_id is not null)
         || array_agg(leat_core.key_entry(leat_core.key_term(e.routing_key), e.position, e.channel_id)) filter (where e.routing_key <> '')
         || array_agg(leat_core.key_entry(leat_core.dedup_term(e.data ->> 'dedupId'), e.position, e.channel_id))
-            filter (where e.kind = 'message.published' and e.data ? 'dedupId'),
+            filter (where e.kind = 'message.published' and e.data ? 'dedupId')
+        || array_agg(leat_core.key_entry(0, e.position, null)) filter (where e.kind in ('projection.failed', 'projection.retried', 'projection.skipped')),
         array_agg(e.position) filter (where e.message_ids is not null and (e.routing_key <> ''
             or e.kind in ('message.copied', 'message.retried', 'message.lease_expired', 'message.discarded', 'message.dead_lettered', 'message.redriven')))
     into entries, batches
