@@ -179,6 +179,11 @@ $$;
 create function leat_core.producers_of(origins bigint[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 begin
+    -- A request reaches into the next partition at most.
+    select greatest(producers_of.low, min(o)), least(producers_of.high, (
+        select c.high from leat.closed_partitions c where c.high > (select max(o) from unnest(origins) o) order by c.high offset 1 limit 1))
+    into low, high
+    from unnest(origins) o;
     return query
     select p.position
     from (
@@ -224,31 +229,30 @@ begin
               or e.kind = 'message.redriven' and e.data ? 'correction')
           and (wanted @> any (e.message_ids) or wanted && e.message_ranges);
     end loop;
+    -- These open only the partitions that have events of their kinds.
     return query
-    select e.position
-    from leat.events e
-    where e.channel_id is null and e.message_ids is not null and e.kind = 'log.dropped' and e.position >= low and e.position < high
+    select w.position
+    from leat_core.walk($q$
+        select e.position from leat.events e
+        where e.channel_id is null and e.message_ids is not null and e.kind = 'log.dropped' and e.position >= $1 and e.position < $2
+    $q$, leat_core.parts(low - 1, high - 1, '{log.dropped}')) w (position bigint)
     union all
     select e.position
-    from leat.events e
-    where e.kind in ('circuit.opened', 'circuit.half_opened', 'circuit.closed', 'stream.indexed', 'point.altered', 'mirror.skipped',
-            'schedule.declared', 'config.applied', 'catalog.snapshot')
-      and leat_core.is_rare(e.kind, e.data) and e.position >= low and e.position < high
-      and case
-          when e.routing_key is not null then e.routing_key = any (keys)
-          when e.kind in ('stream.indexed', 'point.altered') then coalesce(e.channel_id = any (channels), false) and not e.data ? 'spentVersions'
-          when e.kind = 'catalog.snapshot' then e.data ->> 'table' in ('schedules', 'configuration', 'stream_producers')
-          else e.kind in ('mirror.skipped', 'schedule.declared', 'config.applied') end
+    from leat_core.rare_log(array['circuit.opened', 'circuit.half_opened', 'circuit.closed', 'stream.indexed', 'point.altered', 'mirror.skipped',
+        'schedule.declared', 'config.applied', 'catalog.snapshot']::leat.event_kind[], low - 1, high - 1) e
+    where case
+        when e.routing_key is not null then e.routing_key = any (keys)
+        when e.kind in ('stream.indexed', 'point.altered') then coalesce(e.channel_id = any (channels), false) and not e.data ? 'spentVersions'
+        when e.kind = 'catalog.snapshot' then e.data ->> 'table' in ('schedules', 'configuration', 'stream_producers')
+        else e.kind in ('mirror.skipped', 'schedule.declared', 'config.applied') end
     union all
     select e.position
-    from leat.events e
-    where e.kind = 'schedule.advanced' and leat_core.is_rare(e.kind, e.data) and e.position >= later and e.position < high
-      and (channels is null or e.channel_id = any (channels)) and wanted @> (e.data ->> 'message_id')::bigint
+    from leat_core.rare_log('{schedule.advanced}', later - 1, high - 1, channels) e
+    where wanted @> (e.data ->> 'message_id')::bigint
     union all
     select e.position
-    from leat.events e
-    where producers <> '{}' and e.kind = 'producer.advanced' and leat_core.is_rare(e.kind, e.data) and e.channel_id = any (channels)
-      and e.position >= low and e.position < high and e.data ->> 'producer' = any (array_remove(producers, ''));
+    from leat_core.rare_log('{producer.advanced}', low - 1, high - 1, coalesce(channels, '{}')) e
+    where producers <> '{}' and e.data ->> 'producer' = any (array_remove(producers, ''));
     -- The errors of the broker's own projections quote no message.
     if exists (select from leat.projections p where p.name not in ('statistics', 'failures', 'consumers', 'causes')) then
         for piece in select * from leat_core.index_pieces('{0}', later, high) loop

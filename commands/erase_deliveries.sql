@@ -25,30 +25,17 @@ $$;
 
 -- Returns the deliveries from low on, below high, that have a routing key. Their messages may be beyond the reach of a
 -- search: retention has dropped them, or an earlier release has erased them. channels limits the queues; null: all.
--- Only queues that had a key_concurrency during the log's lifetime are read.
 create function leat_core.deliveries_with_key(key text, channels integer[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 declare
-    queues integer[] := array(
-        select q.id
-        from (
-            select c.id from leat.channels c where c.key_concurrency > 0
-            union
-            select e.channel_id from leat_core.rare_log('{channel.declared,channel.altered}') e where e.data -> 'key_concurrency' > '0'
-            union
-            select (r.state ->> 'id')::integer
-            from leat_core.rare_log('{catalog.snapshot}') s, jsonb_array_elements(s.data -> 'rows') r (state)
-            where s.data ->> 'table' = 'channels' and r.state -> 'key_concurrency' > '0'
-        ) q
-        where channels is null or q.id = any (channels));
-    piece  record;
+    piece record;
 begin
-    for piece in select * from leat_core.index_pieces(array[leat_core.key_term(key)], low, high) where queues <> '{}' loop
+    for piece in select * from leat_core.index_pieces(array[leat_core.key_term(key)], low, high) loop
         return query
         select e.position
-        from leat_core.events_in(piece.first, piece.last + 1) e
-        where (piece.positions is null or e.position = any (piece.positions))
-          and e.channel_id = any (queues) and e.message_ids is not null and e.kind = 'message.delivered' and e.routing_key = key;
+        from leat.events e
+        where e.position between piece.first and piece.last and (piece.positions is null or e.position = any (piece.positions))
+          and e.message_ids is not null and e.kind = 'message.delivered' and e.routing_key = key and (channels is null or e.channel_id = any (channels));
     end loop;
 end
 $$;

@@ -64,8 +64,8 @@ func (j *eraseJob) resample(ctx context.Context) error {
 }
 
 // remainsSQL lists the places that may have the messages of the channels $1 (null: of any), or the routing key $2.
-// A mirror that was deleted has left its messages at its target. The statement reads the log from $3 on, below $4. With $5,
-// the erasure cannot tell which failures of dropped messages it selects.
+// A mirror that was deleted has left its messages at its target. With $3, the erasure
+// cannot tell which failures of dropped messages it selects.
 const remainsSQL = `-- commands.remains
 select 'declaration', d.name, format('%s has the routing key, and declarations are not erased.', d.what)
 from (
@@ -76,8 +76,8 @@ from (
         select l.id::text, l.pattern, l.rewrite_key from leat.links l
         union all
         select e.data ->> 'id', e.data ->> 'pattern', e.data ->> 'rewrite_key'
-        from leat_core.events_in($3, $4) e
-        where $2 is not null and e.kind in ('link.declared', 'link.altered') and leat_core.is_rare(e.kind, e.data)
+        from leat_core.rare_log('{link.declared,link.altered}') e
+        where $2 is not null
     ) l
     where $2 in (l.pattern, l.rewrite_key)
     union
@@ -88,7 +88,7 @@ select 'mirror', m.name, format('Mirror %s may have copied the messages to %s. D
 from (
     select m.name, m.target, m.channel_id from leat.mirrors m
     union
-    select e.data ->> 'mirror', e.data ->> 'target', e.channel_id from leat_core.events_in($3, $4) e where e.kind = 'mirror.declared' and leat_core.is_rare(e.kind, e.data)
+    select e.data ->> 'mirror', e.data ->> 'target', e.channel_id from leat_core.rare_log('{mirror.declared}') e
 ) m
 where coalesce(m.channel_id = any ($1), true)
 union
@@ -97,11 +97,11 @@ from leat.relays r
 where not r.remove and coalesce(r.channel_id = any ($1), true)
 union
 select 'archive', '', 'The log has an archive. The next leat archive erases the messages there; leat erase --archive also finds those that the log has dropped.'
-where exists (select from leat_core.events_in($3, $4) e where e.channel_id is null and e.message_ids is not null and e.kind = 'log.archived')
+where exists (select from leat_core.log_notes('log.archived', 0, 1))
 union
 select 'statistics', 'failures',
     'leat failures has keys and reasons of messages that the log has dropped. Erase by routing key, or run leat projection rebuild failures --force.'
-where $5 and exists (select from leat.log_begin b, leat_core.next_event(b.first_position) e, leat.failing_keys k where k.first_at < e.at)`
+where $3 and exists (select from leat.log_begin b, leat_core.next_event(b.first_position) e, leat.failing_keys k where k.first_at < e.at)`
 
 // finish renews PostgreSQL's samples of the tables, and reports what remains.
 func (j *eraseJob) finish(ctx context.Context) (*Remains, error) {
@@ -131,20 +131,16 @@ func (j *eraseJob) finish(ctx context.Context) (*Remains, error) {
 	})}, nil
 }
 
-func (j *eraseJob) otherPlaces(ctx context.Context) (places []Remnant, err error) {
-	windows, err := logWindows(ctx, j.env.Pool)
-	if err != nil {
-		return nil, err
-	}
+func (j *eraseJob) otherPlaces(ctx context.Context) ([]Remnant, error) {
 	unnamed := j.IDs == nil && (j.selection.Headers != nil || *j.RoutingKey == "")
-	for _, w := range windows { // without messages, an earlier run may have erased them in any channel
-		rows, _ := j.env.Pool.Query(ctx, remainsSQL, pgx.QueryExecModeCacheDescribe, j.channels, j.RoutingKey, w.Low, w.High, unnamed)
-		if places, err = pgx.AppendRows(places, rows, pgx.RowToStructByPos[Remnant]); err != nil {
-			return nil, eventstore.FromPg(err)
-		}
+	// Without messages, an earlier run may have erased them in any channel.
+	rows, _ := j.env.Pool.Query(ctx, remainsSQL, pgx.QueryExecModeCacheDescribe, j.channels, j.RoutingKey, unnamed)
+	places, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Remnant])
+	if err != nil {
+		return nil, eventstore.FromPg(err)
 	}
 	slices.SortFunc(places, func(a, b Remnant) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Detail, b.Detail))
 	})
-	return slices.Compact(places), nil
+	return places, nil
 }
