@@ -161,11 +161,36 @@ func beginsAtDrop(ctx context.Context, s source, f *ReconcileFilter, low eventst
 	if f.From > 0 || low <= 1 {
 		return false, nil
 	}
-	err := s.stillThere(ctx, low-1)
-	if errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
+	begin, first, err := firstEvent(ctx, s, low)
+	if err != nil {
+		return false, err
+	}
+	if first == low { // a time leads to an event, and the positions before the first one may be unused, or the ids of copies
+		return begin > 1, nil
+	}
+	if err = s.stillThere(ctx, low-1); errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
 		return true, nil
 	}
 	return false, err
+}
+
+// firstEvent returns where a source begins, and the position of its first event, or end if none comes before that.
+func firstEvent(ctx context.Context, s source, end eventstore.Position) (begin, first eventstore.Position, err error) {
+	live, _ := s.(liveLog)
+	switch s := s.(type) {
+	case *archivedLog:
+		first, err = s.archive.FirstSince(time.Time{}, s.archive.First, end-1)
+		return s.archive.First, first, err
+	case *twoTiers:
+		if live = s.liveLog; s.old != nil {
+			return firstEvent(ctx, s.old, end)
+		}
+	}
+	if err := live.q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
+		return 0, 0, err
+	}
+	first, err = live.q.firstSince(ctx, time.Time{}, begin, end)
+	return begin, first, err
 }
 
 // reconciler computes one page.

@@ -408,3 +408,27 @@ func (b books) checkBadRequests() {
 		}
 	}
 }
+
+// The result says that retention has cut the period, also if the first position of the log has no event.
+func TestReconcileAfterRetention(t *testing.T) {
+	t.Parallel()
+	b := books{bench: setupOn(t, dbtest.NewYoung(t))}
+	b.declare("orders", commands.ChannelSpec{})
+	b.declare("invoices", commands.ChannelSpec{})
+	dropped := func(since time.Time) bool {
+		_, page := b.reconcile(queries.ReconcileFilter{Source: "orders", Target: "invoices", Since: since})
+		return page.Dropped
+	}
+	past := time.Unix(0, 0)
+	require.False(t, dropped(past))
+	for range 2 {
+		b.do(`select setval('leat.position_seq', (last_value / $1 + 1) * $1 + 5), leat.make_partitions() from leat.position_seq`, dbtest.AgedPartition)
+		b.send("orders")
+	}
+	begin, err := (&eventstore.Retention{Store: eventstore.New(b.pool), Age: time.Nanosecond}).Drop(t.Context())
+	require.NoError(t, err)
+	require.Greater(t, begin, eventstore.Position(1))
+	assert.True(t, dropped(time.Time{}))
+	assert.True(t, dropped(past))
+	assert.False(t, dropped(time.Now().Add(time.Hour)))
+}
