@@ -36,6 +36,10 @@ PARTITIONS ?= 4
 soak: TIME ?= 1h
 RATE ?= 200
 
+# How many events the log of make history has. VERIFY=false leaves out verify and rebuild, which take longest.
+EVENTS ?= 10000000
+VERIFY ?= true
+
 # How many random calls make amqp compares, and the rounds of the seed that it replays instead, as in ROUNDS=10,19.
 CALLS  ?= 3000
 ROUNDS ?=
@@ -162,6 +166,10 @@ torture: postgres ## load brokers, break everything at random, check every respo
 .PHONY: soak
 soak: postgres ## run a broker under steady load, and compare the end of the run with its start: make soak TIME=6h RATE=1000
 	$(GO_TEST) -count=1 -timeout=0 -v -run '^TestSoak$$' $(SYSTEM) -soak.time=$(TIME) -soak.rate=$(RATE)
+
+.PHONY: history
+history: postgres ## measure questions about the past in a long log: make history EVENTS=1000000 VERIFY=false
+	$(GO_TEST) -count=1 -timeout=0 -v -run '^TestHistory$$' $(SYSTEM) -history.events=$(EVENTS) -history.verify=$(VERIFY)
 
 .PHONY: test-full
 test-full: wal2json ## run both tiers with long random runs and the race detector, which takes most of an hour

@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"leat/migrations/pgserver"
 )
 
 // soakFigures describe one period of a soak. CPU and memory are those of the broker and PostgreSQL together.
@@ -47,11 +49,11 @@ func (f soakFigures) requireLike(t *testing.T, early soakFigures) {
 func (s *soak) measure() (f soakFigures) {
 	const mib = 1 << 20
 	began, handled := time.Now(), s.done()
-	cpu, _ := s.usage()
+	cpu, _ := usage(s.T, s.postgres, s.broker)
 	samples := int(max(s.period/(10*time.Second), 1))
 	for i := range samples {
 		pauseFor(s.Context(), time.Until(began.Add(s.period*time.Duration(i+1)/time.Duration(samples))))
-		used, memory := s.usage()
+		used, memory := usage(s.T, s.postgres, s.broker)
 		disk := s.number(`select pg_database_size(current_database()) + (select sum(size)::bigint from pg_ls_waldir())`)
 		f.cpu = used - cpu
 		f.memory += float64(memory) / mib / float64(samples)
@@ -73,29 +75,30 @@ func (s *soak) measure() (f soakFigures) {
 
 // usage returns the CPU time and the memory of the broker, the postmaster and its children. Memory that they share
 // counts once. See proc(5).
-func (s *soak) usage() (cpu time.Duration, memory int64) {
+func usage(t *testing.T, postgres *pgserver.Server, broker *process) (cpu time.Duration, memory int64) {
+	t.Helper()
 	const tick = 10 * time.Millisecond
-	postmaster := strconv.Itoa(s.postgres.PID())
+	postmaster := strconv.Itoa(postgres.PID())
 	entries, err := os.ReadDir("/proc")
-	require.NoError(s, err)
+	require.NoError(t, err)
 	for _, entry := range entries {
 		pid := entry.Name()
 		stat := wordsAfter("/proc/"+pid+"/stat", ") ")
-		if len(stat) < 15 || (pid != postmaster && stat[1] != postmaster && pid != strconv.Itoa(s.broker.Cmd.Process.Pid)) {
+		if len(stat) < 15 || (pid != postmaster && stat[1] != postmaster && pid != strconv.Itoa(broker.Cmd.Process.Pid)) {
 			continue
 		}
 		for _, word := range stat[11:15] { // in user and kernel mode, also of children that have ended
 			ticks, err := strconv.ParseInt(word, 10, 64)
-			require.NoError(s, err)
+			require.NoError(t, err)
 			cpu += time.Duration(ticks) * tick
 		}
 		if pss := wordsAfter("/proc/"+pid+"/smaps_rollup", "\nPss:"); len(pss) > 0 {
 			kib, err := strconv.ParseInt(pss[0], 10, 64)
-			require.NoError(s, err)
+			require.NoError(t, err)
 			memory += kib << 10
 		}
 	}
-	require.Positive(s, memory)
+	require.Positive(t, memory)
 	return cpu, memory
 }
 
