@@ -2,20 +2,26 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// cost is what one execution of a statement takes. Unlike time, it does not depend on the machine.
+// cost is what an operation takes of the database. Unlike time, it does not depend on the machine.
 type cost struct {
-	locks  int            // on tables, and advisory ones
-	blocks map[string]int // read from each of Leat's tables and indexes
+	locks  int          // the most that one of its transactions holds: on tables, and advisory ones
+	blocks map[read]int // of all its statements
 }
+
+// read is the access of a statement to a table or index.
+type read struct{ statement, relation string }
 
 func (c cost) total() (blocks int) {
 	for _, n := range c.blocks {
@@ -24,186 +30,345 @@ func (c cost) total() (blocks int) {
 	return blocks
 }
 
-// blockAllowance covers what depends on the state of a table, and not on its size, such as a page that has to be split.
-const blockAllowance = 40
-
-// outgrows reports whether a cost at ten times the size is more than deeper indexes explain.
-func (c cost) outgrows(small cost) bool {
-	return c.locks > small.locks+8 || c.total() > 2*small.total()+blockAllowance
-}
-
-func (c cost) String() string {
-	names := slices.SortedFunc(maps.Keys(c.blocks), func(a, b string) int { return c.blocks[b] - c.blocks[a] })
-	text := fmt.Sprintf("%d locks, %d blocks", c.locks, c.total())
-	for _, name := range names[:min(len(names), 3)] {
-		text += fmt.Sprintf(", %d of %s", c.blocks[name], name)
+func (c *cost) add(more cost) {
+	if c.locks = max(c.locks, more.locks); c.blocks == nil {
+		c.blocks = map[read]int{}
 	}
-	return text
+	for r, n := range more.blocks {
+		c.blocks[r] += n
+	}
 }
 
-// use is a statement within a step of a tour.
-type use struct{ statement, step string }
-
-// meter is a pgx tracer that measures statements as a broker sends them. It rehearses each one in the same session just
-// before, and rolls that back.
-type meter struct {
-	exempt func(statement string) bool
-
-	mu    sync.Mutex
-	step  string // the meter is off until there is one
-	costs map[use]cost
-	runs  map[use]int
+// String names the costliest statements, each with the relation of which it reads most.
+func (c cost) String() string {
+	sums, most := map[string]int{}, map[string]read{}
+	for r, n := range c.blocks {
+		if sums[r.statement] += n; n > c.blocks[most[r.statement]] {
+			most[r.statement] = r
+		}
+	}
+	names := slices.SortedFunc(maps.Keys(sums), func(a, b string) int { return sums[b] - sums[a] })
+	parts := []string{fmt.Sprintf("%d locks, %d blocks", c.locks, c.total())}
+	for _, name := range names[:min(len(names), 6)] {
+		parts = append(parts, fmt.Sprintf("%s %d (%d of %s)", name, sums[name], c.blocks[most[name]], most[name].relation))
+	}
+	return strings.Join(parts, "; ")
 }
+
+// step is a line of the tour, or one statement of a step whose number of statements depends on timing.
+type step struct {
+	line      string
+	exception string // its row in the table of what still grows, if any
+	timed     bool   // its statements are judged one by one
+	statement string // of a timed step
+}
+
+// loops stands for the work that is no task: it serves subscriptions, relays and mirrors, and keeps leases and caches fresh.
+var loops = step{line: "the broker's loops", timed: true}
 
 type (
-	inBackground struct{} // marks the context of a broker's own tasks
-	inRehearsal  struct{}
+	inLoop  struct{} // marks the context of these loops
+	inMeter struct{} // marks the meter's own statements
 )
 
-func (m *meter) begin(step string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.step = step
+// meter is a pgx tracer that adds up the cost of all statements of a step. PostgreSQL counts blocks for each session, so
+// other sessions do not disturb it.
+type meter struct {
+	mu        sync.Mutex
+	step      *step // nil: the meter is off
+	scope     rehearsalScope
+	rehearsed map[rehearsal]bool
+	costs     costs
+	paused    chan struct{} // closed when the loops may go on; nil while they run
+	err       error
 }
 
-func (m *meter) measured() map[use]cost {
+// costs has one sum for each step, but each run of a statement for a timed one.
+type costs map[step][]cost
+
+// rehearsalScope says how often a session rehearses a statement. Rehearsals take most of the test's time.
+type rehearsalScope int
+
+const (
+	never rehearsalScope = iota
+	oncePerTour
+	oncePerStep // in another step, a function may take another branch
+)
+
+type rehearsal struct {
+	step step
+	conn *pgx.Conn
+	sql  string
+}
+
+// session is the meter's state of one connection.
+type session struct {
+	counted   map[string]int // blocks that are accounted for; valid until the transaction ends
+	step      *step          // of the running statement; nil: it is not measured
+	statement string
+	cost      cost
+	wrapped   bool // the meter has begun the transaction, and has to commit it
+}
+
+func sessionOf(conn *pgx.Conn) *session {
+	data := conn.PgConn().CustomData()
+	s, ok := data["meter"].(*session)
+	if !ok {
+		s = &session{}
+		data["meter"] = s
+	}
+	return s
+}
+
+// begin attributes the following statements to a step.
+func (m *meter) begin(s *step, scope rehearsalScope) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return maps.Clone(m.costs)
+	m.step, m.scope = s, scope
+}
+
+func (m *meter) pauseLoops() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.paused = make(chan struct{})
+}
+
+func (m *meter) resumeLoops() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.paused != nil {
+		close(m.paused)
+		m.paused = nil
+	}
+}
+
+// TraceAcquireStart gives a paused loop no connection.
+func (m *meter) TraceAcquireStart(ctx context.Context, _ *pgxpool.Pool, _ pgxpool.TraceAcquireStartData) context.Context {
+	m.mu.Lock()
+	paused := m.paused
+	m.mu.Unlock()
+	if paused != nil && ctx.Value(inLoop{}) != nil {
+		select {
+		case <-paused:
+		case <-ctx.Done():
+		}
+	}
+	return ctx
+}
+
+func (*meter) TraceAcquireEnd(context.Context, *pgxpool.Pool, pgxpool.TraceAcquireEndData) {}
+
+// collect returns the costs since its last call.
+func (m *meter) collect() (costs, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	collected := m.costs
+	m.costs = costs{}
+	return collected, m.err
 }
 
 func (m *meter) TraceQueryStart(ctx context.Context, conn *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
-	m.trace(ctx, conn, []*pgx.QueuedQuery{{SQL: data.SQL, Arguments: data.Args}})
+	m.before(ctx, conn, []*pgx.QueuedQuery{{SQL: data.SQL, Arguments: data.Args}})
 	return ctx
 }
 
 func (m *meter) TraceBatchStart(ctx context.Context, conn *pgx.Conn, data pgx.TraceBatchStartData) context.Context {
-	m.trace(ctx, conn, data.Batch.QueuedQueries)
+	m.before(ctx, conn, data.Batch.QueuedQueries)
 	return ctx
 }
 
-func (*meter) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData)     {}
+func (m *meter) TraceQueryEnd(ctx context.Context, conn *pgx.Conn, _ pgx.TraceQueryEndData) {
+	m.after(ctx, conn)
+}
+
+func (m *meter) TraceBatchEnd(ctx context.Context, conn *pgx.Conn, _ pgx.TraceBatchEndData) {
+	m.after(ctx, conn)
+}
+
 func (*meter) TraceBatchQuery(context.Context, *pgx.Conn, pgx.TraceBatchQueryData) {}
-func (*meter) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData)     {}
 
 var (
-	statementName      = regexp.MustCompile(`^-- (\w+\.\w+)\n`)
-	transactionControl = regexp.MustCompile(`^(begin|commit|rollback|savepoint|release)\b`)
+	statementName = regexp.MustCompile(`^-- (\w+\.\w+)\n`)
+	// These read no table, or cannot run within a transaction.
+	unmeasured = regexp.MustCompile(`(?i)^(--.*\n)?(begin|set|vacuum|\w+ (unique )?index concurrently)\b`)
+	ending     = regexp.MustCompile(`^(commit|rollback)$`)
 )
 
-func (m *meter) trace(ctx context.Context, conn *pgx.Conn, batch []*pgx.QueuedQuery) {
-	if ctx.Value(inRehearsal{}) != nil || conn.PgConn().TxStatus() == 'E' {
+// before keeps the statement's transaction open beyond its end: only then can its locks and counters be read.
+func (m *meter) before(ctx context.Context, conn *pgx.Conn, batch []*pgx.QueuedQuery) {
+	if ctx.Value(inMeter{}) != nil {
 		return
 	}
-	batch = slices.DeleteFunc(slices.Clone(batch), func(q *pgx.QueuedQuery) bool { return transactionControl.MatchString(q.SQL) })
-	for i, q := range batch {
-		name := statementName.FindStringSubmatch(q.SQL)
-		if name == nil || m.exempt(name[1]) {
-			continue
+	s, status := sessionOf(conn), conn.PgConn().TxStatus()
+	if status != 'T' {
+		s.counted = nil
+	}
+	if status == 'E' || len(batch) == 0 || len(batch) == 1 && unmeasured.MatchString(batch[0].SQL) {
+		return
+	}
+	named := slices.DeleteFunc(slices.Clone(batch), func(q *pgx.QueuedQuery) bool { return !statementName.MatchString(q.SQL) })
+	var names, texts []string
+	for _, q := range named {
+		names, texts = append(names, statementName.FindStringSubmatch(q.SQL)[1]), append(texts, q.SQL)
+	}
+	step, rehearse := m.enter(ctx.Value(inLoop{}) != nil, conn, strings.Join(texts, ";"))
+	if step == nil {
+		s.counted = nil
+		return
+	}
+	p := newProbe(ctx, conn)
+	s.step, s.statement, s.wrapped = step, strings.Join(slices.Compact(names), "+"), status == 'I'
+	if s.wrapped {
+		p.exec("begin")
+	}
+	if rehearse || ending.MatchString(batch[0].SQL) {
+		s.count(p) // what the transaction has read past the tracer
+	}
+	if rehearse {
+		s.cost.add(cost{locks: p.rehearse(named)})
+		s.counted = nil
+	}
+	if s.counted == nil {
+		s.counted, _ = p.read()
+	}
+	m.check(p)
+}
+
+func (m *meter) after(ctx context.Context, conn *pgx.Conn) {
+	if ctx.Value(inMeter{}) != nil {
+		return
+	}
+	s := sessionOf(conn)
+	if s.step == nil {
+		return
+	}
+	p := newProbe(ctx, conn)
+	if conn.PgConn().TxStatus() == 'T' {
+		s.count(p)
+	}
+	if s.wrapped && conn.PgConn().TxStatus() != 'I' {
+		p.exec("commit") // after an error, this rolls back
+	}
+	m.check(p)
+	m.note(s)
+	s.step, s.cost = nil, cost{}
+}
+
+// enter returns the step of a statement, and whether the session has yet to rehearse it.
+func (m *meter) enter(loop bool, conn *pgx.Conn, sql string) (s *step, rehearse bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if s = m.step; s == nil {
+		return nil, false
+	} else if loop {
+		s = &loops
+	}
+	key := rehearsal{conn: conn, sql: sql}
+	if sql == "" || m.scope == never {
+		return s, false
+	} else if m.scope == oncePerStep && !loop {
+		key.step = *s
+	}
+	rehearse = !m.rehearsed[key]
+	m.rehearsed[key], m.rehearsed[rehearsal{conn: conn, sql: sql}] = true, true
+	return s, rehearse
+}
+
+// count notes the locks that the transaction holds, and the blocks that it has read since the last count.
+func (s *session) count(p *probe) {
+	if s.counted == nil {
+		return
+	}
+	blocks, locks := p.read()
+	c := cost{locks, map[read]int{}}
+	for relation, n := range blocks {
+		if n > s.counted[relation] {
+			c.blocks[read{s.statement, relation}] = n - s.counted[relation]
 		}
-		u, wanted := m.wants(name[1], len(q.Arguments) > 0 || name[1] == tourStatement, ctx.Value(inBackground{}) != nil)
-		if !wanted {
-			continue
-		}
-		if c, err := rehearse(context.WithValue(context.WithoutCancel(ctx), inRehearsal{}, true), conn, batch[:i], q); err == nil {
-			m.note(u, c)
-		}
+	}
+	s.counted = blocks
+	s.cost.add(c)
+}
+
+func (m *meter) note(s *session) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	key := *s.step
+	if key.timed {
+		key.statement = s.statement
+	}
+	if key.timed || m.costs[key] == nil {
+		m.costs[key] = append(m.costs[key], s.cost)
+	} else {
+		m.costs[key][0].add(s.cost)
 	}
 }
 
-// wants limits how often a statement is measured: once in each step, or once in all if it never varies. What a background
-// task finds to do depends on timing, so it has several tries.
-func (m *meter) wants(statement string, varies, background bool) (u use, wanted bool) {
+// check keeps the error of a probe, unless a cancelled statement has closed the connection.
+func (m *meter) check(p *probe) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.step == "" {
-		return u, false
+	if !p.conn.IsClosed() {
+		m.err = errors.Join(m.err, p.err)
 	}
-	u, most := use{statement, m.step}, 1
-	if background {
-		u.step, most = "a background task", 3
-	} else if !varies {
-		u.step = "the first step that runs it"
-	}
-	m.runs[u]++
-	return u, m.runs[u] <= most
 }
 
-// note keeps the cheapest try.
-func (m *meter) note(u use, c cost) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if earlier, ok := m.costs[u]; !ok || c.total() < earlier.total() {
-		m.costs[u] = c
+// probe runs the meter's own statements, up to the first error.
+type probe struct {
+	ctx  context.Context //nolint:containedctx // a probe lasts for one call of the tracer
+	conn *pgx.Conn
+	err  error
+}
+
+func newProbe(ctx context.Context, conn *pgx.Conn) *probe {
+	return &probe{ctx: context.WithValue(context.WithoutCancel(ctx), inMeter{}, true), conn: conn}
+}
+
+func (p *probe) exec(sql string) {
+	if p.err == nil {
+		_, p.err = p.conn.Exec(p.ctx, sql)
 	}
+}
+
+// The counters only grow during a transaction, even if a part of it is rolled back. Relations below 16384 are
+// PostgreSQL's own. Locks on indexes do not count: planning takes all of them, and a session may have its plans already.
+// The seed makes a statement that samples at random pick the same rows in each run of the test.
+const countersSQL = `
+select (select coalesce(json_object_agg(c.relname, pg_stat_get_xact_blocks_fetched(c.oid)), '{}')
+        from pg_class c
+        where c.oid >= 16384 and c.relname <> 'tour_clock' and pg_stat_get_xact_blocks_fetched(c.oid) > 0),
+       (select count(distinct (l.relation, l.classid, l.objid))
+        from pg_locks l
+        where l.pid = pg_backend_pid()
+          and (l.locktype = 'advisory' or l.relation >= 16384 and (select c.relkind from pg_class c where c.oid = l.relation) = 'r'))
+from setseed(0)`
+
+func (p *probe) read() (blocks map[string]int, locks int) {
+	if p.err == nil {
+		p.err = p.conn.QueryRow(p.ctx, countersSQL).Scan(&blocks, &locks)
+	}
+	return blocks, locks
 }
 
 // firstGenericPlan is the execution in which PostgreSQL first plans a statement without its arguments.
 const firstGenericPlan = 6
 
-// rehearse runs a statement until PostgreSQL has tried both kinds of plans. It returns the most locks that a run adds,
-// and the blocks of a run whose plans are made.
-func rehearse(ctx context.Context, conn *pgx.Conn, earlier []*pgx.QueuedQuery, q *pgx.QueuedQuery) (c cost, err error) {
-	begin, undo := "begin", "rollback"
-	if conn.PgConn().TxStatus() == 'T' {
-		begin, undo = "savepoint meter", "rollback to meter; release meter"
-	}
-	if _, err := conn.Exec(ctx, begin); err != nil {
-		return c, err
-	}
-	defer func() { _, _ = conn.Exec(ctx, undo) }() // if this fails, so does the statement itself
-	run := func(sql string, args ...any) {
-		if err == nil {
-			rows, _ := conn.Query(ctx, sql, args...)
+// rehearse runs statements and rolls them back until PostgreSQL has tried both kinds of plans, so that the real run has
+// the plans of a broker that has been up for a while. It returns the locks of the run that makes the generic plans.
+func (p *probe) rehearse(batch []*pgx.QueuedQuery) (locks int) {
+	p.exec("savepoint rehearsal")
+	var failed error // the real run reports it
+	for n := 1; n <= firstGenericPlan && failed == nil && p.err == nil; n++ {
+		for _, q := range batch {
+			rows, _ := p.conn.Query(p.ctx, q.SQL, q.Arguments...)
 			rows.Close()
-			err = rows.Err()
+			failed = errors.Join(failed, rows.Err())
 		}
-	}
-	for _, e := range earlier {
-		run(e.SQL, e.Arguments...)
-	}
-	run("savepoint rehearsal")
-	read := func(sql string, target any) {
-		if err == nil {
-			err = conn.QueryRow(ctx, sql).Scan(target)
+		if n == firstGenericPlan && failed == nil {
+			_, locks = p.read()
 		}
+		p.exec("rollback to rehearsal")
 	}
-	var held, locks int
-	read(heldLocksSQL, &held)
-	for n := 1; n <= firstGenericPlan; n++ {
-		if run(q.SQL, q.Arguments...); n == 1 || n == firstGenericPlan {
-			read(heldLocksSQL, &locks)
-		}
-		c.locks = max(c.locks, locks-held)
-		run("rollback to rehearsal")
-	}
-	// Autovacuum may make the session plan again at any time, which also reads blocks. So a costly run is repeated.
-	for n := 0; n == 0 || n < 3 && c.total() > blockAllowance; n++ {
-		var before, after map[string]int
-		read(blocksSQL, &before)
-		run(q.SQL, q.Arguments...)
-		run("rollback to rehearsal")
-		read(blocksSQL, &after)
-		for name := range after {
-			after[name] -= before[name]
-		}
-		if again := (cost{c.locks, after}); n == 0 || again.total() < c.total() {
-			c = again
-		}
-	}
-	return c, err
+	p.exec("release rehearsal")
+	return locks
 }
-
-const (
-	// The counters only grow during a transaction, even if a part of it is rolled back.
-	blocksSQL = `
-select coalesce(json_object_agg(c.relname, n), '{}')
-from pg_class c, pg_stat_get_xact_blocks_fetched(c.oid) n
-where c.relnamespace = 'leat'::regnamespace and n > 0`
-
-	// Indexes do not count: planning locks all of them, and a session may have its plans already.
-	heldLocksSQL = `
-select count(distinct (l.relation, l.classid, l.objid))
-from pg_locks l
-where l.pid = pg_backend_pid() and (l.locktype = 'advisory' or (select c.relkind from pg_class c where c.oid = l.relation) = 'r')`
-)

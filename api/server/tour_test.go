@@ -1,11 +1,17 @@
 package server
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
+	"fmt"
 	"io"
+	"iter"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -17,50 +23,246 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
-	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"leat/api"
-	"leat/api/client"
+	"leat/api/access"
+	"leat/eventstore"
 	"leat/eventstore/evidence"
 	"leat/eventstore/pgsession"
 	"leat/migrations/dbtest"
+	"leat/projections/async"
 )
 
-// tourStatement is the name of all calls of the SQL API.
-const tourStatement = "tour.sql"
-
-// tour uses every feature of a broker once, as testdata/tour.txt says.
+// tour uses every feature of a broker, as testdata/tour.txt says. It can be taken again after the database has grown.
 type tour struct {
 	*testing.T
-	plain     *pgxpool.Pool // without the meter
-	broker    *broker
-	config    Config
-	tasks     []task
-	web       *http.Client
+	allowed map[string][]string // the dimensions with which each exception may grow
+	meter   *meter
+	plain   *pgxpool.Pool // without the meter
+	broker  *broker
+	config  Config
+	tasks   sync.Map // by name, what eventstore.Tasks would repeat
+	web     *http.Client
+	token   string // of the administrator
+	target  string // address for mirrors, where nothing responds
+
+	portions map[string]int // that the database has, by dimension
+	moments  []string       // what each portion of the history has returned
+	round    int
+
 	headers   http.Header
 	responses []string
 }
 
-// takeTour fills a database to a size, and takes the tour on it.
-func takeTour(t *testing.T, m *meter, size int) {
-	t.Helper()
-	r := &tour{T: t, plain: dbtest.New(t), headers: http.Header{"Content-Type": {"application/json"}}}
-	r.web = &http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}
-	for n := 1; n <= size; n++ {
-		execute(t, r.plain, strings.ReplaceAll(readFile(t, "testdata/crowd.sql"), ":n", strconv.Itoa(n)))
-		dbtest.Age(t, r.plain, 4*n)
-	}
-	r.start(m)
-	r.catchUp()
-	execute(t, r.plain, "vacuum analyze")
+// tourClockSQL lets history.sql move the server's clock. A search by time looks a minute to both sides, so the portions
+// have to be further apart than that. PostgreSQL inlines the new function wherever it plans a call.
+const tourClockSQL = `
+create sequence public.tour_clock;
+select nextval('public.tour_clock');
+create function public.real_clock() returns timestamptz language internal as 'clock_timestamp';
+create or replace function pg_catalog.clock_timestamp() returns timestamptz language sql as
+    $$ select public.real_clock() + (pg_catalog.pg_sequence_last_value('public.tour_clock') - 1) * interval '2 minutes' $$`
 
-	for line := range strings.Lines(readFile(t, "testdata/tour.txt")) {
-		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "#") {
-			m.begin(line)
-			r.step(line)
+// Partitions usually grow with the log. The tour's are nearly empty, so it keeps them as small as they begin.
+const tourPartitionsSQL = `create or replace function leat_core.partition_size() returns bigint language sql as 'select 8388608::bigint'`
+
+// startTour starts a broker with every option that has a task. Its server runs no autovacuum, which would change plans
+// at random moments.
+func startTour(t *testing.T, allowed map[string][]string) *tour {
+	t.Helper()
+	server := dbtest.Cluster(t, map[string]string{"fsync": "off", "full_page_writes": "off", "autovacuum": "off"})
+	r := &tour{
+		T: t, allowed: allowed, meter: &meter{rehearsed: map[rehearsal]bool{}, costs: costs{}},
+		plain: connected(t, server.URL()), portions: map[string]int{},
+		web: &http.Client{Timeout: 5 * time.Minute}, headers: http.Header{"Content-Type": {"application/json"}},
+	}
+	t.Cleanup(r.web.CloseIdleConnections)
+	r.setUp(tourClockSQL)
+	r.setUp(tourPartitionsSQL)
+	r.target = r.listen().Addr().String()
+	key, err := evidence.NewKey("tour")
+	require.NoError(t, err)
+	keyFile := filepath.Join(t.TempDir(), "signing.key")
+	require.NoError(t, evidence.Keys{key}.Create(keyFile))
+	r.config = Config{
+		DatabaseURL: dbtest.SmallPool(server.URL()), Listener: r.listen(), AMQPListener: r.listen(), Logger: slog.New(slog.DiscardHandler),
+		SigningKey: keyFile, Seal: time.Nanosecond, Retention: 24 * time.Hour, Archive: t.TempDir(), ArchiveInterval: time.Nanosecond, Idle: true,
+	}.withDefaults()
+	require.NoError(t, r.config.checkArchive())
+	r.startBroker()
+	r.request(http.MethodPost, "/v1/users", `{"name": "admin", "role": "admin", "token": true}`, 0)
+	r.token = r.expand("$token")
+	return r
+}
+
+func (t *tour) listen() net.Listener {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = listener.Close() })
+	return listener
+}
+
+func (t *tour) startBroker() {
+	database, err := pgsession.Parse(t.config.DatabaseURL)
+	require.NoError(t, err)
+	database.Pool.ConnConfig.Tracer, database.Pool.MaxConnLifetime = t.meter, time.Hour
+	pool, err := pgxpool.NewWithConfig(t.Context(), database.Pool)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	ctx := context.WithValue(t.Context(), inLoop{}, true)
+	telemetry, err := newTelemetry(ctx, t.config)
+	require.NoError(t, err)
+	b := newBroker(pool, nil, t.config, nil, telemetry)
+	t.broker = b
+	b.tasks.Manual = func(name string, run func(context.Context) (time.Duration, error)) { t.tasks.Store(name, run) }
+	// The primary stands in for the replica. Only the task knows it, so the queries stay with the meter.
+	b.replica, err = eventstore.NewReplica(ctx, pool, t.plain.Config(), t.config.Logger)
+	require.NoError(t, err)
+	t.Cleanup(b.replica.Close)
+	require.NoError(t, b.continueIntoArchive(ctx, t.config.Archive))
+	require.NoError(t, b.prepare(ctx, t.config))
+	require.NoError(t, b.prepareAccess(ctx, t.config))
+	// A guard holds a mutex while it refreshes. So the loop gets a guard of its own, and no request waits while the loops do.
+	b.access = access.New(access.Config{Commands: b.commands, Queries: b.queries, Logger: t.config.Logger})
+	ended := make(chan error, 1)
+	go func() { ended <- b.run(ctx, t.config, b.maintenance(t.config)) }()
+	t.Cleanup(func() {
+		t.meter.resumeLoops()
+		require.NoError(t, <-ended)
+	})
+}
+
+// grow adds portions until the database has so many. After each portion of the history, the broker catches up.
+func (t *tour) grow(dimension string, portions int) {
+	for t.portions[dimension] < portions {
+		t.add(dimension)
+		if dimension == history {
+			t.catchUp()
 		}
 	}
+}
+
+// add runs the paragraphs of a dimension's script, each in its own transaction.
+func (t *tour) add(dimension string) {
+	t.portions[dimension]++
+	script := regexp.MustCompile(`\B:n\b`).ReplaceAllString(readFile(t.T, "testdata/"+dimension+".sql"), strconv.Itoa(t.portions[dimension]))
+	var moment string
+	for paragraph := range strings.SplitSeq(script, "\n\n") {
+		moment += t.setUp(paragraph)
+	}
+	if dimension == history {
+		t.moments = append(t.moments, moment)
+	}
+}
+
+// setUp runs statements past the meter, and returns the JSON objects among their results.
+func (t *tour) setUp(sql string) (objects string) {
+	conn, err := t.plain.Acquire(t.Context())
+	require.NoError(t, err)
+	defer conn.Release()
+	results, err := conn.Conn().PgConn().Exec(t.Context(), sql).ReadAll()
+	require.NoError(t, err, sql)
+	for _, result := range results {
+		if len(result.Rows) == 1 && strings.HasPrefix(string(result.Rows[0][0]), `{"`) {
+			objects += string(result.Rows[0][0])
+		}
+	}
+	return objects
+}
+
+// catchUp runs the background tasks in the order of the tour's first steps.
+func (t *tour) catchUp() {
+	for _, line := range tourLines(t.T) {
+		if line.verb == "CATCH-UP" {
+			return
+		} else if line.verb == "TASK" {
+			t.runTask(line.rest)
+		}
+	}
+}
+
+// runTask runs a background task until it asks for a pause.
+func (t *tour) runTask(name string) {
+	if name == "projections" {
+		t.project()
+		return
+	}
+	var run func(context.Context) (time.Duration, error)
+	t.await("there is no task "+name, func() bool { // the broker may still be starting
+		found, _ := t.tasks.Load(name)
+		run, _ = found.(func(context.Context) (time.Duration, error))
+		return run != nil
+	})
+	for pause := time.Duration(0); pause == 0; {
+		var err error
+		pause, err = run(t.Context())
+		require.NoError(t, err, name)
+	}
+}
+
+// project runs the asynchronous projections until they have caught up, and their rebuilds have ended.
+func (t *tour) project() {
+	service := async.New(async.Config{Pool: t.broker.pool, Logger: t.config.Logger, Look: time.Hour})
+	settled, err := eventstore.New(t.plain).SettledPosition(t.Context())
+	require.NoError(t, err)
+	ctx, stop := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { assert.NoError(t, service.Run(ctx)) })
+	t.await("the projections do not catch up", func() bool {
+		var reached, rebuilding bool
+		require.NoError(t, t.plain.QueryRow(ctx, `select count(*) filter (where state = 'live' and position >= $1) = $2, count(*) > $2 from leat.projections`,
+			settled, len(async.All())).Scan(&reached, &rebuilding))
+		if rebuilding {
+			service.Wake()
+		}
+		return reached && !rebuilding && t.idle()
+	})
+	stop()
+	running.Wait()
+}
+
+func (t *tour) idle() bool { return t.broker.pool.Stat().AcquiredConns() == 0 }
+
+// orderSessions makes the pool hand out its oldest session first. Which plans a step finds then does not depend on the
+// order in which the concurrent statements of an earlier step have ended.
+func (t *tour) orderSessions() {
+	conns := t.broker.pool.AcquireAllIdle(t.Context())
+	slices.SortFunc(conns, func(a, b *pgxpool.Conn) int { return cmp.Compare(b.Conn().PgConn().PID(), a.Conn().PgConn().PID()) })
+	for _, conn := range conns {
+		conn.Release()
+	}
+}
+
+func (t *tour) await(failure string, condition func() bool) {
+	for deadline := time.Now().Add(5 * time.Minute); !condition(); <-time.After(10 * time.Millisecond) {
+		require.True(t, time.Now().Before(deadline), failure)
+	}
+}
+
+// tourLine is a line of testdata/tour.txt.
+type tourLine struct {
+	step
+	status     int // 0: any success
+	verb, rest string
+	expected   string // a part of the response
+}
+
+var tourSyntax = regexp.MustCompile(`(?m)^(?:\[(.+?)\] )?(~ )?(?:(\d{3}) )?(([A-Z-]+) ?(.*?))(?: ==> (.*))?$`)
+
+func tourLines(t *testing.T) (lines []tourLine) {
+	t.Helper()
+	for text := range strings.Lines(readFile(t, "testdata/tour.txt")) {
+		if text = strings.TrimSpace(text); text == "" || text[0] == '#' {
+			continue
+		}
+		match := tourSyntax.FindStringSubmatch(text)
+		require.NotNil(t, match, text)
+		status, _ := strconv.Atoi(match[3])
+		name := fmt.Sprintf("step %d, %.110s", len(lines)+1, match[4])
+		lines = append(lines, tourLine{step{line: name, exception: match[1], timed: match[2] != ""}, status, match[5], match[6], match[7]})
+	}
+	return lines
 }
 
 func readFile(t *testing.T, name string) string {
@@ -70,117 +272,159 @@ func readFile(t *testing.T, name string) string {
 	return string(text)
 }
 
-func (t *tour) start(m *meter) {
-	listen := func() net.Listener {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		return listener
+// take takes the tour with new sessions, and returns the cost of each step. The database has grown in a dimension since
+// the tour that had the costs before. Both are empty for the first tour.
+func (t *tour) take(dimension string, before costs) costs {
+	t.round++
+	t.responses = []string{fmt.Sprintf(`{"round": %d, "adminToken": %q, "silent": %q}`, t.round, t.token, t.target)}
+	t.meter.pauseLoops()
+	t.await("the loops do not pause", t.idle)
+	t.broker.pool.Reset()
+	_, _ = t.meter.collect()
+	all, lines := costs{}, tourLines(t.T)
+	for _, line := range lines {
+		for name, moment := range t.momentsOf(line, dimension) {
+			t.responses = append(t.responses, moment)
+			asked := line
+			asked.line += name
+			for s, runs := range t.measure(asked, dimension, before) {
+				all[s] = append(all[s], runs...)
+			}
+		}
 	}
-	key, err := evidence.NewKey("tour")
-	require.NoError(t, err)
-	keyFile := filepath.Join(t.TempDir(), "signing.key")
-	require.NoError(t, evidence.Keys{key}.Create(keyFile))
-	t.config = Config{
-		DatabaseURL: dbtest.SmallPool(dbtest.URL(t.plain)), Listener: listen(), AMQPListener: listen(), Logger: slog.New(slog.DiscardHandler),
-		SigningKey: keyFile, Seal: time.Hour, Retention: time.Hour,
-	}.withDefaults()
-	database, err := pgsession.Parse(t.config.DatabaseURL)
-	require.NoError(t, err)
-	database.Pool.ConnConfig.Tracer = m
-	pool, err := pgxpool.NewWithConfig(t.Context(), database.Pool)
-	require.NoError(t, err)
-	t.Cleanup(pool.Close)
-	ctx := context.WithValue(t.Context(), inBackground{}, true)
-	telemetry, err := newTelemetry(ctx, t.config)
-	require.NoError(t, err)
-	t.broker = newBroker(pool, nil, t.config, nil, telemetry)
-	require.NoError(t, t.broker.prepare(ctx, t.config))
-	require.NoError(t, t.broker.prepareAccess(ctx, t.config))
-	for _, task := range t.broker.maintenance(t.config) {
-		task.run = oneAtATime(task.run)
-		t.tasks = append(t.tasks, task)
+	for _, task := range t.broker.tasks.List() {
+		taken := slices.ContainsFunc(lines, func(l tourLine) bool { return l.verb == "TASK" && l.rest == task.Name })
+		assert.True(t, taken, "testdata/tour.txt has no step for the task %s", task.Name)
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- t.broker.run(ctx, t.config, t.tasks) }()
-	t.Cleanup(func() { require.NoError(t, <-ended) })
+	return all
 }
 
-// oneAtATime lets the tour run a task that the broker runs too. A task expects no second run beside it.
-func oneAtATime(run func(context.Context) error) func(context.Context) error {
-	var mu sync.Mutex
-	return func(ctx context.Context) error {
-		mu.Lock()
-		defer mu.Unlock()
-		return run(ctx)
+// momentsOf yields once for each run of a line, with the name and the description of a moment if the line asks about one.
+// When the history has had its turn, the oldest moment and the steps that grow with the history have nothing more to show.
+func (t *tour) momentsOf(line tourLine, dimension string) iter.Seq2[string, string] {
+	return func(yield func(string, string) bool) {
+		switch done := dimension != "" && dimension != history; {
+		case done && slices.Contains(t.allowed[line.exception], history):
+		case !strings.Contains(line.rest, "$then"):
+			yield("", "")
+		case done || yield(" (oldest moment)", t.moments[0]):
+			yield(" (middle moment)", t.moments[len(t.moments)/2])
+		}
 	}
 }
 
-// catchUp waits until seals and read models cover the log.
-func (t *tour) catchUp() {
-	t.request(http.MethodPost, "/v1/log/seal", "", 0)
-	var last string
-	require.NoError(t, t.plain.QueryRow(t.Context(), `select max(position)::text from leat_core.active_events()`).Scan(&last))
-	eventually(t.T, t.plain, `(select min(position) from leat.projections where state = 'live') >= `+last)
+// measure takes a step. In CI, it saves the rehearsals that are least likely to matter.
+func (t *tour) measure(line tourLine, dimension string, before costs) costs {
+	reads := line.verb == http.MethodGet || strings.HasPrefix(line.rest, "/v1/find") || strings.HasPrefix(line.rest, "/v1/reconcile")
+	switch allowed := t.allowed[line.exception]; {
+	case slices.Contains(allowed, dimension), slices.Contains(allowed, history):
+		return t.run(line, never)
+	case !testing.Short(), !reads && allowed == nil:
+		return t.run(line, oncePerStep)
+	}
+	measured := t.run(line, oncePerTour)
+	if changes := compare(before, measured); reads && before != nil && len(changes) > 0 && changes[0].share() > 0.25 {
+		return t.run(line, oncePerStep) // the increase may be the planning of a branch that no rehearsal has taken
+	}
+	return measured
 }
 
-var placeholder = regexp.MustCompile(`\$\w+`)
+func (t *tour) run(line tourLine, scope rehearsalScope) costs {
+	rest, expected := t.expand(line.rest), t.expand(line.expected)
+	t.orderSessions()
+	t.meter.begin(&line.step, scope)
+	response := t.do(line.verb, rest, line.status)
+	t.await(line.line+" does not end", t.idle)
+	t.meter.begin(nil, never)
+	if !strings.Contains(response, expected) {
+		t.Errorf("%s: the response lacks %s: %.1000s", line.line, expected, response)
+	}
+	measured, err := t.meter.collect()
+	require.NoError(t, err, "the meter has failed")
+	return measured
+}
 
-func (t *tour) step(line string) {
-	line = placeholder.ReplaceAllStringFunc(line, func(name string) string {
+var placeholder = regexp.MustCompile(`\$[a-zA-Z]+`)
+
+func (t *tour) expand(text string) string {
+	return placeholder.ReplaceAllStringFunc(text, func(name string) string {
 		field := regexp.MustCompile(`"` + name[1:] + `" ?: ?"?([^",}]+)`)
 		for _, response := range slices.Backward(t.responses) {
 			if match := field.FindStringSubmatch(response); match != nil {
 				return match[1]
 			}
 		}
-		require.FailNow(t, "no response has this field", "%s in %s", name, line)
+		require.FailNow(t, "no response has this field", "%s in %s", name, text)
 		return ""
 	})
-	verb, rest, _ := strings.Cut(line, " ")
-	status, err := strconv.Atoi(verb)
-	if err == nil {
-		verb, rest, _ = strings.Cut(rest, " ")
-	}
+}
+
+func (t *tour) do(verb, rest string, status int) (response string) {
+	first, second, _ := strings.Cut(rest, " ")
 	switch verb {
 	case "SQL":
-		var response string
-		require.NoError(t, t.broker.pool.QueryRow(t.Context(), "-- "+tourStatement+"\nselect coalesce(json_agg(r), '[]') from ("+rest+") r").Scan(&response), line)
-		t.responses = append(t.responses, response)
+		require.NoError(t, t.broker.pool.QueryRow(t.Context(), "-- tour.sql\nselect coalesce(json_agg(r), '[]') from ("+rest+") r").Scan(&response), rest)
 	case "SETUP":
-		results, err := t.plain.Query(t.Context(), rest)
-		require.NoError(t, err, line)
-		for results.Next() {
-			t.responses = append(t.responses, string(results.RawValues()[0]))
-		}
-		require.NoError(t, results.Err(), line)
+		response = t.setUp(rest)
 	case "AWAIT":
 		eventually(t.T, t.plain, rest)
+	case "TRAFFIC":
+		t.add(history)
+	case "TASK":
+		t.runTask(rest)
 	case "CATCH-UP":
+		t.meter.begin(nil, never)
 		t.catchUp()
-	case "TASKS":
-		for _, task := range t.tasks {
-			require.NoError(t, task.run(t.Context()), task.name)
-		}
+	case "LOOPS":
+		t.meter.resumeLoops()
 	case "HEADER":
-		if name, value, found := strings.Cut(rest, " "); found {
-			t.headers.Set(name, value)
-		} else {
-			t.headers.Del(name)
+		if t.headers.Del(first); second != "" {
+			t.headers.Set(first, second)
 		}
-	case "CLIENT":
-		t.useClient()
+	case "SOCKET":
+		t.useSocket(first, second)
 	case "AMQP":
 		t.useAMQP(rest)
 	default:
-		path, body, _ := strings.Cut(rest, " ")
-		t.request(verb, path, body, status)
+		return t.requestAll(verb, first, second, status)
 	}
+	t.responses = append(t.responses, response)
+	return response
 }
 
 func (t *tour) url() string { return "http://" + t.config.Listener.Addr().String() }
 
+// requestAll follows the cursors of a request until the last page, or until it has as many items as its limit.
+func (t *tour) requestAll(method, path, body string, status int) (all string) {
+	address, err := url.Parse(path)
+	require.NoError(t, err)
+	query := address.Query()
+	left, err := strconv.Atoi(cmp.Or(query.Get("limit"), "1000000"))
+	require.NoError(t, err)
+	for pageBody := body; ; {
+		response := t.request(method, path, pageBody, status)
+		all += response
+		var page map[string]any
+		_ = json.Unmarshal([]byte(response), &page) // anything but an object is the only page
+		for value := range maps.Values(page) {
+			items, _ := value.([]any)
+			left -= len(items)
+		}
+		cursor, _ := page["nextCursor"].(string)
+		if cursor == "" || left <= 0 {
+			return all
+		}
+		if method == http.MethodGet {
+			query.Set("cursor", cursor)
+			path = address.EscapedPath() + "?" + query.Encode()
+		} else {
+			pageBody = fmt.Sprintf(`{"cursor": %q, %s`, cursor, body[1:])
+		}
+	}
+}
+
 // request requires a status, or success if that is 0.
-func (t *tour) request(method, path, body string, status int) {
+func (t *tour) request(method, path, body string, status int) string {
 	request, err := http.NewRequestWithContext(t.Context(), method, t.url()+path, strings.NewReader(body))
 	require.NoError(t, err)
 	request.Header = t.headers.Clone()
@@ -193,62 +437,5 @@ func (t *tour) request(method, path, body string, status int) {
 		t.Errorf("%s %s: %d %s", method, path, response.StatusCode, text)
 	}
 	t.responses = append(t.responses, string(text))
-}
-
-// useClient takes one message from a queue and one from a stream, over WebSockets.
-func (t *tour) useClient() {
-	c, err := client.New(t.url(), client.Options{})
-	require.NoError(t, err)
-	defer c.Close()
-	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
-	defer stop()
-	require.NoError(t, c.Consume(ctx, "busy", client.ConsumeConfig{Prefetch: 1, Single: true}, func(context.Context, api.Delivery) error {
-		stop()
-		return nil
-	}))
-	for _, config := range []client.SubscribeConfig{{}, {Point: "one"}, {Point: "group", Partitions: 2}} {
-		ctx, stop := context.WithTimeout(t.Context(), time.Minute)
-		config.From, config.Window = "earliest", 1
-		require.NoError(t, c.Subscribe(ctx, "small-stream", config, func(context.Context, client.Message) error {
-			stop()
-			return nil
-		}))
-		stop()
-	}
-}
-
-func (t *tour) useAMQP(queue string) {
-	conn, err := amqp.Dial("amqp://" + t.config.AMQPListener.Addr().String())
-	require.NoError(t, err)
-	defer conn.Close()
-	ch, err := conn.Channel()
-	require.NoError(t, err)
-	require.NoError(t, ch.Confirm(false))
-	require.NoError(t, ch.Qos(1, 0, false))
-	temporary := queue == ""
-	if temporary {
-		q, err := ch.QueueDeclare("", false, true, true, false, amqp.Table{"x-expires": 60_000})
-		require.NoError(t, err)
-		queue = q.Name
-		require.NoError(t, ch.QueueBind(queue, "key", "amq.topic", false, nil))
-	}
-	_, err = ch.QueueDeclarePassive(queue, true, false, false, false, nil)
-	require.NoError(t, err)
-	for range 2 {
-		confirmation, err := ch.PublishWithDeferredConfirm("", queue, true, false, amqp.Publishing{Body: []byte("x")})
-		require.NoError(t, err)
-		require.True(t, confirmation.Wait())
-	}
-	d, found, err := ch.Get(queue, false)
-	require.NoError(t, err)
-	require.True(t, found)
-	require.NoError(t, d.Reject(false))
-	deliveries, err := ch.Consume(queue, "", false, false, false, false, nil)
-	require.NoError(t, err)
-	require.NoError(t, (<-deliveries).Ack(false))
-	if temporary {
-		_, err = ch.QueueDelete(queue, false, false, false)
-		require.NoError(t, err)
-	}
-	require.NoError(t, ch.Close())
+	return string(text)
 }

@@ -1,0 +1,156 @@
+package server
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	httpapi "leat/api/http"
+	"leat/migrations/dbtest"
+)
+
+// The ways in which a database grows. Each has a script of that name in testdata, which adds one portion.
+const (
+	history = "history"
+	backlog = "backlog"
+	catalog = "catalog"
+)
+
+// An operation costs the same, with all its pages, after the history, the backlog or the catalog has grown tenfold. The
+// only exceptions are those in the table of docs/operations/scaling.md, and each of them has to be true.
+//
+// With -v, the test lists the steps that grow as they may, and those that come near their limit.
+func TestOperationsDoNotGrow_System(t *testing.T) { // not parallel: other tests would only slow it down
+	allowed, size := exceptions(t), dbtest.Rounds(1, 4)
+	r := startTour(t, allowed)
+	r.grow(catalog, size)
+	r.grow(backlog, size)
+	r.grow(history, 4*size-1) // the tour adds another portion
+	before := r.take("", nil)
+	grown := map[string][]string{} // the dimensions with which each exception was seen to grow
+	for _, dimension := range []string{history, backlog, catalog} {
+		if dimension == history {
+			r.grow(history, 40*size-1)
+		} else {
+			r.grow(dimension, 10*size)
+			r.grow(history, r.portions[history]+2) // until the tasks are done with the partition that has these events
+		}
+		after := r.take(dimension, before)
+		for _, c := range compare(before, after) {
+			switch excepted := slices.Contains(allowed[c.step.exception], dimension); {
+			case excepted && (c.share() > 1 || c.large.total() > c.small.total()+2*blockAllowance): // a large fixed cost may hide it
+				grown[c.step.exception] = append(grown[c.step.exception], dimension)
+				t.Logf("grows with the %s, as listed: %v", dimension, c)
+			case c.share() > 1:
+				t.Errorf("grows with the %s: %v", dimension, c)
+			case c.share() > 0.6:
+				t.Logf("near its limit with the %s: %v", dimension, c)
+			}
+		}
+		before = after
+	}
+	for exception, dimensions := range allowed {
+		for _, dimension := range dimensions {
+			assert.Contains(t, grown[exception], dimension, "scaling.md says that %q grows with the %s, and no step does", exception, dimension)
+		}
+	}
+}
+
+// change has the cost of a step before and after the database has grown.
+type change struct {
+	step         step
+	small, large cost
+}
+
+// compare returns the changes of all steps, the greatest first.
+//
+// Runs of a timed statement differ, for example in whether they find a message. So it has grown only if its cheapest
+// run outgrows the costliest one before.
+func compare(before, after costs) (changes []change) {
+	byBlocks := func(a, b cost) int { return cmp.Compare(a.total(), b.total()) }
+	for s, runs := range after {
+		if earlier := before[s]; earlier != nil {
+			changes = append(changes, change{s, slices.MaxFunc(earlier, byBlocks), slices.MinFunc(runs, byBlocks)})
+		} else if !s.timed { // it had read nothing
+			changes = append(changes, change{step: s, large: runs[0]})
+		}
+	}
+	slices.SortFunc(changes, func(a, b change) int { return cmp.Compare(b.share(), a.share()) })
+	return changes
+}
+
+// An operation may read twice the blocks, because indexes get deeper. The allowances cover what depends on the state of
+// a table and not on its size, such as a page split, and statements that open a bounded number of partitions.
+const (
+	blockAllowance = 40
+	lockAllowance  = 8
+	// However long the log is, up to 20 spans of the key index wait to be merged. A search probes each, with a few terms.
+	keyIndexAllowance = 20 * 8
+)
+
+// share returns how much of the tolerated increase a step has used. Above 1, it grows.
+func (c change) share() float64 {
+	tolerated := c.small.total() + blockAllowance
+	for r := range c.large.blocks {
+		if r.relation == "key_pages_pkey" {
+			tolerated += keyIndexAllowance
+			break
+		}
+	}
+	return max(
+		float64(c.large.total()-c.small.total())/float64(tolerated),
+		float64(c.large.locks-c.small.locks)/lockAllowance)
+}
+
+func (c change) String() string {
+	return fmt.Sprintf("%.2f of the limit in %s %s\n\tfrom %v\n\tto   %v", c.share(), c.step.line, c.step.statement, c.small, c.large)
+}
+
+// exceptions reads the table of what still grows. It returns the dimensions in bold type, by operation.
+func exceptions(t *testing.T) map[string][]string {
+	t.Helper()
+	_, section, _ := strings.Cut(readFile(t, "../../docs/operations/scaling.md"), "\n## What still grows\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	allowed, bold := map[string][]string{}, regexp.MustCompile(`\*\*(history|backlog|catalog)\*\*`)
+	for _, row := range regexp.MustCompile(`(?m)^\| ([^:|]+?)(?::[^|]*)? \|(.*)`).FindAllStringSubmatch(section, -1) {
+		for _, dimension := range bold.FindAllStringSubmatch(row[2], -1) {
+			allowed[row[1]] = append(allowed[row[1]], dimension[1])
+		}
+	}
+	require.NotEmpty(t, allowed, "scaling.md has no table of what still grows")
+	return allowed
+}
+
+// A new route needs a step in the tour. The tour itself checks the same for background tasks.
+func TestTourTakesEveryRoute(t *testing.T) {
+	t.Parallel()
+	var document struct {
+		Paths map[string]map[string]struct{ Deprecated bool }
+	}
+	require.NoError(t, json.Unmarshal(httpapi.Document("test"), &document))
+	require.NotEmpty(t, document.Paths)
+	allowed := exceptions(t)
+	var requests []string
+	for _, line := range tourLines(t) {
+		if line.exception != "" {
+			assert.Contains(t, allowed, line.exception, "scaling.md does not list the exception of %s", line.line)
+		}
+		requests = append(requests, strings.Replace(line.verb, "SOCKET", "GET", 1)+" "+line.rest)
+	}
+	for _, path := range slices.Sorted(maps.Keys(document.Paths)) {
+		pattern := regexp.MustCompile(`\\\{\w+\\\}`).ReplaceAllString(regexp.QuoteMeta(path), `[^/? ]+`)
+		for method, operation := range document.Paths[path] {
+			route := regexp.MustCompile(`(?i)^` + method + " " + pattern + `([? ]|$)`)
+			taken := operation.Deprecated || slices.ContainsFunc(requests, route.MatchString) // an alias has its successor's handler
+			assert.True(t, taken, "testdata/tour.txt has no step for %s %s", strings.ToUpper(method), path)
+		}
+	}
+}
