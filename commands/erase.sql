@@ -65,7 +65,10 @@ begin
             select p.last, p.positions into next, likely from leat_core.search_index(find_erasable.key, null, channels, after + 1, upto, false, 10000) p;
             next := least(next, case when likely is null then after + 100000 end);
         end if;
-        if likely <> '{}' then -- The page reads all copies in its range, and an event may have thousands.
+        if likely = '{}' then -- PostgreSQL prunes no partition by an empty array, so the search would lock them all.
+            select '{}', 0 into origins, fresh;
+            return;
+        elsif likely is not null then -- The page reads all copies in its range, and an event may have thousands.
             next := coalesce((
                 select c.position
                 from (
