@@ -56,9 +56,19 @@ function callable(before: ts.Type, after: ts.Type): boolean {
   return signatures(before).every((old) => signatures(after).some((now) => takesSameCalls(old, now)))
 }
 
+/** A generic type of one version is not assignable to that of another, so their members are compared instead. */
+function accepts(before: ts.Type, after: ts.Type): boolean {
+  if (!before.isClassOrInterface() || !before.typeParameters) return checker.isTypeAssignableTo(before, after)
+  const isOptional = (member?: ts.Symbol) => !member || (member.flags & ts.SymbolFlags.Optional) !== 0
+  return after.getProperties().every((member) => {
+    const old = before.getProperty(member.name)
+    return (isOptional(member) || !isOptional(old)) && (!old || fits(checker.getTypeOfSymbol(old), checker.getTypeOfSymbol(member)))
+  })
+}
+
 function* breaks(name: string, before: ts.Type, after: ts.Type): Generator<string> {
   const isInput = name.endsWith('Options') || (before.isUnion() && before.types.every((type) => type.isLiteral()))
-  if (!callable(before, after) || (isInput && !checker.isTypeAssignableTo(before, after))) yield `${name}: changed`
+  if (!callable(before, after) || (isInput && !accepts(before, after))) yield `${name}: changed`
   for (const member of before.getProperties().filter(isPublic)) {
     const successor = after.getProperty(member.name)
     if (!successor || !isPublic(successor)) {
