@@ -62,7 +62,9 @@ function accepts(before: ts.Type, after: ts.Type): boolean {
   const isOptional = (member?: ts.Symbol) => !member || (member.flags & ts.SymbolFlags.Optional) !== 0
   return after.getProperties().every((member) => {
     const old = before.getProperty(member.name)
-    return (isOptional(member) || !isOptional(old)) && (!old || fits(checker.getTypeOfSymbol(old), checker.getTypeOfSymbol(member)))
+    return (
+      (isOptional(member) || !isOptional(old)) && (!old || fits(checker.getTypeOfSymbol(old), checker.getTypeOfSymbol(member)))
+    )
   })
 }
 
