@@ -183,6 +183,12 @@ func (t *reconcileTotal) warn(w io.Writer, request *api.ReconcileRequest) {
 	case "projection":
 		fmt.Fprintf(w, "leat: events after position %d are not judged: the projection causes is behind; see leat projection list\n", t.AsOfPosition)
 	}
+	if t.Messages == 0 {
+		fmt.Fprintf(w, "leat: nothing was checked: %s has no such message up to %s\n", request.Source, cellText(t.AsOf))
+	}
+	if t.Undecided > 0 {
+		fmt.Fprintf(w, "leat: %d of %d messages are not judged: they lead to a channel that you may not read, or beyond a limit\n", t.Undecided, t.Messages)
+	}
 	if t.UnderWay > 0 && request.Within == nil {
 		fmt.Fprintln(w, "leat: messages that are under way, as those in a stream always are, become due only with --within")
 	}

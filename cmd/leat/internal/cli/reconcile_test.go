@@ -70,3 +70,18 @@ func TestReconcileJoinsPages(t *testing.T) {
 	require.Contains(t, table, "repeated    50001,50002\n")
 	require.Contains(t, table, "6 (3 in billing, 1 in q, 1 in q1, 1 in q2)")
 }
+
+// Exit status 0 alone would pass for a complete check.
+func TestReconcileWarnsOfWhatItHasNotJudged(t *testing.T) {
+	t.Parallel()
+	for want, result := range map[string]api.Reconciliation{
+		"":                               {Messages: 3, Matched: 3},
+		"nothing was checked":            {},
+		"2 of 3 messages are not judged": {Messages: 3, Matched: 1, Undecided: 2},
+	} {
+		var warnings strings.Builder
+		(&reconcileTotal{Reconciliation: result}).warn(&warnings, &api.ReconcileRequest{Source: "orders"})
+		assert.Contains(t, warnings.String(), want)
+		assert.Equal(t, want == "", warnings.Len() == 0)
+	}
+}
