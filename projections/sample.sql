@@ -11,7 +11,8 @@ create function leat_core.sample_views(width integer default 500) returns table 
 language plpgsql stable set search_path = '' set jit = off set enable_seqscan = off set enable_bitmapscan = off
 set enable_sort = off set plan_cache_mode = force_generic_plan as $$
 declare
-    first  bigint := greatest(leat_core.active_from(), (select b.first_position from leat.log_begin b));
+    -- Not leat_core.active_from, whose value stays in a cached plan that does not read the log.
+    first  bigint := greatest(1, (select max(c.high) from leat.closed_partitions c), (select b.first_position from leat.log_begin b));
     last   bigint := (select e.position from leat_core.active_events() e order by e.position desc limit 1);
     place  bigint := first + floor(random() * (last - first));
     page   bigint := floor(random() * pg_relation_size('leat.queue_runs') / current_setting('block_size')::integer);
