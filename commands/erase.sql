@@ -222,15 +222,20 @@ declare
 begin
     -- The key index has these events under the terms of their messages: see leat_core.entries_in.
     for piece in select * from leat_core.index_pieces(leat_core.message_terms(ids), later, high) loop
-        return query
-        select e.position
-        from leat.events e
-        where e.position between piece.first and piece.last and (piece.positions is null or e.position = any (piece.positions))
-          and e.message_ids is not null and (channels is null or e.channel_id = any (channels))
-          and (e.kind in ('message.retried', 'message.lease_expired', 'message.discarded', 'message.dead_lettered')
-              or e.kind = 'message.delivered' and e.routing_key <> ''
-              or e.kind = 'message.redriven' and e.data ? 'correction')
-          and (wanted @> any (e.message_ids) or wanted && e.message_ranges);
+        begin -- releases the locks of its partitions, as leat_core.walk does
+            return query
+            select e.position
+            from leat.events e
+            where e.position between piece.first and piece.last and (piece.positions is null or e.position = any (piece.positions))
+              and e.message_ids is not null and (channels is null or e.channel_id = any (channels))
+              and (e.kind in ('message.retried', 'message.lease_expired', 'message.discarded', 'message.dead_lettered')
+                  or e.kind = 'message.delivered' and e.routing_key <> ''
+                  or e.kind = 'message.redriven' and e.data ? 'correction')
+              and (wanted @> any (e.message_ids) or wanted && e.message_ranges);
+            raise sqlstate 'LE000';
+        exception
+            when sqlstate 'LE000' then null;
+        end;
     end loop;
     -- These open only the partitions that have events of their kinds.
     return query
