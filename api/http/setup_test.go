@@ -166,7 +166,9 @@ func receipts(deliveries ...api.Delivery) string {
 // events returns the number of events in the log.
 func (s site) events() (n int) {
 	s.t.Helper()
-	require.NoError(s.t, s.pool.QueryRow(s.t.Context(), "select count(*) from leat.events").Scan(&n))
+	require.NoError(s.t, s.pool.QueryRow(s.t.Context(), `
+		select count(*) from leat.events e -- but not what background tasks append at any time, also to the channels of an aged log
+		where e.kind::text !~ '^(log|projection)\.' and not exists (select from leat.channels c where c.id = e.channel_id and c.name ~ '^aged')`).Scan(&n))
 	return n
 }
 
