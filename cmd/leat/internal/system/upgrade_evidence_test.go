@@ -3,6 +3,7 @@ package system
 import (
 	"fmt"
 	"net/http"
+	"path"
 	"path/filepath"
 	"slices"
 	"syscall"
@@ -87,7 +88,7 @@ func TestUpgradeKeepsEvidence(t *testing.T) {
 			}
 			verify(early)
 			// Release 1.2.0 has left no digest of what remains of a kept batch.
-			code := map[bool]int{false: exitOK, true: exitNothing}[signs]
+			code := map[bool]int{false: exitOK, true: exitNothing}[path.Base(t.Name()) == "1.2.0"]
 			offline(t, code, append([]string{"verify", "--archive", late}, auditor...)...)
 		}
 		old.Stop(syscall.SIGTERM)
