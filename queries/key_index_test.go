@@ -77,7 +77,7 @@ func TestKeyIndexHidesNoEvent(t *testing.T) {
 
 	late, err := b.pool.Begin(t.Context())
 	require.NoError(t, err)
-	defer late.Rollback(t.Context())
+	defer func() { _ = late.Rollback(t.Context()) }()
 	_, err = late.Exec(t.Context(), `select leat.publish_batch('quiet', array['3'], array['ann'])`)
 	require.NoError(t, err)
 	b.publish("busy", numbered(2)...)
@@ -169,7 +169,7 @@ func TestKeyIndexFollowsTheLog(t *testing.T) {
 	// An erasure waits for a step that has read the key, and then removes what that has written.
 	step, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
-	defer step.Rollback(ctx)
+	defer func() { _ = step.Rollback(ctx) }()
 	_, err = step.Exec(ctx, `select leat_core.index_keys(1)`)
 	require.NoError(t, err)
 	erased := make(chan error, 1)

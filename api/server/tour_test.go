@@ -174,9 +174,10 @@ func (t *tour) setUp(sql string) (objects string) {
 // catchUp runs the background tasks in the order of the tour's first steps.
 func (t *tour) catchUp() {
 	for _, line := range tourLines(t.T) {
-		if line.verb == "CATCH-UP" {
+		switch line.verb {
+		case "CATCH-UP":
 			return
-		} else if line.verb == "TASK" {
+		case "TASK":
 			t.runTask(line.rest)
 		}
 	}

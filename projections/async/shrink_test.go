@@ -18,10 +18,10 @@ import (
 var (
 	// Traffic fills these. The test shows that they shrink again.
 	shrinking = strings.Fields(`channel_flows channel_minutes checkpoint_runs circuits closed_partitions consumer_activity dedup events failing_keys
-		lanes message_causes pending_messages queue_runs republishes snapshot_chunks snapshots stream_spans`)
+		key_pages lanes message_causes pending_messages queue_runs republishes snapshot_chunks snapshots stream_spans`)
 
-	// These have a fixed number of rows for each object that exists now, or in all.
-	bounded = strings.Fields(`access archive_erasures archive_restore archiver brokers checkpoints configuration consumer_orders format1_log home lease_heartbeats
+	// These have a fixed number of rows for each object that exists now, or in all. A row of key_spans goes with its key_pages.
+	bounded = strings.Fields(`access archive_erasures archive_restore archiver brokers checkpoints configuration consumer_orders format1_log home key_spans lease_heartbeats
 		links log_begin log_origin mirrors notifications passwords permissions point_cursors points projections queue_depths queue_floors queue_sizes queue_uses relays
 		route_versions schedules schema_versions sessions settled slow_commits sql_functions stream_heads streams tickets topology_writer unplaced users
 		vhosts views_alive`)
@@ -88,6 +88,8 @@ func TestEveryTableShrinks(t *testing.T) {
 			    jsonb_populate_record(null::leat.channel_minutes, m.row || jsonb_build_object('minute', m.minute - make_interval(days => 1, mins => n))) r`)
 		rollOver()
 		do(t, pool, `select leat_core.checkpoint(0); select leat_core.take_snapshot() from generate_series(1, 10)`)
+		const indexKeysSQL = `select leat_core.index_keys(1) from generate_series(1, 20)`
+		do(t, pool, indexKeysSQL)
 		full := count()
 
 		do(t, pool, `update leat.dedup set expires_at = now(); update leat.lanes set due_at = now() where state = 3`) // as time would
@@ -96,6 +98,7 @@ func TestEveryTableShrinks(t *testing.T) {
 		_, err := retention.Drop(t.Context())
 		require.NoError(t, err)
 		do(t, pool, `select leat.make_partitions()`)
+		do(t, pool, indexKeysSQL)
 		rest := count()
 		for _, table := range shrinking {
 			assert.Less(t, rest[table], full[table], table)
