@@ -14,7 +14,8 @@ const keptFor = 2 * tendEvery
 
 // wants returns the partitions that a member of a group takes, or requests from their
 // owners, so that all members have equally many. Only a member that asks gets partitions,
-// because another member may be dead.
+// because another member may be dead. Of the members with the most, the newest lease moves,
+// so that a member that has stood in for a slow one keeps the partitions that it had before.
 func wants(member eventstore.Position, cursors []cursorState) (wanted []cursorState) {
 	cursors = slices.Clone(cursors)
 	held := map[eventstore.Position]int{member: 0}
@@ -42,7 +43,7 @@ func wants(member eventstore.Position, cursors []cursorState) (wanted []cursorSt
 	for {
 		from, most := -1, held[member]+1
 		for i, c := range cursors {
-			if n := held[c.reader()]; n > most {
+			if n := held[c.reader()]; n > most || n == most && from >= 0 && c.Lease > cursors[from].Lease {
 				from, most = i, n
 			}
 		}
