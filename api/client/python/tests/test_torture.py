@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from conftest import Broker
 
-from leat import AsyncClient, Message, _consumer, _publisher, _reader
+from leat import AsyncClient, Message, _consumer, _publisher, _reader, _subscription
 
 
 class Proxy:
@@ -73,6 +73,9 @@ def test_connections_are_cut_at_every_moment(
     for module in _publisher, _reader:
         pauses = module.pauses
         monkeypatch.setattr(module, "pauses", lambda pauses=pauses, **_: pauses(first=0.001, longest=0.01))
+
+    # A frame may hold a whole window. If that is more than any connection lives for, a reader that lags never catches up.
+    monkeypatch.setattr(_subscription, "WINDOW", 100)
 
     # An ack that the broker has confirmed must hold.
     acked: set[str] = set()
