@@ -23,6 +23,12 @@ func (c Config) MostWait(d time.Duration) Config {
 	return c
 }
 
+// BeginVerifySQL prepares a transaction for one of the Verifiers.
+const BeginVerifySQL = beginVerifySQL
+
+// Verifiers has the statement that compares each projection with the log.
+var Verifiers = verifiers
+
 // Statements returns all SQL statements of the package.
 func Statements() []string {
 	return []string{

@@ -140,9 +140,12 @@ func Verify(ctx context.Context, pool *pgxpool.Pool, limit int) (all []Differenc
 	return all, nil
 }
 
+// A hashed EXCEPT keeps all rows in memory, whatever work_mem says, while a sorted one spills to temporary files. The lock
+// precedes the snapshot, which would not keep retention from dropping partitions.
+const beginVerifySQL = "set local jit = off; set local enable_hashagg = off; lock table only leat.events in access share mode"
+
 func verify(ctx context.Context, tx pgx.Tx, p Projection, limit int) ([]Difference, error) {
-	// The lock precedes the snapshot, which would not keep retention from dropping partitions.
-	if _, err := tx.Exec(ctx, "set local jit = off; lock table only leat.events in access share mode"); err != nil {
+	if _, err := tx.Exec(ctx, beginVerifySQL); err != nil {
 		return nil, err
 	}
 	var r Range

@@ -21,6 +21,22 @@ func requireVerified(t testing.TB, pool *pgxpool.Pool) {
 	}
 }
 
+// The planner cannot know how many rows the log gives, so no plan may depend on their fitting into memory.
+func TestVerifyCanSpill(t *testing.T) {
+	t.Parallel()
+	tx, err := dbtest.New(t).Begin(t.Context())
+	require.NoError(t, err)
+	defer func() { require.NoError(t, tx.Rollback(t.Context())) }()
+	_, err = tx.Exec(t.Context(), async.BeginVerifySQL)
+	require.NoError(t, err)
+	for projection, sql := range async.Verifiers {
+		var plan string
+		require.NoError(t, tx.QueryRow(t.Context(), "explain (format yaml) "+sql, 1, 0, 1000, 1, projection.Name()).Scan(&plan))
+		require.Regexp(t, `"SetOp"\s+Strategy: "Sorted"`, plan, projection.Name())
+		require.NotRegexp(t, `"SetOp"\s+Strategy: "Hashed"`, plan, projection.Name())
+	}
+}
+
 func TestVerifyAndRepair(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
