@@ -179,8 +179,9 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 		return found, err
 	}
 	var all reach
+	whole := open && f.indexSearch().keyed()
 	err = q.fromPrimary(ctx, func(q *Queries) error {
-		all, err = q.rangeToSearch(ctx, events, open && f.indexSearch().keyed())
+		all, err = q.rangeToSearch(ctx, events, whole)
 		return err
 	})
 	if err != nil {
@@ -202,8 +203,17 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 			progress(step)
 		}
 	}
+	err = q.fromPrimary(ctx, func(q *Queries) error { return q.source.stillThere(ctx, found.From) })
+	// A search of the whole log asks for no particular beginning, so it follows retention that has run meanwhile.
+	if gone, ok := errors.AsType[*eventstore.Error](err); whole && ok && gone.Code == eventstore.EventsGone &&
+		gone.First > found.From && gone.First <= found.To {
+		found.From, err = gone.First, nil
+		if found.Searched <= found.From {
+			found.Searched, found.BeforeID = found.From, 0
+		}
+	}
 	found.Complete = found.Searched <= found.From
-	return found, q.fromPrimary(ctx, func(q *Queries) error { return q.source.stillThere(ctx, found.From) })
+	return found, err
 }
 
 const firstEventSQL = `-- queries.firstEvent

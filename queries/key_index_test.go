@@ -203,8 +203,29 @@ func TestKeyIndexFollowsTheLog(t *testing.T) {
 	b.publish("busy", commands.Message{Payload: []byte("1"), RoutingKey: "recent"})
 	b.index()
 	requireEntries(`key_term('dropped')`, 1)
-	dropped, err := (&eventstore.Retention{Store: eventstore.New(b.pool), Age: time.Nanosecond}).Drop(ctx)
-	require.NoError(t, err)
+
+	// Retention runs after the first step of two searches. Only the one that has asked for the dropped positions fails.
+	b.publish("busy", numbered(1)...) // not indexed, so this is a step of its own
+	var dropped eventstore.Position
+	_, err = b.Find(ctx, queries.FindFilter{RoutingKey: new("recent"), From: 1}, func(queries.Found) {
+		if dropped > 0 {
+			return
+		}
+		found, err := b.Find(ctx, queries.FindFilter{RoutingKey: new("recent")}, func(step queries.Found) {
+			if dropped == 0 {
+				require.Greater(t, step.Searched, step.From)
+				var err error
+				dropped, err = (&eventstore.Retention{Store: eventstore.New(b.pool), Age: time.Nanosecond}).Drop(ctx)
+				require.NoError(t, err)
+			}
+		})
+		require.NoError(t, err)
+		require.Len(t, found.Messages, 1)
+		require.True(t, found.Complete)
+		require.Equal(t, dropped+1, found.From)
+		require.Equal(t, found.From, found.Searched)
+	})
+	require.Equal(t, eventstore.EventsGone, code(err))
 	require.EqualValues(t, dbtest.AgedPartition, dropped)
 	require.Empty(t, differences())
 	require.NoError(t, views.IndexKeys(ctx))
