@@ -137,3 +137,20 @@ func TestEraseEverywhereAfterRetention(t *testing.T) {
 	requireClean(t, "the restored database", use.dump(restored))
 	g.requireProofs(dir, checkpoint)
 }
+
+// The same in an old part of the log, where an erasure reads only what the key index and the summaries of closed partitions name.
+func TestEraseEverywhereInClosedPartitions(t *testing.T) {
+	t.Parallel()
+	pool, database := dbtest.NewURL(t)
+	g := plantedBroker(t, database)
+	planted := g.SQL(lastPositionSQL)
+	g.SQL(`select leat_core.skip_positions(3 * leat_core.partition_size())`)
+	g.publish("jobs", `{"payload":"innocent"}`)
+	g.await(`select leat.make_partitions(), leat_core.index_keys(1);
+		select 1 where ` + planted + ` < all (array[
+			coalesce((select max(high) from leat.closed_partitions), 0), coalesce((select max(high) from leat.key_spans), 0)])`)
+
+	g.erase()
+	requireClean(t, "the database", toolsOf(t, pool).dump(database))
+	g.Leat("verify") // which also finds a hash that the key index has kept
+}
