@@ -78,7 +78,7 @@ func TestHistory(t *testing.T) {
 
 	l.atEachPlace("a queue's counts as of a time", func(m moment) {
 		queue := clitest.Decode[api.Channel](t, l.broker.Get("/v1/channels/orders?asOf="+m.at.UTC().Format(time.RFC3339Nano)))
-		require.Equal(t, "orders", queue.Name)
+		require.GreaterOrEqual(t, int(queue.Counts.Ready+queue.Counts.InFlight), l.batch, "its producer had not acked yet")
 	})
 	l.atEachPlace("a queue's messages as of a position", func(m moment) {
 		require.Equal(t, min(l.batch, 100), messagesIn(t, l.broker.Get(fmt.Sprintf("/v1/queues/orders/messages?asOf=%d&limit=%d", m.position, min(l.batch, 100)))))
