@@ -71,12 +71,12 @@ func (p *Process) Exits(code int, stdin string, args ...string) Result {
 func (p *Process) Leat(args ...string) string {
 	p.T.Helper()
 	got := p.Exits(0, "", args...)
-	require.Empty(p.T, emptyList.ReplaceAllString(got.Errs, ""))
+	require.Empty(p.T, noWarning.ReplaceAllString(got.Errs, ""))
 	return got.Out
 }
 
-// emptyList matches the note about a list without rows, which is no warning.
-var emptyList = regexp.MustCompile(`^leat: found no [a-z ]+\n$`)
+// noWarning matches the note about a list without rows, and the progress that a command reports if it takes a few seconds.
+var noWarning = regexp.MustCompile(`(?m)^(leat: found no [a-z ]+|(erasing|counting): \d+ messages, at position \d+ of \d+)\n`)
 
 // Go starts a command on the broker that keeps running, such as tail.
 func (p *Process) Go(args ...string) *Process {
