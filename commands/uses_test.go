@@ -43,7 +43,11 @@ func age(t *testing.T, pool *pgxpool.Pool, columns ...string) {
 	t.Helper()
 	for _, name := range columns {
 		table, column, _ := strings.Cut(name, ".")
-		exec(t, pool, fmt.Sprintf(`update leat.%s set %s = %[2]s - interval '2 hours'`, table, column))
+		sql := fmt.Sprintf(`update leat.%s set %s = %[2]s - interval '2 hours'`, table, column)
+		if table == "queue_uses" { // brokers change several of its rows at once, in another order
+			sql = "lock table leat.queue_uses in exclusive mode; " + sql
+		}
+		exec(t, pool, sql)
 	}
 }
 
