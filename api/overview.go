@@ -62,5 +62,5 @@ type ReaderLag struct {
 	LagSeconds Seconds `json:"lagSeconds" doc:"age of the oldest of them"`
 	Readers    int     `json:"readers" doc:"members that read with the point now"`
 	Paused     bool    `json:"paused,omitempty"`
-	Failed     bool    `json:"failed,omitempty" doc:"whether the mirror cannot write to its target"`
+	Failed     bool    `json:"failed,omitempty" doc:"whether the point has stopped at a poison message, or the mirror cannot write to its target"`
 }

@@ -1,6 +1,7 @@
 package eventstore
 
 import (
+	"fmt"
 	"time"
 
 	"leat/eventstore/spec"
@@ -26,6 +27,12 @@ type Point struct {
 
 	Generation Position    // changes with each reset, skip or new filter
 	Match      *spec.Match // nil: all messages
+}
+
+// StoppedAt returns the offset of the poison message, if the failure policy has paused the point.
+func (p Point) StoppedAt() (offset Offset, stopped bool) {
+	_, err := fmt.Sscanf(p.Paused, "offset %d failed", (*int64)(&offset)) // as leat_core.count_failure writes it
+	return offset, err == nil
 }
 
 // PointPartition is the position of a point in one partition. A point without a group has

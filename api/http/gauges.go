@@ -68,6 +68,7 @@ func pointGauges(now time.Time) []gauge[eventstore.Point] {
 		{"stream_point_lag_messages", "Consumer lag: uncommitted messages.", func(p *eventstore.Point) float64 { return float64(p.Lag) }},
 		{"stream_point_lost_messages", "Uncommitted messages that retention has removed.", func(p *eventstore.Point) float64 { return float64(p.Lost) }},
 		{"stream_point_paused", "1: the replication point is paused.", func(p *eventstore.Point) float64 { return flag(p.Paused != "") }},
+		{"stream_point_stopped", "1: the replication point has stopped at a poison message.", func(p *eventstore.Point) float64 { return flag(hasStopped(p)) }},
 		{"stream_point_lag_seconds", "Age of the oldest uncommitted message.", func(p *eventstore.Point) float64 { return p.Age.Seconds() }},
 		{"stream_point_unattended_seconds", "How long the replication point has had messages and no reader.", func(p *eventstore.Point) float64 { return alerts.PointUnattended(p, now).Seconds() }},
 	}

@@ -93,6 +93,7 @@ func greatestLags(state *alerts.State) []api.ReaderLag {
 	for _, p := range state.Points {
 		list = append(list, api.ReaderLag{
 			Stream: p.Stream, Point: p.Name, Lag: p.Lag, LagSeconds: api.SecondsOf(p.Age), Readers: len(p.Members), Paused: p.Paused != "",
+			Failed: hasStopped(&p),
 		})
 	}
 	for _, m := range state.Mirrors {
@@ -101,4 +102,9 @@ func greatestLags(state *alerts.State) []api.ReaderLag {
 	list = slices.DeleteFunc(list, func(r api.ReaderLag) bool { return r.Lag == 0 })
 	slices.SortStableFunc(list, func(a, b api.ReaderLag) int { return cmp.Compare(b.LagSeconds, a.LagSeconds) })
 	return list
+}
+
+func hasStopped(p *eventstore.Point) bool {
+	_, stopped := p.StoppedAt()
+	return stopped
 }

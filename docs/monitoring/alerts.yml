@@ -85,6 +85,12 @@ groups:
         annotations:
           summary: The point or mirror {{ $labels.point }}{{ $labels.mirror }} has lost {{ $value }} messages to retention.
 
+      - alert: LeatPointStopped
+        expr: max by (stream, point) (leat_stream_point_stopped) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The point {{ $labels.point }} of the stream {{ $labels.stream }} has stopped at a poison message.
+
       - alert: LeatReaderStopped
         expr: >
           max by (projection) (leat_projection_failed + leat_projection_stopped) > 0

@@ -169,6 +169,18 @@ func lostMessages(s *State) (found []finding) {
 	return found
 }
 
+func stoppedPoints(s *State) (found []finding) {
+	for _, p := range s.Points {
+		if offset, stopped := p.StoppedAt(); stopped {
+			found = append(found, finding{
+				ofPoint(&p), p.Age.Seconds(), fmt.Sprintf("point %s of stream %s has stopped: %s", p.Name, p.Stream, p.Paused),
+				command("resume", p.Stream, p.Name) + " -- once its handler is fixed; or " + command("point skip", p.Stream, p.Name, offset.String()),
+			})
+		}
+	}
+	return found
+}
+
 func stoppedReaders(s *State) (found []finding) {
 	add := func(kind, name, failure, verb string) {
 		if failure != "" {

@@ -108,6 +108,12 @@ var Rules = []Rule{
 		title:   "Messages lost to retention", check: "readers", find: lostMessages,
 	},
 	{
+		Name:    "LeatPointStopped", // it stays stopped until somebody acts, so there is no reason to wait
+		Expr:    "max by (stream, point) (leat_stream_point_stopped) > 0",
+		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} has stopped at a poison message.",
+		title:   "Replication points stopped", check: "readers", find: stoppedPoints,
+	},
+	{
 		Name: "LeatReaderStopped", For: 5 * time.Minute,
 		Expr: "max by (projection) (leat_projection_failed + leat_projection_stopped) > 0" +
 			"\nor max by (relay) (leat_relay_failed) > 0\nor max by (mirror) (leat_mirror_failed) > 0\nor max by (schedule) (leat_schedule_failed) > 0",

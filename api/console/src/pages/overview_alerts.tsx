@@ -14,8 +14,9 @@ interface VerdictProps {
 }
 
 /** Says that all is well, or what is not. The broker decides, by the rules that leat doctor and Prometheus use. */
-export function Verdict({ of, examination, paused }: VerdictProps) {
-  const { alerts, dead } = of
+export function Verdict({ of, examination, paused: all }: VerdictProps) {
+  const { alerts, dead, alertLags = [] } = of
+  const paused = all.filter((name) => !alertLags.some(({ stream, point, failed }) => failed && name === `${stream}/${point}`))
   const faults = examination?.data?.checks.filter((check) => !check.ok && !check.alert) ?? []
   const findings = faults.map(({ detail = '', mend }) => ({ detail, fix: mend }))
   // What concerns a channel is in its row of the table.

@@ -96,7 +96,7 @@ export function Lags({ of }: { of: Schemas['Overview'] }) {
                 ) : (
                   <span class="name">{mirror}</span>
                 )}{' '}
-                <span class="quiet">{mirror ? 'mirror' : paused && 'paused'}</span>
+                <span class="quiet">{mirror ? 'mirror' : failed ? 'stopped' : paused && 'paused'}</span>
               </td>
               <td data-label="Stream">{stream ? <ChannelLink name={stream} /> : 'event log'}</td>
               <td data-label="Readers">

@@ -9,7 +9,7 @@ type Labels = Record<string, string | undefined>
 
 /** How a row words an alert, given what its rule measures, and where one deals with it. */
 interface Wording {
-  problem: (value: number, labels: Labels) => string
+  problem: (value: number, labels: Labels, detail: string) => string
   action: string
   path: (channel: string, labels: Labels) => string
 }
@@ -18,6 +18,11 @@ const toPoint = (stream: string, { point }: Labels) => pointPath(stream, point)
 
 /** The alerts about channels, the worst first. */
 const wordings: Record<string, Wording> = {
+  LeatPointStopped: {
+    problem: (_, { point }, detail) => `${point} ${detail.slice(detail.indexOf('has stopped: '))}`,
+    action: 'Resume or skip',
+    path: toPoint,
+  },
   LeatReaderLostMessages: {
     problem: (n, { point }) => `${point} lost ${many(n, 'message')}`,
     action: 'Reset the point',
@@ -78,7 +83,7 @@ function problemsOf(alerts: Schemas['Alert'][]): Map<string, Problem[]> {
       const { labels = {}, value = 0, detail } = finding
       const channel = channelOf(finding) as string
       const { problem, action, path } = wordings[name] ?? { problem: () => detail, action: 'Open', path: channelPath }
-      const found = { text: problem(value, labels), detail, notice, action, path: path(channel, labels) }
+      const found = { text: problem(value, labels, detail), detail, notice, action, path: path(channel, labels) }
       channels.set(channel, [...(channels.get(channel) ?? []), found])
     }
   }

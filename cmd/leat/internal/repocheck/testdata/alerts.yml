@@ -27,6 +27,7 @@ tests:
       - {series: 'leat_database_horizon_held_seconds{instance="a"}', values: 0+600x30}
       - {series: 'leat_projection_failed{instance="a", projection="statistics"}', values: 0x10 1x20}
       - {series: 'leat_projection_stopped{instance="a", projection="statistics"}', values: 0x30}
+      - {series: 'leat_stream_point_stopped{instance="a", stream="s", point="p"}', values: 0x10 1x20}
       - {series: 'leat_relay_failed{instance="a", relay="r"}', values: 0x10 1x20}
       - {series: 'leat_disk_low{instance="a"}', values: 0x10 1x20}
     alert_rule_test:
@@ -119,6 +120,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: A session has held back vacuum for 20m 0s.}
+      - {eval_time: 10m, alertname: LeatPointStopped}
+      - eval_time: 11m
+        alertname: LeatPointStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, stream: s, point: p}
+            exp_annotations: {summary: The point p of the stream s has stopped at a poison message.}
       - {eval_time: 15m, alertname: LeatReaderStopped}
       - eval_time: 16m
         alertname: LeatReaderStopped
