@@ -25,6 +25,27 @@ type Flow struct {
 	Messages   []FlowMessage    `json:"messages" nullable:"false" doc:"in the order of their ids; the first page has the message and those nearest to it"`
 	NextCursor string           `json:"nextCursor,omitempty" doc:"absent on the last page; a page before that may be short or empty"`
 	Truncated  bool             `json:"truncated" doc:"messages may be missing from all pages, because the flow exceeds a limit, or the projection causes is far behind"`
+
+	Outcome    string     `json:"outcome,omitempty" enum:"finished,failed,pending" doc:"only with wait: what has become of the message and its descendants; pending: the wait ended first"`
+	Summary    string     `json:"summary,omitempty" doc:"only with wait: human-readable; names a message that has failed, with its error, or one that is pending"`
+	Unfinished []FlowStep `json:"unfinished,omitempty" nullable:"false" doc:"only with wait: up to 100 steps, first the failed ones, then the pending ones, then the delayed ones"`
+}
+
+// Outcomes of waiting for a flow.
+const (
+	FlowFinished = "finished"
+	FlowFailed   = "failed"
+	FlowPending  = "pending"
+)
+
+// FlowStep is a message that its queue, or a replication point of its stream, has not finished.
+type FlowStep struct {
+	MessageID domain.MessageID `json:"messageId"`
+	Channel   string           `json:"channel"`
+	Point     string           `json:"point,omitempty"`
+	Status    string           `json:"status" enum:"failed,pending,delayed" doc:"failed: a dead letter, or the point has stopped or parked the message; delayed: on purpose, so it is not awaited. A message in backoff is pending"`
+	State     string           `json:"state,omitempty" doc:"of the message in its queue"`
+	Error     string           `json:"error,omitempty" doc:"why it has failed, or why its point is paused"`
 }
 
 // FlowMessage is a message of a flow.
@@ -42,6 +63,11 @@ type FlowMessage struct {
 	DeliveredAt     *time.Time         `json:"deliveredAt,omitempty" doc:"time of the first delivery from a queue"`
 	SettledAt       *time.Time         `json:"settledAt,omitempty" doc:"when the message left its queue, or became a dead letter"`
 	Reason          string             `json:"reason,omitempty" doc:"dead: why the message became a dead letter"`
+
+	Publisher string `json:"publisher,omitempty" doc:"client that published the message, or whose request made the copy"`
+	Type      string `json:"type,omitempty" doc:"its header type, ce-type or amqp-type"`
+	Preview   string `json:"preview,omitempty" doc:"first 120 bytes of its payload, and … if there are more; absent for binary data"`
+	Erased    bool   `json:"erased,omitempty" doc:"true: its content was erased"`
 }
 
 // ObservedFlows lists between which channels messages have caused others.

@@ -37,8 +37,9 @@ type relative struct {
 
 	correction eventstore.MessageID // the message that replaces this dead letter, or 0
 
-	folded  Message   // as the events that were read have left it
-	changed time.Time // when its state changed last
+	folded   Message   // as the events that were read have left it
+	changed  time.Time // when its state changed last
+	backsOff bool      // a failure, and not a publisher or an operator, has set its due time
 }
 
 // list visits a member and all members below it.
@@ -204,6 +205,9 @@ func (r *relative) take(events []familyEvent, limit int, known effects) {
 		before := m.State
 		if m.apply(&e.Event.Event, known); m.State != before {
 			r.changed = e.At
+		}
+		if _, moves := known[e.Kind]; moves {
+			r.backsOff = e.Kind == eventstore.MessageRetried || e.Kind == eventstore.MessageLeaseExpired
 		}
 		r.last = e.Position
 		if len(r.Events) < familyEvents {

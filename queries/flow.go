@@ -49,6 +49,11 @@ type FlowMessage struct {
 	DeliveredAt *time.Time // of the first delivery
 	SettledAt   *time.Time // when it left its queue, or died
 	Reason      string     // of a dead letter
+
+	Publisher string // the client that has published it, or made the copy
+	Type      string // its header type, ce-type or amqp-type
+	Preview   string // the start of its payload, if that is text
+	Erased    bool
 }
 
 // Flow returns a page of the flow of a message. It leaves out messages that have left the log.
@@ -58,22 +63,29 @@ func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilte
 		return flow, err
 	}
 	err = q.fromHistory(ctx, func(q *Queries) error {
-		b, err := q.beginning(ctx, id)
+		b, err := q.flowStart(ctx, id, f.Allow)
 		if err != nil {
 			return err
-		}
-		if b == nil {
-			return q.messageNotFound(ctx, id)
-		}
-		if f.Allow != nil {
-			if err := f.Allow(b.Channel); err != nil {
-				return err
-			}
 		}
 		flow, err = newFlowWalk(q, f, after).read(ctx, b)
 		return err
 	})
 	return flow, wrap(err, "read the flow of message %d", id)
+}
+
+// flowStart returns the beginning of the message that a flow is about. allow is FlowFilter.Allow.
+func (q *Queries) flowStart(ctx context.Context, id eventstore.MessageID, allow func(string) error) (*beginning, error) {
+	b, err := q.beginning(ctx, id)
+	switch {
+	case err != nil:
+		return nil, err
+	case b == nil:
+		return nil, q.messageNotFound(ctx, id)
+	case allow != nil:
+		return b, allow(b.Channel)
+	default:
+		return b, nil
+	}
 }
 
 // check applies the default limit, and returns the place after which the page begins.
@@ -117,6 +129,9 @@ func (r *relative) inFlow() FlowMessage {
 	m := FlowMessage{Member: r.Member, CausedBy: r.begun.CausedBy, Attempts: r.folded.Attempts, PublishedAt: r.begun.At}
 	if i := slices.IndexFunc(r.Events, func(e Event) bool { return e.Kind == eventstore.MessageDelivered }); i >= 0 {
 		m.DeliveredAt = &r.Events[i].At
+	}
+	if len(r.Events) > 0 && r.Events[0].Position == r.begun.Position {
+		m.Publisher = r.Events[0].Actor
 	}
 	switch r.State {
 	case Dead, Acked, Discarded, Purged, Expired, Redriven:

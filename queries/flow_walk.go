@@ -27,6 +27,7 @@ type flowWalk struct {
 	generations int                                 // that the walk has descended
 	effectsOf   effectFinder
 	truncated   bool
+	indexLags   bool // effectsOf may miss effects
 	exhausted   bool // a bound leaves no room for further descendants
 }
 
@@ -57,8 +58,16 @@ func (w *flowWalk) read(ctx context.Context, start *beginning) (flow Flow, err e
 	}
 	slices.Sort(ids)
 	members, err := w.visit(ctx, ids)
-	for _, r := range members {
-		flow.Messages = append(flow.Messages, r.inFlow())
+	if err != nil {
+		return flow, err
+	}
+	list := make([]beginning, len(members))
+	for i, r := range members {
+		list[i], flow.Messages = r.begun, append(flow.Messages, r.inFlow())
+	}
+	excerpts, err := w.queries.source.excerpts(ctx, list)
+	for i, e := range excerpts {
+		flow.Messages[i].describe(e)
 	}
 	return flow, err
 }
@@ -95,7 +104,7 @@ func (w *flowWalk) branchOut(ctx context.Context, line [][]eventstore.MessageID)
 	if err != nil {
 		return err
 	}
-	w.effectsOf, w.truncated = effectsOf, w.truncated || !complete
+	w.effectsOf, w.indexLags, w.truncated = effectsOf, !complete, w.truncated || !complete
 	if cmp.Or(w.filter.Scope, FlowAll) != FlowAll {
 		return w.descend(ctx, 1, line[0])
 	}

@@ -25,6 +25,8 @@ type source interface {
 	checkHistory(ctx context.Context, b *beginning, events []Event) error
 	// content fills in the content of a message and the time of its origin, and returns the current time.
 	content(ctx context.Context, b *beginning, m *Message) (now time.Time, err error)
+	// excerpts returns one excerpt for each message, in their order.
+	excerpts(ctx context.Context, list []beginning) ([]excerpt, error)
 	effects(ctx context.Context) (effects, error)
 
 	// familyEvents returns the events of messages, by message and position. Beyond limit, it may leave out those of a message.

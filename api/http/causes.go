@@ -32,7 +32,8 @@ var getFlowDoc = operation{
 	about: "Pages go outward: first the message, then its ancestors, its descendants, and other relatives, each from near to far. " +
 		"Messages of channels that the user may not read are left out.",
 	query: paging(query[string]("scope",
-		"ancestors or descendants of the message, or direct for both; default all: its ancestors, and everything that descends from them")),
+		"ancestors or descendants of the message, or direct for both; default all: its ancestors, and everything that descends from them"),
+		query[string]("wait", "wait up to this long, at most 30s, until the message and its descendants are finished or one has failed, whatever the scope; the response has the outcome")),
 	answers: ok[api.Flow]("A page of the flow."),
 }
 
@@ -43,8 +44,15 @@ func (s *server) getFlow(c *call) error {
 	}
 	q := &c.query
 	filter := queries.FlowFilter{Scope: q.keyword("scope", queries.FlowScopes()...), Cursor: q.text("cursor"), Limit: q.limit(queries.MaxLimit)}
+	wait := s.flowWait(q)
 	if q.err != nil {
 		return q.err
+	}
+	answer := api.Flow{MessageID: id, Messages: []api.FlowMessage{}}
+	if wait > 0 {
+		if err := s.awaitFlow(c, wait, &answer); err != nil {
+			return err
+		}
 	}
 	filter.Allow = func(channel string) error { return s.allowFound(c, access.Read, channel) }
 	if !s.may(c, access.Read, "") {
@@ -54,8 +62,11 @@ func (s *server) getFlow(c *call) error {
 	if err != nil {
 		return err
 	}
-	answer := api.Flow{MessageID: id, Messages: []api.FlowMessage{}, NextCursor: flow.Next, Truncated: flow.Truncated}
+	answer.NextCursor, answer.Truncated = flow.Next, flow.Truncated
 	var channels []string
+	for _, step := range answer.Unfinished {
+		channels = append(channels, step.Channel)
+	}
 	for i := range flow.Messages {
 		m := &flow.Messages[i]
 		answer.Messages, channels = append(answer.Messages, flowMessageOf(m)), append(channels, m.Channel)
@@ -81,6 +92,10 @@ func flowMessageOf(m *queries.FlowMessage) api.FlowMessage {
 		DeliveredAt:     utc(m.DeliveredAt),
 		SettledAt:       utc(m.SettledAt),
 		Reason:          m.Reason,
+		Publisher:       m.Publisher,
+		Type:            m.Type,
+		Preview:         m.Preview,
+		Erased:          m.Erased,
 	}
 }
 

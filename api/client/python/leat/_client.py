@@ -10,6 +10,7 @@ from typing import Any, Literal, Self, TypedDict, Unpack
 from leat._causes import Causes, causes_of, id_of
 from leat._consumer import Consumer
 from leat._errors import Error
+from leat._flows import await_flow, complete, page_of
 from leat._message import BatchHandler, Handler, Message, dumps
 from leat._payload import encode
 from leat._projection import Projection
@@ -162,15 +163,21 @@ class AsyncClient(EventStore):
         The scope direct has its ancestors and descendants, and all also has whatever else descends from the ancestors.
         It reads as many pages as necessary. To read a very large flow page by page, use call.
         """
-        path, id = "/v1/messages/{id}/flow", id_of("flow", message)
-        page: Flow = await self.call("GET", path, id=id, scope=scope, limit=1000)
-        flow = page
-        while cursor := page.pop("nextCursor", None):
-            page = await self.call("GET", path, id=id, scope=scope, limit=1000, cursor=cursor)
-            flow["messages"] += page["messages"]
-            flow["truncated"] |= page["truncated"]
-        flow["messages"].sort(key=lambda m: m["messageId"])  # pages go outward from the message
-        return flow
+        return await complete(self, await page_of(self, id_of("flow", message), scope), scope)
+
+    async def wait_for_flow(self, message: int | Message, *, timeout: Duration = 30) -> Flow:
+        """Waits until everything that a message has set off is finished, and returns the message and its descendants.
+
+        Then no descendant is ready, in flight or in backoff, and the replication points of their streams have passed
+        them. Messages that are delayed on purpose are not awaited; "unfinished" lists them. After a dead letter, a
+        stopped point or a parked message, it raises the Error flow_failed, which names the message and its error.
+
+        :param timeout: how long until it raises the Error timeout.
+        """
+        timeout = seconds("timeout", timeout)
+        if not timeout > 0:
+            raise ValueError("timeout must be greater than 0")
+        return await await_flow(self, id_of("wait_for_flow", message), timeout)
 
     async def request(
         self,

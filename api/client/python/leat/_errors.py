@@ -16,8 +16,8 @@ class Error(Exception):
     """The broker refused a call, or could not be reached."""
 
     code: str
-    """for programs. The client itself adds unreachable, connection_lost, unexpected_answer, timeout, history_trimmed
-    and offset_mismatch"""
+    """for programs. The client itself adds unreachable, connection_lost, unexpected_answer, timeout, history_trimmed,
+    flow_failed and offset_mismatch"""
     detail: str
     """for people"""
     field: str | None = None

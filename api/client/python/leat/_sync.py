@@ -77,6 +77,7 @@ class Client:
     request = waiting(AsyncClient.request)
     reply = waiting(AsyncClient.reply)
     flow = waiting(AsyncClient.flow)
+    wait_for_flow = waiting(AsyncClient.wait_for_flow)
     load = waiting(AsyncClient.load)
     append = waiting(AsyncClient.append)
     update = waiting(AsyncClient.update)

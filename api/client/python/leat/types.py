@@ -782,8 +782,14 @@ class Flow(TypedDict):
     """in the order of their ids; the first page has the message and those nearest to it"""
     nextCursor: NotRequired[str]
     """absent on the last page; a page before that may be short or empty"""
+    outcome: NotRequired[Literal["finished", "failed", "pending"]]
+    """only with wait: what has become of the message and its descendants; pending: the wait ended first"""
+    summary: NotRequired[str]
+    """only with wait: human-readable; names a message that has failed, with its error, or one that is pending"""
     truncated: bool
     """messages may be missing from all pages, because the flow exceeds a limit, or the projection causes is far behind"""
+    unfinished: NotRequired[list[FlowStep]]
+    """only with wait: up to 100 steps, first the failed ones, then the pending ones, then the delayed ones"""
 
 
 class FlowFrame(TypedDict):
@@ -800,12 +806,18 @@ class FlowMessage(TypedDict):
     channel: str
     deliveredAt: NotRequired[str]
     """time of the first delivery from a queue"""
+    erased: NotRequired[bool]
+    """true: its content was erased"""
     messageId: int
     originMessageId: int
     parentMessageId: NotRequired[int]
     """message that this one is a copy or a correction of"""
+    preview: NotRequired[str]
+    """first 120 bytes of its payload, and … if there are more; absent for binary data"""
     publishedAt: str
     """for a copy, when the copy was made"""
+    publisher: NotRequired[str]
+    """client that published the message, or whose request made the copy"""
     reason: NotRequired[str]
     """dead: why the message became a dead letter"""
     routingKey: str
@@ -813,8 +825,22 @@ class FlowMessage(TypedDict):
     """when the message left its queue, or became a dead letter"""
     state: NotRequired[str]
     """as in GET /v1/messages/{id}; absent if the history of the message is too long to be read here"""
+    type: NotRequired[str]
+    """its header type, ce-type or amqp-type"""
     via: NotRequired[str]
     """how it came from its parent: link, deadLetter, redrive, republish or correction"""
+
+
+class FlowStep(TypedDict):
+    channel: str
+    error: NotRequired[str]
+    """why it has failed, or why its point is paused"""
+    messageId: int
+    point: NotRequired[str]
+    state: NotRequired[str]
+    """of the message in its queue"""
+    status: Literal["failed", "pending", "delayed"]
+    """failed: a dead letter, or the point has stopped or parked the message; delayed: on purpose, so it is not awaited. A message in backoff is pending"""
 
 Found = TypedDict(
     "Found",
@@ -1747,7 +1773,7 @@ class PurgeResult(TypedDict):
 
 class ReaderLag(TypedDict):
     failed: NotRequired[bool]
-    """whether the mirror cannot write to its target"""
+    """whether the point has stopped at a poison message, or the mirror cannot write to its target"""
     lag: int
     """number of messages, or positions of the log, that wait"""
     lagSeconds: float

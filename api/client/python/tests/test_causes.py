@@ -48,3 +48,25 @@ def test_a_cause_is_a_message_or_its_id(broker: Broker, name: str) -> None:
         client.publish(name, "invoice", caused_by=order["messageId"])
         flow = client.flow(order["messageId"])
         assert [m.get("causedBy") for m in flow["messages"]] == [None, [order["messageId"]]]
+
+
+def test_waiting_for_a_flow(broker: Broker, name: str) -> None:
+    with leat.Client(broker.url) as client:
+        client.declare(name)
+        order = client.publish(name, "order")["messageId"]
+        with pytest.raises(leat.Error, match=f"timeout: .* Message {order} in {name} waits for a consumer"):
+            client.wait_for_flow(order, timeout="10ms")
+
+        def handle(message: leat.Message) -> None:
+            if message.payload == "mail":
+                raise leat.Stop
+            client.publish(name, "mail")
+
+        client.consume(name, handle)
+        assert [m["state"] for m in client.wait_for_flow(order)["messages"]] == ["acked", "acked"]
+        client.publish(name, "late", caused_by=order)
+        [late] = client.call("POST", "/v1/queues/{name}/poll", {}, name=name)["deliveries"]
+        nack = {"receipts": [late["receipt"]], "action": "deadLetter", "reason": "no address"}
+        client.call("POST", "/v1/queues/{name}/nack", nack, name=name)
+        with pytest.raises(leat.Error, match=r"flow_failed: .* no address"):
+            client.wait_for_flow(order)

@@ -1,6 +1,7 @@
 import { type CauseOptions, causesOf, handling, withoutCause } from './causes.js'
 import { atLeastOne, type BatchOptions, type ConsumeOptions, Consumer, type Delivery } from './consumer.js'
 import { LeatError } from './error.js'
+import { awaitFlow, complete, pageOf, type WaitForFlowOptions } from './flows.js'
 import type { Database } from './inbox.js'
 import { stringify } from './json.js'
 import { type ContentOptions, encode } from './payload.js'
@@ -73,16 +74,24 @@ export class Client extends EventStore {
    * The scope direct has its ancestors and descendants, and all also has whatever else descends from the ancestors.
    */
   async flow(id: number, { scope }: { scope?: 'all' | 'direct' | 'ancestors' | 'descendants' } = {}): Promise<Schemas['Flow']> {
-    const flow: Schemas['Flow'] = { messageId: id, messages: [], truncated: false }
-    let cursor: string | undefined
-    do {
-      const page = await this.call('get', '/v1/messages/{id}/flow', { path: { id }, query: { scope, cursor, limit: 1000 } })
-      flow.messages.push(...page.messages)
-      flow.truncated ||= page.truncated
-      cursor = page.nextCursor
-    } while (cursor)
-    flow.messages.sort((a, b) => a.messageId - b.messageId) // pages go outward from the message
-    return flow
+    return complete(this, await pageOf(this, id, { scope }), scope)
+  }
+
+  /**
+   * Waits until everything that a message has set off is finished, and resolves to the message and its descendants.
+   *
+   * Then no descendant is ready, in flight or in backoff, and the replication points of their streams have passed them. Messages
+   * that are delayed on purpose are not awaited; unfinished lists them. After a dead letter, a stopped point or a parked message,
+   * it fails with the code flow_failed, and names the message and its error.
+   *
+   * @param message its id, the result of publish, or a received message.
+   */
+  async waitForFlow(message: number | { messageId?: number }, options: WaitForFlowOptions = {}): Promise<Schemas['Flow']> {
+    const id = typeof message === 'number' ? message : message?.messageId
+    if (id === undefined) {
+      throw new TypeError('waitForFlow takes the id of a message, or an object with its messageId.')
+    }
+    return awaitFlow(this, id, options)
   }
 
   /** Publishes a message, and resolves to the reply of its consumer. */

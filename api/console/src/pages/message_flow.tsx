@@ -113,6 +113,16 @@ function timesOf({ message: { deliveredAt, attempts }, begin, taken, end }: Step
   return [waited, handled, attempts > 1 && `${count(attempts)} attempts`].filter(Boolean).join(', ')
 }
 
+/** Says what a message is, and who has sent it. */
+function About({ of: { type, preview, erased, routingKey, publisher } }: { of: Schemas['FlowMessage'] }) {
+  const parts = [erased ? 'erased' : type, routingKey && `key ${routingKey}`, publisher && `by ${publisher}`]
+  return (
+    <small class="about">
+      {parts.filter(Boolean).join(', ')} {preview && <code>{preview}</code>}
+    </small>
+  )
+}
+
 /** A bar for each message, on one scale of time. */
 function Timeline({ of: steps, here }: { of: Step[]; here: number }) {
   const first = beginOf(steps)
@@ -145,6 +155,7 @@ function Timeline({ of: steps, here }: { of: Step[]; here: number }) {
                 {step.mark === 'slow' && <strong>slowest: </strong>}
                 {timesOf(step)} {reason && <Why of={{ reason }} />}
               </small>
+              <About of={step.message} />
             </li>
           )
         })}

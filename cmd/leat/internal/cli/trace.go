@@ -24,10 +24,14 @@ func traceCommand(c *cli) *cobra.Command {
 			"With --flow, draw the messages that led to this one and all that followed from them, each below its cause. A limit\n" +
 			"cuts the most distant ones. --scope direct keeps to the message's own ancestors and descendants: use it for a proof,\n" +
 			"which discloses the payload of each message.\n\n" +
+			"With --flow --wait, first wait until everything that the message has set off is finished: no descendant is ready,\n" +
+			"in flight or in backoff, and the points of their streams have passed them. Messages that are delayed on purpose are\n" +
+			"not awaited. A dead letter, a stopped point, a parked message or the timeout ends the command with the exit code 1.\n\n" +
 			"With --proof, write these events with inclusion proofs and a signed checkpoint, to a file or to standard output.\n" +
 			"leat verify --proof checks them without a broker.",
 		Example: `  leat trace 4711
   leat trace 4711 --flow
+  leat trace 4711 --flow --wait 30s
   leat trace 4711 --proof > proof.json
   leat trace 4711 --flow --scope direct --proof > proof.json`,
 	}
@@ -37,6 +41,7 @@ func traceCommand(c *cli) *cobra.Command {
 	cmd.Flags().IntVarP(&limit, "limit", "n", 1000, "show at most this many messages, 1 to 1000")
 	flow := cmd.Flags().Bool("flow", false, "follow causes and effects, too")
 	scope := cmd.Flags().String("scope", "all", "with --flow: all, ancestors, descendants, or direct for both without other relatives")
+	wait := cmd.Flags().Duration("wait", 0, "with --flow: wait up to this long until the message and its descendants are finished")
 	proof := cmd.Flags().Bool("proof", false, "write a proof for leat verify --proof")
 	checkpoint := cmd.Flags().String("checkpoint", "", "with --proof: file with an older checkpoint; also prove that the log has only grown since")
 	cmd.RunE = c.remoteOrArchive(cmd, func(c *call) error {
@@ -48,6 +53,8 @@ func traceCommand(c *cli) *cobra.Command {
 			return wrongUsage(cmd, "--proof takes neither --cursor nor --limit")
 		case cmd.Flags().Changed("scope") && !*flow:
 			return wrongUsage(cmd, "--scope needs --flow")
+		case cmd.Flags().Changed("wait") && (!*flow || *proof || *wait <= 0):
+			return wrongUsage(cmd, "--wait takes a duration such as 30s, and needs --flow without --proof")
 		case *proof && *flow:
 			return c.writeFlowProof(id, *scope, *checkpoint)
 		case *proof:
@@ -61,7 +68,7 @@ func traceCommand(c *cli) *cobra.Command {
 			return wrongUsage(cmd, "--limit must be from 1 to 1000")
 		}
 		if *flow {
-			return c.showFlow(id, client.FlowFilter{Scope: *scope, Cursor: cursor, Limit: limit})
+			return c.showFlow(id, client.FlowFilter{Scope: *scope, Cursor: cursor, Limit: limit}, *wait)
 		}
 		family, err := c.broker.Lineage(c.ctx(), id, cursor, limit)
 		if err != nil {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore"
+	"leat/queries"
 )
 
 // readFlow reads pages until it has the filter's limit of messages, or all of them. It returns them in the order of their ids.
@@ -29,20 +31,41 @@ func (c *call) readFlow(id eventstore.MessageID, f client.FlowFilter) (api.Flow,
 	}
 }
 
-func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter) error {
+func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter, wait time.Duration) error {
+	var (
+		awaited api.Flow
+		failure error
+	)
+	if wait > 0 {
+		if _, err := c.broker.Flow(c.ctx(), id, client.FlowFilter{Scope: f.Scope, Cursor: f.Cursor, Limit: 1}); err != nil {
+			return err // a wrong flag is reported before the wait
+		}
+		awaited, failure = c.broker.WaitForFlow(c.ctx(), id, wait)
+		if _, ok := errors.AsType[*client.FlowError](failure); ok {
+			failure = &exitError{exitFailed, plain(failure.Error())}
+		} else if failure != nil {
+			return failure
+		}
+	}
 	flow, err := c.readFlow(id, f)
 	if err != nil {
 		return err
 	}
-	return c.show(flow, func(t *table) {
+	flow.Outcome, flow.Summary, flow.Unfinished = awaited.Outcome, awaited.Summary, awaited.Unfinished
+	return cmp.Or(c.show(flow, func(t *table) {
 		flowTable(t, flow)
+		for _, step := range flow.Unfinished {
+			if step.Status == queries.StepDelayed {
+				t.row(fmt.Sprintf("message %d in %s is delayed on purpose, and was not awaited", step.MessageID, step.Channel))
+			}
+		}
 		if flow.NextCursor != "" {
 			t.row("there are more distant messages: run the command again with --cursor " + flow.NextCursor)
 		}
 		if flow.Truncated {
 			t.row("the flow is too large to follow to all its ends: trace one of its outer messages")
 		}
-	})
+	}), failure)
 }
 
 func flowTable(t *table, flow api.Flow) {
@@ -50,12 +73,21 @@ func flowTable(t *table, flow api.Flow) {
 	for i, m := range flow.Messages {
 		nodes[i] = flowNode{m.MessageID, m.ParentMessageID, m.CausedBy}
 	}
-	t.row("MESSAGE", "CHANNEL", "TIME", "WAITED", "TOOK", "STATE", "SOURCE")
+	t.row("MESSAGE", "CHANNEL", "TIME", "WAITED", "TOOK", "STATE", "SOURCE", "KEY", "PUBLISHER", "CONTENT")
 	for _, line := range drawTree(nodes) {
 		m := flow.Messages[line.index]
 		waited, took := between(&m.PublishedAt, cmp.Or(m.DeliveredAt, m.SettledAt)), between(m.DeliveredAt, m.SettledAt)
-		t.row(line.text, m.Channel, m.PublishedAt, waited, took, flowState(m), sourceText(via(m.Via), m.ParentMessageID, m.CausedBy))
+		t.row(line.text, m.Channel, m.PublishedAt, waited, took, flowState(m), sourceText(via(m.Via), m.ParentMessageID, m.CausedBy),
+			orNone(m.RoutingKey), orNone(m.Publisher), flowContent(m))
 	}
+}
+
+// flowContent says what a message is: its type, or else the start of its payload.
+func flowContent(m api.FlowMessage) string {
+	if m.Erased {
+		return "(erased)"
+	}
+	return beginning(cmp.Or(m.Type, m.Preview, none))
 }
 
 func between(from, to *time.Time) string {

@@ -52,8 +52,12 @@ func TestFlowAndItsProof(t *testing.T) {
 
 	tree := fmt.Sprintf(`(?m)^%[1]s +shop .*\n└─ \d+ +orders .* copied from %[1]s\n   └─ %[2]s +orders .* correction of \d+\n`+
 		` +└─ %[3]s +invoices .* caused by %[2]s\n +└─ %[4]s +mails .* caused by %[2]s, %[3]s\n`, a.ada, a.correction, invoice, mail)
-	require.Regexp(t, tree, a.Leat("trace", invoice, "--flow"))
+	require.Regexp(t, strings.ReplaceAll(tree, `\n`, `( .*)?\n`), a.Leat("trace", invoice, "--flow"))
 	require.Equal(t, invoice+"\n"+mail+"\n", a.Leat("trace", invoice, "--flow", "--scope", "descendants", "--field", "messageId"))
+	waited := a.Exits(exitFailed, "", "trace", mail, "--flow", "--wait", "10ms")
+	require.Contains(t, waited.Errs, "did not finish in time. Message "+mail+" in mails waits for a consumer.")
+	require.Regexp(t, `(?m)─ `+mail+` +mails .* ready .* \{\}$`, waited.Out)
+	a.Exits(exitUsage, "", "trace", mail, "--wait", "1s")
 	first := clitest.Value[api.Flow](a.Process, "trace", mail, "--flow", "--limit", "4")
 	require.Equal(t, a.ada+"\n", a.Leat("trace", mail, "--flow", "--cursor", first.NextCursor, "--field", "messageId"))
 

@@ -161,3 +161,21 @@ test('subscribe ends with the reason if it cannot go on', async () => {
   stop.abort()
   await second
 })
+
+test('waiting for a flow covers the points of its streams', async () => {
+  const leat = quiet()
+  await leat.declare('awaited', { kind: 'stream' })
+  const path = { name: 'awaited', point: 'totals' }
+  await leat.call('put', '/v1/streams/{name}/points/{point}', { path, body: {} })
+  const order = await leat.publish('awaited', 1)
+  await assert.rejects(leat.waitForFlow(order, { timeout: 10 }), { code: 'timeout', message: /waits for point totals/ })
+  const stop = new AbortController()
+  const reading = leat.subscribe('awaited', () => {}, { point: 'totals', signal: stop.signal })
+  assert.equal((await leat.waitForFlow(order)).messages.length, 1)
+  stop.abort()
+  await reading
+  const poison = await leat.publish('awaited', 2)
+  await leat.call('patch', '/v1/streams/{name}/points/{point}', { path, body: { maxAttempts: 1 } })
+  await leat.call('post', '/v1/streams/{name}/points/{point}/fail', { path, body: { offset: 1, reason: 'not a number' } })
+  await assert.rejects(leat.waitForFlow(poison), { code: 'flow_failed', message: /not a number/ })
+})

@@ -1,0 +1,66 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"net/url"
+	"slices"
+	"time"
+
+	"leat/api"
+	"leat/eventstore/domain"
+)
+
+// flowPoll bounds one request of WaitForFlow, to stay below the timeouts of proxies.
+const flowPoll = 20 * time.Second
+
+// FlowError says that a flow has failed, or was not finished in time. Only the latter is a context.DeadlineExceeded.
+type FlowError struct {
+	Flow api.Flow // its Unfinished has the messages, with their errors
+}
+
+// Error names the message that has failed or is pending.
+func (e *FlowError) Error() string {
+	if e.Flow.Outcome == api.FlowPending {
+		return "the flow of message " + e.Flow.MessageID.String() + " did not finish in time. " + e.Flow.Summary
+	}
+	return "the flow of message " + e.Flow.MessageID.String() + " has failed. " + e.Flow.Summary
+}
+
+// Is reports whether the target is context.DeadlineExceeded, and the wait has timed out.
+func (e *FlowError) Is(target error) bool {
+	return target == context.DeadlineExceeded && e.Flow.Outcome == api.FlowPending
+}
+
+// WaitForFlow waits until everything that a message has set off is finished: no descendant is ready, in flight or in backoff,
+// and the replication points of their streams have passed them. It does not wait for messages that are delayed on purpose.
+//
+// It returns the message and its descendants, in the order of their ids. After a dead letter, a stopped point, a parked message
+// or the timeout, it returns them with a *FlowError. A timeout of 0 is 30 s.
+func (c *Client) WaitForFlow(ctx context.Context, id domain.MessageID, timeout time.Duration) (flow api.Flow, err error) {
+	deadline := time.Now().Add(cmp.Or(timeout, 30*time.Second))
+	for {
+		wait := min(max(time.Until(deadline), time.Millisecond), flowPoll).Round(time.Millisecond)
+		query := url.Values{"scope": {"descendants"}, "limit": {"1000"}, "wait": {wait.String()}}
+		flow, err = call[api.Flow](ctx, c, request{method: http.MethodGet, path: []string{"v1", "messages", id.String(), "flow"}, query: query})
+		if err != nil {
+			return flow, err
+		}
+		if flow.Outcome != api.FlowPending || !time.Now().Before(deadline) {
+			break
+		}
+	}
+	for flow.NextCursor != "" {
+		page, err := c.Flow(ctx, id, FlowFilter{Scope: "descendants", Cursor: flow.NextCursor, Limit: 1000})
+		if err != nil {
+			return flow, err
+		}
+		flow.Messages, flow.NextCursor, flow.Truncated = append(flow.Messages, page.Messages...), page.NextCursor, flow.Truncated || page.Truncated
+	}
+	slices.SortFunc(flow.Messages, func(a, b api.FlowMessage) int { return cmp.Compare(a.MessageID, b.MessageID) })
+	if flow.Outcome != api.FlowFinished {
+		return flow, &FlowError{flow}
+	}
+	return flow, nil
+}

@@ -1,0 +1,112 @@
+package httpapi
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"leat/api"
+	"leat/api/access"
+	"leat/eventstore/supervise"
+	"leat/queries"
+)
+
+const (
+	mostUnfinished = 100
+	// flowRest is the least ratio of the pause to the time of a check, so that waiting for a large flow does not occupy a connection.
+	flowRest = 2
+)
+
+// awaitFlow waits until the descendants of a message are finished or one has failed, and fills in the result.
+func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
+	ctx, release := s.open.context(c.ctx(), func() {})
+	defer release()
+	allow := func(channel string) error { return s.allowFound(c, access.Read, channel) }
+	backoff := supervise.Backoff{Min: 2 * time.Millisecond, Max: 100 * time.Millisecond}
+	for deadline, pause := time.Now().Add(wait), time.Duration(0); ; {
+		began := time.Now()
+		progress, err := s.Queries.FlowProgress(c.ctx(), flow.MessageID, allow)
+		if err != nil {
+			return err
+		}
+		if s.judgeFlow(c, progress, flow); flow.Outcome != api.FlowPending || time.Now().After(deadline) {
+			return nil
+		}
+		pause = backoff.Next(pause)
+		if !supervise.Sleep(ctx, min(max(pause, flowRest*time.Since(began)), time.Until(deadline))) {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// judgeFlow sets the outcome of a flow. Steps in channels that the caller may not read count, but are not named.
+func (s *server) judgeFlow(c *call, progress queries.FlowProgress, flow *api.Flow) {
+	flow.Unfinished = nil
+	hidden := map[string]bool{}
+	for _, status := range []string{queries.StepFailed, queries.StepPending, queries.StepDelayed} {
+		for _, step := range progress.Steps {
+			switch {
+			case step.Status != status:
+			case !s.may(c, access.Read, step.Channel):
+				hidden[status] = true
+			case len(flow.Unfinished) < mostUnfinished:
+				flow.Unfinished = append(flow.Unfinished, api.FlowStep{
+					MessageID: step.ID, Channel: step.Channel, Point: step.Point, Status: status, State: stateOf(step.State), Error: step.Error,
+				})
+			}
+		}
+	}
+	first := func(status string) int {
+		return slices.IndexFunc(flow.Unfinished, func(step api.FlowStep) bool { return step.Status == status })
+	}
+	const foreign = "A message in a channel that the user may not read "
+	switch failed, pending := first(queries.StepFailed), first(queries.StepPending); {
+	case failed >= 0:
+		flow.Outcome, flow.Summary = api.FlowFailed, stepSummary(flow.Unfinished[failed])
+	case hidden[queries.StepFailed]:
+		flow.Outcome, flow.Summary = api.FlowFailed, foreign+"has failed."
+	case progress.TooLarge:
+		flow.Outcome, flow.Summary = api.FlowFailed, "The flow is too large to follow to all its ends: wait for some of its later messages."
+	case pending >= 0:
+		flow.Outcome, flow.Summary = api.FlowPending, stepSummary(flow.Unfinished[pending])
+	case hidden[queries.StepPending]:
+		flow.Outcome, flow.Summary = api.FlowPending, foreign+"is not finished."
+	case progress.Unconfirmed:
+		flow.Outcome, flow.Summary = api.FlowPending, "The flow may have more messages: it still grows, or the projection causes is far behind."
+	default:
+		flow.Outcome, flow.Summary = api.FlowFinished, "The flow is finished."
+	}
+}
+
+// stepSummary says why a step has failed or is pending.
+func stepSummary(step api.FlowStep) string {
+	message := fmt.Sprintf("Message %d in %s", step.MessageID, step.Channel)
+	switch failed := step.Status == queries.StepFailed; {
+	case step.Point != "" && failed:
+		return fmt.Sprintf("%s was not processed by point %s: %s", message, step.Point, step.Error)
+	case step.Point != "" && step.Error != "":
+		return fmt.Sprintf("%s waits for point %s, which is paused: %s", message, step.Point, step.Error)
+	case step.Point != "":
+		return fmt.Sprintf("%s waits for point %s.", message, step.Point)
+	case failed:
+		return fmt.Sprintf("%s is a dead letter: %s", message, step.Error)
+	case step.State == stateOf(queries.Ready):
+		return message + " waits for a consumer."
+	case step.State == stateOf(queries.InFlight):
+		return message + " is in flight."
+	default:
+		return message + " has failed, and waits for its next attempt."
+	}
+}
+
+// flowWait returns the parameter wait, or 0.
+func (s *server) flowWait(q *values) time.Duration {
+	wait := q.duration("wait")
+	if wait > maxPointWait {
+		q.note("wait", "must be at most %v: repeat the request while the outcome is pending", maxPointWait)
+	} else if wait > 0 && s.Commands == nil {
+		q.note("wait", "needs a broker: an archive does not change")
+	}
+	return wait
+}

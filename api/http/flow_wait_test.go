@@ -1,0 +1,114 @@
+package httpapi_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/eventstore"
+)
+
+// awaited checks a flow once, and compares its outcome.
+func (s site) awaited(id eventstore.MessageID, outcome, summary string) api.Flow {
+	s.t.Helper()
+	flow := s.flow(id, "wait=1ms")
+	require.Equal(s.t, outcome, flow.Outcome, flow.Summary)
+	require.Contains(s.t, flow.Summary, summary)
+	return flow
+}
+
+func TestWaitingForAFlow(t *testing.T) {
+	t.Parallel()
+	s := setupUsers(t)
+	s.must(200, "POST", "/v1/projections/causes/stop", "") // the index of causes has none of the effects
+	s.declare("orders", `{"kind":"stream"}`)
+	for _, queue := range []string{"billing", "mails", "parked"} {
+		s.declare(queue, `{}`)
+	}
+	s.must(201, "PUT", "/v1/links", `{"source":"orders","target":"billing"}`)
+	const totals = "/v1/streams/orders/points/totals"
+	s.must(201, "PUT", totals, `{}`)
+	s.must(201, "PUT", "/v1/streams/orders/points/others", `{"match":{"pattern":"other"}}`)
+	settle := func(verb, queue string, d api.Delivery, more string) {
+		s.must(200, "POST", "/v1/queues/"+queue+"/"+verb, `{"receipts":`+receipts(d)+more+`}`)
+	}
+	reader := s.user("reader", "application", may("orders", "read"))
+
+	order := s.effect("orders")
+	s.awaited(order, "pending", "in billing waits for a consumer")
+	bill := s.poll("billing", 1)[0]
+	s.awaited(order, "pending", fmt.Sprintf("Message %d in billing is in flight", bill.MessageID))
+	mail := s.effect("mails", bill.MessageID)
+	reminder := s.publish("mails", fmt.Sprintf(`{"payload":1,"delay":"1h","causedBy":[%d]}`, bill.MessageID))
+	settle("ack", "billing", bill, "")
+	settle("nack", "mails", s.poll("mails", 1)[0], `,"delay":"1h"`)
+	require.Equal(t, []api.FlowStep{
+		{MessageID: mail, Channel: "mails", Status: "pending", State: "delayed"},
+		{MessageID: order, Channel: "orders", Point: "totals", Status: "pending"},
+		{MessageID: reminder, Channel: "mails", Status: "delayed", State: "delayed"},
+	}, s.awaited(order, "pending", "waits for its next attempt").Unfinished)
+	s.must(200, "POST", totals+"/commit", `{"offset":0}`)
+	require.Empty(t, reader.awaited(order, "pending", "a channel that the user may not read").Unfinished)
+	reader.must(403, "GET", fmt.Sprintf("/v1/messages/%d/flow?wait=30s", mail), "")
+
+	s.must(200, "PATCH", fmt.Sprintf("/v1/queues/mails/messages/%d", mail), `{"delay":"0s"}`)
+	settle("nack", "mails", s.poll("mails", 1)[0], `,"action":"deadLetter","reason":"no address","errorClass":"Bounce"`)
+	s.awaited(order, "failed", fmt.Sprintf("Message %d in mails is a dead letter: rejected: Bounce: no address", mail))
+	require.NotContains(t, fmt.Sprint(reader.awaited(order, "failed", "may not read")), "no address")
+	s.awaited(reminder, "finished", "") // neither ancestors nor relatives count
+
+	s.correct("mails", mail, `{"payload":2}`)
+	corrected := s.poll("mails", 1)[0]
+	go s.call("POST", "/v1/queues/mails/ack", `{"receipts":`+receipts(corrected)+`}`)
+	flow := s.flow(order, "wait=30s")
+	require.Equal(t, "finished", flow.Outcome, flow.Summary)
+	require.Equal(t, []api.FlowStep{{MessageID: reminder, Channel: "mails", Status: "delayed", State: "delayed"}}, flow.Unfinished)
+	require.Equal(t, "acked", flow.Messages[len(flow.Messages)-1].State)
+
+	s.must(200, "PATCH", totals, `{"maxAttempts":1,"parkIn":"parked"}`)
+	parked, poison, behind := s.effect("orders"), s.effect("orders"), s.effect("orders")
+	s.must(200, "POST", totals+"/fail", `{"offset":1,"reason":"too large"}`)
+	s.awaited(parked, "failed", "by point totals: parked: too large")
+	s.must(200, "PATCH", totals, `{"parkIn":""}`)
+	s.must(200, "POST", totals+"/fail", `{"offset":2,"reason":"not a number"}`)
+	for _, id := range (ids{poison, behind}) {
+		s.awaited(id, "failed", "by point totals: offset 2 failed: not a number")
+	}
+	overview := read[api.Overview](reader.must(200, "GET", "/v1/overview", ""))
+	require.Equal(t, "LeatPointStopped", overview.Alerts[0].Name)
+	require.Equal(t, "point totals of stream orders has stopped: offset 2 failed: not a number", overview.Alerts[0].Findings[0].Detail)
+	require.True(t, overview.AlertLags[0].Failed)
+	require.Contains(t, read[api.Examination](s.must(200, "GET", "/v1/doctor", "")).Checks, api.Check{
+		Name: "readers", Alert: "LeatPointStopped", Detail: overview.Alerts[0].Findings[0].Detail, Mend: overview.Alerts[0].Findings[0].Fix,
+	})
+	s.must(422, "GET", fmt.Sprintf("/v1/messages/%d/flow?wait=31s", order), "")
+
+	// An effect beyond the events that a flow searches by itself is not found, so the flow cannot count as finished.
+	s.sql(`select count(*) from (select leat.publish_batch('parked', array_fill('1'::text, '{10000}')) from generate_series(1, 10)) b`)
+	s.awaited(reminder, "pending", "the projection causes is far behind")
+}
+
+func TestAFlowSaysWhatItsMessagesAre(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("orders", `{"kind":"stream"}`)
+	s.declare("billing", `{}`)
+	s.must(201, "PUT", "/v1/links", `{"source":"orders","target":"billing"}`)
+	order := read[api.PublishResult](s.must(201, "POST", "/v1/channels/orders/messages",
+		`{"messages":[{"payload":{"name":"Ann"},"routingKey":"ann","headers":{"type":"Placed"}}]}`, header{"Leat-Client": "checkout"})).Messages[0].MessageID
+	s.publish("billing", fmt.Sprintf(`{"payload":"%s","headers":{"type":1,"ce-type":"Billed"},"causedBy":[%d]}`, strings.Repeat("ä", 100), order))
+	s.publish("billing", fmt.Sprintf(`{"payloadBase64":"/wA=","contentType":"image/png","causedBy":[%d]}`, order))
+	shown := func() (lines []string) {
+		for _, m := range s.flow(order, "").Messages {
+			lines = append(lines, fmt.Sprintf("%s|%s|%s|%s|%t", m.RoutingKey, m.Publisher, m.Type, m.Preview, m.Erased))
+		}
+		return lines
+	}
+	const placed = `ann|checkout|Placed|{"name":"Ann"}|false`
+	require.Equal(t, []string{placed, placed, `|127.0.0.1|Billed|"` + strings.Repeat("ä", 59) + "…|false", "|127.0.0.1|||false"}, shown())
+	s.must(200, "POST", "/v1/erase", `{"routingKey":"ann"}`)
+	require.Equal(t, []string{"|checkout|||true", "|checkout|||true"}, shown()[:2])
+}

@@ -1,0 +1,107 @@
+package queries
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"unicode/utf8"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// previewBytes bounds what a flow shows of a payload or a type.
+const previewBytes = 120
+
+// excerpt is the part of a message's content that a flow needs.
+type excerpt struct {
+	Found   bool // the source has the origin of the message
+	Headers json.RawMessage
+	Payload []byte // at least one byte more than a preview, if there are as many
+}
+
+const excerptsSQL = `-- queries.excerpts
+select o.position is not null,
+       coalesce(o.headers, '{}') || coalesce(e.headers, '{}'),
+       substring(o.payload for $3::integer)
+from unnest($1::bigint[], $2::bigint[]) with ordinality m (origin, position, n)
+left join lateral leat_core.event(m.origin) o on true
+left join lateral leat_core.event(nullif(m.position, m.origin)) e on true
+order by m.n`
+
+func (l liveLog) excerpts(ctx context.Context, list []beginning) ([]excerpt, error) {
+	origins, positions := make([]int64, len(list)), make([]int64, len(list))
+	for i := range list {
+		origins[i], positions[i] = int64(list[i].Origin), int64(list[i].Position)
+	}
+	return plannedOnce(ctx, l.q.pool, pgx.RowToStructByPos[excerpt], excerptsSQL, origins, positions, previewBytes+1)
+}
+
+func (a *archivedLog) excerpts(ctx context.Context, list []beginning) ([]excerpt, error) {
+	all := make([]excerpt, len(list))
+	return all, completeExcerpts(ctx, a, list, all)
+}
+
+func (t *twoTiers) excerpts(ctx context.Context, list []beginning) ([]excerpt, error) {
+	all, err := t.liveLog.excerpts(ctx, list)
+	if err != nil {
+		return nil, err
+	}
+	return all, completeExcerpts(ctx, t, list, all)
+}
+
+// completeExcerpts reads the missing excerpts one by one. Content that is gone, or is being erased, stays missing.
+func completeExcerpts(ctx context.Context, from source, list []beginning, all []excerpt) error {
+	for i := range list {
+		if all[i].Found {
+			continue
+		}
+		var m Message
+		_, err := from.content(ctx, &list[i], &m)
+		e, refused := errors.AsType[*eventstore.Error](err)
+		switch {
+		case err == nil:
+			all[i] = excerpt{true, m.Headers, slices.Clone(m.Payload[:min(len(m.Payload), previewBytes+1)])}
+		case refused && (e.Code == eventstore.EventsGone || e.Code == eventstore.MessageNotFound || e.Code == eventstore.Busy):
+		default:
+			return err
+		}
+	}
+	return nil
+}
+
+// describe fills in what the content says about a message.
+func (m *FlowMessage) describe(e excerpt) {
+	var headers map[string]json.RawMessage
+	if !e.Found || json.Unmarshal(e.Headers, &headers) != nil {
+		return
+	}
+	if _, m.Erased = headers["leat-erased"]; m.Erased {
+		return
+	}
+	for _, name := range []string{"type", "ce-type", "amqp-type"} {
+		var text string
+		_ = json.Unmarshal(headers[name], &text) // other values are no type
+		m.Type = cmp.Or(m.Type, preview([]byte(text)))
+	}
+	m.Preview = preview(e.Payload)
+}
+
+// preview returns the start of a text, or "" for binary data.
+func preview(data []byte) string {
+	more := ""
+	if len(data) > previewBytes {
+		end := previewBytes
+		for end > 0 && !utf8.RuneStart(data[end]) {
+			end--
+		}
+		data, more = data[:end], "…"
+	}
+	if len(data) == 0 || !utf8.Valid(data) || slices.Contains(data, 0) {
+		return ""
+	}
+	return string(data) + more
+}

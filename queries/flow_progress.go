@@ -1,0 +1,174 @@
+package queries
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// Statuses of a FlowStep.
+const (
+	StepFailed  = "failed"
+	StepPending = "pending"
+	StepDelayed = "delayed" // on purpose, so nobody waits for it
+)
+
+// FlowProgress says what is left of the work that a message has set off.
+type FlowProgress struct {
+	Steps []FlowStep
+	// Unconfirmed says that the message may have more descendants, which a later call will find.
+	Unconfirmed bool
+	// TooLarge says that the descendants exceed the bounds of a flow.
+	TooLarge bool
+}
+
+// FlowStep is a message that its queue, or a replication point of its stream, has not finished.
+type FlowStep struct {
+	ID      eventstore.MessageID
+	Channel string
+	Point   string
+	Status  string
+	State   State  // of the message in its queue; "" for a point
+	Error   string // why it has failed, or why its point is paused
+}
+
+func (p *FlowProgress) settled() bool {
+	return !p.Unconfirmed && !p.TooLarge && !slices.ContainsFunc(p.Steps, func(s FlowStep) bool { return s.Status != StepDelayed })
+}
+
+// FlowProgress examines a message and its descendants. allow is FlowFilter.Allow.
+func (q *Queries) FlowProgress(ctx context.Context, id eventstore.MessageID, allow func(channel string) error) (FlowProgress, error) {
+	progress, found, err := q.flowProgress(ctx, id, allow)
+	if err == nil && progress.settled() {
+		// A walk has no single snapshot, so it can see an ack or a commit, and miss what the handler published before
+		// that. A second walk begins after all of them.
+		var again map[eventstore.MessageID]bool
+		progress, again, err = q.flowProgress(ctx, id, allow)
+		progress.Unconfirmed = progress.Unconfirmed || !maps.Equal(found, again)
+	}
+	return progress, wrap(err, "examine the flow of message %d", id)
+}
+
+// flowProgress walks the descendants once, and returns their ids too.
+func (q *Queries) flowProgress(
+	ctx context.Context, id eventstore.MessageID, allow func(string) error,
+) (progress FlowProgress, found map[eventstore.MessageID]bool, err error) {
+	var streamed []beginning
+	err = q.fromPrimary(ctx, func(q *Queries) error {
+		start, err := q.flowStart(ctx, id, allow)
+		if err != nil {
+			return err
+		}
+		w := newFlowWalk(q, FlowFilter{Scope: FlowDescendants, Limit: flowMessages}, flowPlace{})
+		members, err := w.descendants(ctx, start)
+		if err != nil {
+			return err
+		}
+		progress, found, streamed = FlowProgress{Unconfirmed: w.indexLags, TooLarge: w.exhausted}, w.found, nil
+		for _, r := range members {
+			m := r.folded
+			if r.State == "" { // the walk has read only the beginning of a long history
+				if m, err = q.message(ctx, r.ID, nil); err != nil {
+					return err
+				}
+				progress.TooLarge = progress.TooLarge || m.State == Redriven // the walk has missed its successor
+			} else {
+				m.State = r.State
+			}
+			if m.State == Streamed || m.State == Trimmed {
+				streamed = append(streamed, r.begun)
+			} else if step, open := stepInQueue(&m, r.backsOff || r.State == "" && m.Attempts > 0); open {
+				progress.Steps = append(progress.Steps, step)
+			}
+		}
+		return nil
+	})
+	if err != nil || len(streamed) == 0 {
+		return progress, found, err
+	}
+	steps, err := q.stepsOfPoints(ctx, streamed)
+	progress.Steps = append(progress.Steps, steps...)
+	return progress, found, err
+}
+
+// descendants returns a message and all its descendants, in the order of their ids.
+func (w *flowWalk) descendants(ctx context.Context, start *beginning) ([]*relative, error) {
+	w.begun[start.ID] = start
+	line, err := w.ascend(ctx, start.ID)
+	if err == nil {
+		err = w.branchOut(ctx, line)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return w.visit(ctx, slices.Sorted(maps.Keys(w.found)))
+}
+
+func stepInQueue(m *Message, backsOff bool) (step FlowStep, open bool) {
+	step = FlowStep{ID: m.ID, Channel: m.Channel, Status: StepPending, State: m.State}
+	switch m.State {
+	case Ready, InFlight:
+	case Delayed:
+		if !backsOff {
+			step.Status = StepDelayed
+		}
+	case Dead:
+		step.Status, step.Error = StepFailed, m.Reason
+		for _, part := range []string{m.ErrorClass, m.Detail} {
+			if part != "" {
+				step.Error += ": " + part
+			}
+		}
+	default:
+		return step, false
+	}
+	return step, true
+}
+
+// A point whose filter omits a message has nothing to do for it, however far behind it is.
+const stepsOfPointsSQL = `-- queries.stepsOfPoints
+select m.n::integer,
+       p.name,
+       o.outcome = 'parked',
+       case when o.outcome = 'pending' then p.paused else coalesce((
+           select e.data ->> 'reason'
+           from leat_core.rare_events('{point.altered}', array[m.channel], m.position) e
+           where e.data ->> 'point' = p.name and e.data ->> 'outcome' = 'parked' and (e.data #>> '{failures,offset}')::bigint = m.place
+           order by e.position desc
+           limit 1), '') end
+from unnest($1::integer[], $2::bigint[], $3::bigint[]) with ordinality m (channel, place, position, n)
+join leat.points p on p.channel_id = m.channel
+cross join lateral (select leat_core.outcome_at(p, m.place) offset 0) o (outcome)
+where case o.outcome
+    when 'pending' then p.match is null or exists (select from leat_core.matching_messages(m.channel, p.match, m.place, 1))
+    else o.outcome = 'parked'
+end
+order by m.n, p.name`
+
+// stepsOfPoints returns a step for each point that has not passed one of the messages, or has parked it.
+func (q *Queries) stepsOfPoints(ctx context.Context, list []beginning) ([]FlowStep, error) {
+	channels, offsets, positions := make([]int32, len(list)), make([]int64, len(list)), make([]int64, len(list))
+	for i, b := range list {
+		channels[i], offsets[i], positions[i] = int32(b.ChannelID), int64(*b.Offset), int64(b.Position)
+	}
+	return plannedOnce(ctx, q.pool, func(row pgx.CollectableRow) (step FlowStep, err error) {
+		var (
+			n      int
+			parked bool
+		)
+		if err := row.Scan(&n, &step.Point, &parked, &step.Error); err != nil {
+			return step, err
+		}
+		step.ID, step.Channel, step.Status = list[n-1].ID, list[n-1].Channel, StepPending
+		if parked {
+			step.Status, step.Error = StepFailed, "parked: "+step.Error
+		} else if _, stopped := (eventstore.Point{Paused: step.Error}).StoppedAt(); stopped {
+			step.Status = StepFailed
+		}
+		return step, nil
+	}, stepsOfPointsSQL, channels, offsets, positions)
+}
