@@ -30,6 +30,8 @@ const (
 	FrameWorking  = "working"  // from a push consumer
 	FrameFlow     = "flow"     // from a push consumer
 	FrameHandover = "handover" // from a member of a group
+
+	FrameAutoCommit = "autoCommit" // from a subscriber with a point
 )
 
 // MaxClientFrame is the greatest size of a client's frame in bytes. It is the same as for an HTTP
@@ -53,6 +55,7 @@ type SubscribedFrame struct {
 	Filtered   bool            `json:"filtered,omitempty" doc:"true: the point has a filter, so offsets may be missing"`
 	Paused     string          `json:"paused,omitempty" doc:"why the point delivers no messages now"`
 	Causes     bool            `json:"causes,omitzero" doc:"true: the broker accepts causedBy in a publish"`
+	AutoCommit bool            `json:"autoCommit,omitzero" doc:"true: on a WebSocket, the broker accepts an AutoCommitFrame"`
 
 	Partitions []int `json:"partitions,omitzero" deprecated:"true" doc:"deprecated: use leases"`
 }
@@ -62,7 +65,7 @@ func SubscribedFrameOf(at domain.Subscribed) SubscribedFrame {
 	return SubscribedFrame{
 		Type: FrameSubscribed, Stream: at.Stream, Epoch: at.Next.Epoch, Next: at.Next.Offset, First: at.First, End: at.End,
 		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases, Partitions: at.Partitions,
-		Generation: at.Generation, Filtered: at.Filtered, Paused: at.Paused, Causes: true,
+		Generation: at.Generation, Filtered: at.Filtered, Paused: at.Paused, Causes: true, AutoCommit: at.AutoCommit != nil,
 	}
 }
 
@@ -88,6 +91,12 @@ type CommittedFrame struct {
 	Type   string        `json:"type" enum:"committed"`
 	Lease  domain.Lease  `json:"lease,omitzero" doc:"lease of the commit"`
 	Offset domain.Offset `json:"offset" doc:"offset of the commit; this message and all earlier ones of the same lease are committed"`
+}
+
+// AutoCommitFrame makes the acks of a connection count as commits. The broker stores them about once a second, and at once when
+// the subscription ends or somebody waits for the point. It confirms only a CommitFrame.
+type AutoCommitFrame struct {
+	Type string `json:"type" enum:"autoCommit"`
 }
 
 // AssignedFrame says that the partitions of a member of a group have changed.

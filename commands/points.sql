@@ -216,6 +216,8 @@ begin
         perform leat_core.need_read_committed('Waiting for a point');
         if clock_timestamp() >= deadline then
             return false;
+        elsif current_setting('transaction_read_only') = 'off' then
+            perform nextval('leat.point_waits');
         end if;
         perform pg_sleep(pause);
         pause := least(2 * pause, 0.05);

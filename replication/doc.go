@@ -67,6 +67,10 @@
 // tail has announced (TestCommitBeforeSnapshotsShow). A transaction that locks a cursor delays only the commits that
 // need this cursor (TestG9Held…).
 //
+// With automatic commits, a subscriber only acks, and Run stores its progress once a second and when it leaves. Points.Flush
+// stores it at once, for a waiter or a new member. Waiters at other brokers and in SQL advance the sequence leat.point_waits,
+// which a broker polls while it has such progress (auto_commit.go).
+//
 // No member gets a committed message again: one that takes a partition locks its cursor, reads from the last commit on,
 // and gets a new lease. The database refuses commits with an earlier lease (TestTakeoverRace,
 // TestG7GroupCommitAfterLoss). A reset gives the point a generation that is greater than all earlier leases, and its
@@ -122,5 +126,5 @@
 // tail.go, session.go, slot.go, publication.go; decoder.go, pgoutput.go, wal2json.go; state.go,
 // wanted.go; sink.go, hub.go, ring.go, fill.go, lost.go, mark.go, reader.go, content.go,
 // subscription.go, next.go, fetch.go, share.go, filter.go, ahead.go; points.sql, points.go, commits.go,
-// members.sql, membership.go, group.go.
+// members.sql, membership.go, group.go, auto_commit.go.
 package replication

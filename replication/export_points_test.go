@@ -138,3 +138,6 @@ func Paused(s *Subscription) bool { return s.member.pausedFor() != "" }
 
 // Tend does one round of Run.
 func (p *Points) Tend(ctx context.Context) error { return p.tend(ctx, true) }
+
+// ServeWaiters exports serveWaiters.
+func (p *Points) ServeWaiters(ctx context.Context) { p.serveWaiters(ctx) }

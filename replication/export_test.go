@@ -10,7 +10,7 @@ import (
 
 // Statements returns all SQL statements of the package.
 func Statements() []string {
-	return append(pointStatements(), publicationStateSQL, makePublicationSQL, holdsUpSQL, awaitsStandbySQL, contentSQL, denseSQL, findStartSQL, locateSQL, pageSQL, publishingSQL, streamStatesSQL, erasedSQL)
+	return append(pointStatements(), announceWaitSQL, waitsSQL, publicationStateSQL, makePublicationSQL, holdsUpSQL, awaitsStandbySQL, contentSQL, denseSQL, findStartSQL, locateSQL, pageSQL, publishingSQL, streamStatesSQL, erasedSQL)
 }
 
 // Statements whose plans the tests check.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"leat/eventstore"
@@ -35,10 +36,13 @@ func partitionOf(key string, partitions int) int {
 	return int(hash % uint64(partitions))
 }
 
-// Run renews leases and distributes partitions until ctx ends. It does so once a second and
+// Run renews leases, stores automatic commits and distributes partitions until ctx ends. It does so once a second and
 // after each change, with one or two statements for all members of this broker.
 func (p *Points) Run(ctx context.Context) error {
 	task := supervise.Task{Name: "point leases", Logger: p.logger}
+	var waiters sync.WaitGroup
+	defer waiters.Wait()
+	waiters.Go(func() { p.serveWaiters(ctx) })
 	ticker := time.NewTicker(tendEvery)
 	defer ticker.Stop()
 	for {

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"leat/eventstore"
@@ -34,7 +35,8 @@ type membership struct {
 	filter  filter // of the point in this generation
 	pattern string // of the subscription, as in leat.points
 
-	handover bool // the subscriber says when it has finished with a lost partition
+	handover bool        // the subscriber says when it has finished with a lost partition
+	auto     atomic.Bool // the subscriber's acks count as commits
 
 	changes chan struct{}
 
@@ -96,6 +98,7 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 	if err != nil {
 		return nil, err
 	}
+	p.flushOwn(ctx, r.Stream, r.Point) // or the new member would get what an earlier one has acked
 	args := append([]any{r.Stream, r.Point, r.Partitions}, append(at, r.Actor, r.Member, p.broker, leaseTime, keyPattern(r.Pattern))...)
 	j, err := queryStruct[joinedPoint](ctx, p.pool, joinPointSQL, args...)
 	if err != nil {
@@ -230,7 +233,7 @@ func (m *membership) unanswered() {
 }
 
 // due returns commits that renew lapsed leases. With move, it also returns commits that move
-// cursors over messages of other partitions.
+// cursors over messages of other partitions, and the automatic commits.
 func (m *membership) due(move bool) (commits []*commit) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -104,6 +104,7 @@ func (s *Subscription) step() (batch eventstore.StreamBatch, w awaited, err erro
 	}
 	matching, leases := s.deliver(messages)
 	if len(matching) == 0 {
+		s.member.progressed()
 		return batch, awaited{skipped: s.request.Pattern != "" || s.subscribed.Filtered && !s.grouped(), again: atOnce}, nil
 	}
 	return s.batch(matching, leases), awaited{over: true}, nil
@@ -242,6 +243,7 @@ func (s *Subscription) deliver(messages []*eventstore.StreamMessage) ([]*eventst
 		if s.request.Pattern != "" && !s.pattern.Match(m.RoutingKey) {
 			return true // the subscriber may commit this message together with later ones
 		}
+		sh.sent = m.Offset + 1
 		if s.request.Window > 0 {
 			sh.backlog.add(m.Offset)
 		}

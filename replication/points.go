@@ -35,10 +35,11 @@ type Points struct {
 	commits committer
 	scan    quiet.Scan // of the cursors; only tend uses it
 
-	mu      sync.Mutex
-	members map[*membership]struct{}
-	leaving map[*membership][]*commit // with their last commits
-	wake    chan struct{}
+	mu       sync.Mutex
+	members  map[*membership]struct{}
+	leaving  map[*membership][]*commit // with their last commits
+	wake     chan struct{}
+	progress chan struct{} // a member may have automatic commits to store
 }
 
 // NewPoints returns the points of a database. Run renews the leases of their members.
@@ -51,10 +52,11 @@ func NewPoints(cfg PointsConfig) *Points {
 	}
 	return &Points{
 		pool: cfg.Pool, logger: cfg.Logger, broker: cfg.Broker,
-		commits: committer{pool: cfg.Pool, logger: cfg.Logger},
-		members: map[*membership]struct{}{},
-		leaving: map[*membership][]*commit{},
-		wake:    make(chan struct{}, 1),
+		commits:  committer{pool: cfg.Pool, logger: cfg.Logger},
+		members:  map[*membership]struct{}{},
+		leaving:  map[*membership][]*commit{},
+		wake:     make(chan struct{}, 1),
+		progress: make(chan struct{}, 1),
 	}
 }
 

@@ -17,6 +17,8 @@ type share struct {
 	// from is the next offset to read. Earlier messages were delivered or committed.
 	from      eventstore.Offset
 	delivered eventstore.Offset // after the last delivered message of the partition
+	sent      eventstore.Offset // the same, without the messages that the key pattern omits
+	acked     eventstore.Offset // after the last ack
 	committed eventstore.Offset // after the last commit
 	backlog   backlog           // messages that take up the window
 }
@@ -42,6 +44,7 @@ func (s *Subscription) join(ctx context.Context) error {
 	s.subscribed.Generation, s.subscribed.Filtered, s.subscribed.Paused = m.generation, m.filter != nil, s.paused
 	s.subscribed.Leases = s.leases()
 	s.subscribed.Partitions = partitionsOf(s.subscribed.Leases)
+	s.subscribed.AutoCommit = s.autoCommit
 	if s.request.Handover && s.grouped() {
 		s.subscribed.HandOver = m.handOver
 	}
@@ -147,7 +150,9 @@ func (s *Subscription) Ack(by eventstore.Lease, offset eventstore.Offset) error 
 	}
 	s.mu.Lock()
 	freed := sh.backlog.ack(offset)
+	sh.acked = max(sh.acked, offset+1)
 	s.mu.Unlock()
+	s.member.progressed()
 	if freed {
 		signal(s.acked)
 	}
@@ -203,6 +208,7 @@ func (s *Subscription) commit(ctx context.Context, partition int, by eventstore.
 
 // passed returns the offsets that the subscription has read since the last message of a partition. These messages belong
 // to other partitions, or do not match the point's filter. So once the cursor has reached from, it may move on without a commit.
+// With automatic commits, the range also has the acked messages.
 func (s *Subscription) passed(partition int, by eventstore.Position) (from, to eventstore.Offset) {
 	if generation, _ := s.hub.now(); !s.ring.isSynced(generation) || s.ring.over() != nil {
 		return 0, 0 // the log may have other messages at these offsets
@@ -212,6 +218,9 @@ func (s *Subscription) passed(partition int, by eventstore.Position) (from, to e
 	sh := s.shares[partition]
 	if sh == nil || sh.lease != by {
 		return 0, 0
+	}
+	if s.member.auto.Load() {
+		return 0, s.handledUpTo(sh)
 	}
 	if to = max(sh.from, s.next); to <= max(sh.delivered, sh.committed) {
 		return 0, 0

@@ -18,6 +18,8 @@ const (
 	// A busy subscription commits when the wall clock passes a multiple of commitTick. So the commits of many
 	// subscriptions reach the server together, and share a transaction.
 	commitTick = 25 * time.Millisecond
+	// ackGap is the least time between acks that count as commits, so that a busy subscription sends one for many messages.
+	ackGap = 5 * time.Millisecond
 	// longTime is the value of a timer that is not needed.
 	longTime = time.Hour
 )
@@ -31,13 +33,15 @@ type commitWriter struct {
 	s    *subscription
 	sock *socket
 	gone chan struct{} // closed when the connection has ended
+	auto bool          // the server commits what is acked, so only the last commit needs a frame
 
 	// The subscription's mu protects these fields.
 	seen       domain.Offset // after the last offset of this connection
 	frames     []any         // frames to write
 	unanswered offsets       // commits that wait for an answer
 	committed  offsets
-	acked      offsets   // the last acks
+	acked      offsets // the last acks
+	ackedAt    time.Time
 	settled    int       // number of handled messages at the last commit
 	at         time.Time // time of the last commit
 	busy       bool      // the last commit covered several messages
@@ -53,6 +57,9 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 		unanswered: offsets{}, committed: offsets{}, acked: offsets{}, settled: s.handled,
 	}
 	s.told = s.handled
+	if p.auto = frame.AutoCommit && s.commits() && s.config.CommitEvery == 0 && s.config.CommitInterval == 0; p.auto {
+		p.frames = append(p.frames, api.AutoCommitFrame{Type: api.FrameAutoCommit})
+	}
 	if !s.group {
 		// Offsets before this position need no commit on this connection.
 		p.committed[domain.Lease{}], p.acked[domain.Lease{}] = frame.Next, frame.Next
@@ -107,12 +114,19 @@ func (p *commitWriter) write(last bool) (frame any, wait time.Duration) {
 	defer p.s.mu.Unlock()
 	wait = longTime
 	p.frames = p.s.appendHandovers(p.frames)
-	if len(p.frames) == 0 {
+	ack := p.s.owesAck()
+	if p.auto && !last {
+		if rest := ackGap - time.Since(p.ackedAt); rest > 0 {
+			wait = rest
+		} else {
+			ack = true
+		}
+	} else if len(p.frames) == 0 {
 		wait = p.commit(last)
 	}
-	if len(p.frames) == 0 && p.s.owesAck() {
+	if len(p.frames) == 0 && ack {
 		for by, next := range p.beyond(p.acked) {
-			p.acked[by] = next
+			p.acked[by], p.ackedAt = next, time.Now()
 			p.frames = append(p.frames, api.AckFrame{Type: api.FrameAck, Lease: by, Offset: next - 1})
 		}
 		p.s.told = p.s.handled

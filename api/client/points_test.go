@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -71,4 +72,41 @@ func TestSubscribeAfterLateConnection(t *testing.T) {
 	require.NoError(t, err)
 	<-got
 	require.NoError(t, <-ended)
+}
+
+// A subscription acks each message, and the broker commits seldom. But it has stored everything for a waiter, and at the end.
+func TestAutomaticCommitsAreFew(t *testing.T) {
+	t.Parallel()
+	c := setup(t)
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	_, err := c.DeclareChannel(ctx, "s", api.ChannelSpec{Kind: "stream"})
+	require.NoError(t, err)
+	handled, ended := make(chan struct{}), make(chan error, 1)
+	go func() {
+		ended <- c.Subscribe(ctx, "s", client.SubscribeConfig{Point: "p", From: "earliest"},
+			func(context.Context, client.Message) error { handled <- struct{}{}; return nil })
+	}()
+	publish := func() eventstore.MessageID {
+		published, err := c.Publish(ctx, "s", api.Message{Payload: []byte("1")})
+		require.NoError(t, err)
+		<-handled
+		return published.MessageID
+	}
+	began := time.Now()
+	for range 30 {
+		publish()
+	}
+	commits, err := c.Events(ctx, client.EventsFilter{Kinds: []eventstore.Kind{eventstore.PointCommitted}})
+	require.NoError(t, err)
+	require.LessOrEqual(t, len(commits.Events), 2+int(time.Since(began).Seconds()))
+
+	_, err = c.WaitForFlow(ctx, publish(), time.Minute)
+	require.NoError(t, err)
+	publish()
+	stop()
+	require.NoError(t, <-ended)
+	point, err := c.Point(t.Context(), "s", "p")
+	require.NoError(t, err)
+	require.EqualValues(t, 32, point.Next)
 }

@@ -34,13 +34,13 @@ type SubscribeConfig struct {
 	// Member is the name of this subscription at the point. A new subscription with the
 	// same name replaces the old one. Default: a random name.
 	Member string
-	// NoCommit leaves commits to the caller of Client.Commit. By default, the client commits
-	// handled messages as soon as the previous commit is done, but only every 25 ms while
-	// each commit covers several messages.
+	// NoCommit leaves commits to the caller of Client.Commit. By default, the client reports
+	// handled messages at once. The server stores that about once a second, and at once when the
+	// subscription ends or somebody waits for the point.
 	NoCommit bool
 	// With CommitEvery, the client commits after this number of messages. With
 	// CommitInterval, it commits after this time. It always commits at the end. Default: 0,
-	// which leaves the timing to the client.
+	// which leaves the timing to the server.
 	CommitEvery    int
 	CommitInterval time.Duration
 

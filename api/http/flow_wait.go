@@ -30,12 +30,26 @@ func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
 		if err != nil {
 			return err
 		}
-		if s.judgeFlow(c, progress, flow); flow.Outcome != api.FlowPending || time.Now().After(deadline) {
+		if s.judgeFlow(c, progress, flow); flow.Outcome != api.FlowPending {
+			return nil
+		}
+		if s.flushPoints(c.ctx(), progress.Steps); time.Now().After(deadline) { // a flush also helps the next request
 			return nil
 		}
 		pause = backoff.Next(pause)
 		if !supervise.Sleep(ctx, min(max(pause, flowRest*time.Since(began)), time.Until(deadline))) {
 			return context.Cause(ctx)
+		}
+	}
+}
+
+// flushPoints has the automatic commits of the awaited points stored.
+func (s *server) flushPoints(ctx context.Context, steps []queries.FlowStep) {
+	flushed := map[[2]string]bool{}
+	for _, step := range steps {
+		if point := [2]string{step.Channel, step.Point}; step.Point != "" && !flushed[point] {
+			flushed[point] = true
+			s.Points.Flush(ctx, step.Channel, step.Point)
 		}
 	}
 }

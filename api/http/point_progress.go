@@ -37,8 +37,9 @@ func (s *server) awaitPoint(c *call) error {
 		if outcome != "pending" || time.Now().After(deadline) {
 			return s.answerOutcome(c, offset, outcome)
 		}
+		s.Points.Flush(c.ctx(), c.name(), c.param("point"))
+		supervise.Sleep(c.ctx(), pause) // the first time not at all, because the flush may have been enough
 		pause = backoff.Next(pause)
-		supervise.Sleep(c.ctx(), pause)
 	}
 }
 
@@ -76,6 +77,7 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 	}
 	settings := commands.PointPatch{Match: patch.Match, MaxAttempts: patch.MaxAttempts, ParkIn: patch.ParkIn, Retry: patch.Retry}
 	if settings != (commands.PointPatch{}) {
+		s.Points.Flush(c.ctx(), c.name(), c.param("point")) // a new filter ends the readers' leases
 		err := s.Commands.AlterPoint(c.ctx(), c.actor, c.name(), c.param("point"), settings)
 		s.Points.Changed()
 		if err != nil || patch.Paused == nil {
@@ -99,6 +101,7 @@ func (s *server) failPoint(c *call) error {
 	if failure.Offset == nil {
 		return invalid("offset", "must be given: that of the message that failed")
 	}
+	s.Points.Flush(c.ctx(), c.name(), c.param("point"))
 	outcome, delay, err := s.Commands.ReportFailure(c.ctx(), commands.PointFailure{
 		Stream: c.name(), Point: c.param("point"), Actor: c.actor, Offset: *failure.Offset, Reason: failure.Reason,
 		Lease: failure.Lease, Generation: failure.Generation,
@@ -122,6 +125,7 @@ func (s *server) skipPoint(c *call) error {
 	if skip.Offset == nil {
 		return invalid("offset", "must be given: that of the message to skip")
 	}
+	s.Points.Flush(c.ctx(), c.name(), c.param("point"))
 	if err := s.Commands.SkipPoint(c.ctx(), c.actor, c.name(), c.param("point"), *skip.Offset, skip.Reason); err != nil {
 		return err
 	}

@@ -142,14 +142,32 @@ func (h *subscriber) receive(ctx context.Context, s *session, kind string, frame
 			return err
 		}
 		return h.commit(ctx, s, commit.Lease, offset, commit.Epoch)
+	case api.FrameAutoCommit:
+		return h.autoCommit(frame)
 	case api.FrameHandover:
 		return h.handOver(ctx, s, frame)
 	default:
-		return unknownType(kind, api.FrameAck, api.FrameCommit, api.FrameHandover, api.FrameHeartbeat)
+		return unknownType(kind, api.FrameAck, api.FrameCommit, api.FrameAutoCommit, api.FrameHandover, api.FrameHeartbeat)
 	}
 }
 
 var errEarly = eventstore.NewError(eventstore.InvalidRequest, "The frame came before the subscription began.")
+
+func (h *subscriber) autoCommit(frame []byte) error {
+	if err := decode(frame, &api.AutoCommitFrame{}); err != nil {
+		return err
+	}
+	subscription := h.begun.Load()
+	if subscription == nil {
+		return errEarly
+	}
+	begin := subscription.Subscribed().AutoCommit
+	if begin == nil {
+		return eventstore.NewError(eventstore.InvalidRequest, "The subscription has no replication point to commit to.")
+	}
+	begin()
+	return nil
+}
 
 func (h *subscriber) ack(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset) error {
 	subscription := h.begun.Load()

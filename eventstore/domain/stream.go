@@ -171,6 +171,9 @@ type Subscribed struct {
 	// HandOver commits last, unless it is nil, and gives up a lost partition. It is nil without
 	// SubscribeRequest.Handover or without a group.
 	HandOver func(ctx context.Context, by Lease, last *Offset) error
+	// AutoCommit makes acks count as commits, which the broker stores about once a second, and at once when the subscription
+	// ends or somebody waits for the point. It is nil without a point.
+	AutoCommit func()
 
 	Stream string
 	Next   StreamPosition // position of the first message that may come

@@ -18,6 +18,8 @@ from leat.types import StreamMessage, SubscribedFrame
 
 WINDOW = 1000
 """how many messages the client may have in hand"""
+ACK_GAP = 0.005
+"""the least time between acks that count as commits, so that a busy subscription sends one for many messages"""
 
 
 def tenure(item: Item) -> tuple[str | None, int]:
@@ -65,6 +67,12 @@ class Subscription(Reader):
         """by lease: the offset before which everything was handled"""
         self.told: dict[str, int] = {}
         """by lease: how much of it the broker knows on this connection"""
+        self.began: dict[str, int] = {}
+        """told at the beginning of this connection"""
+        self.auto = False
+        """whether the broker commits what is acked on this connection"""
+        self.offered = False
+        """whether the broker can do that, and was not asked yet"""
         self.received = 0
         """the offset after the last received message"""
         self.seen = 0
@@ -89,6 +97,7 @@ class Subscription(Reader):
         self.seen = frame["next"]
         self.leaving.clear()
         self.told = {} if self.group else {"": self.seen}
+        self.began, self.auto, self.offered = dict(self.told), False, self.commits and frame.get("autoCommit", False)
         if first or self.group or self.moved or self.seen < self.committed:
             # Other members have the received messages now, or the reset skips them, or they come again.
             self.drop()
@@ -232,21 +241,28 @@ class Subscription(Reader):
     async def report(self, socket: aiohttp.ClientWebSocketResponse) -> bool:
         if self.leaving and await self._hand_over(socket):
             return True
-        for lease, next in self.handled.items():
+        if self.offered:
+            self.auto, self.offered = True, False
+            await socket.send_str(dumps({"type": "autoCommit"}))
+        if self.auto and self.stopped.done():  # the last commit is confirmed
+            self.auto, self.told = False, self.began
+        acked = False
+        for lease, next in list(self.handled.items()):
             if not self.group:
                 next = min(next, self.seen)
             news = next - self.told.get(lease, 0)
-            if lease in self.leaving:
+            if lease in self.leaving or news <= 0:
                 continue
-            if self.commits and news > 0:
+            if self.commits and not self.auto:
                 await self._commit(socket, lease, next)
                 return True
-            if not self.commits and news >= WINDOW // 4 // len(self.handled):  # to make room for more messages
-                self.told[lease] = next
+            if self.auto or news >= WINDOW // 4 // len(self.handled):  # the latter makes room for more messages
+                self.told[lease], acked = next, True
                 frame = {"type": "ack", "offset": next - 1}
                 await socket.send_str(dumps(frame | {"lease": lease} if lease else frame))
-                return True
-        return False
+        if acked and self.auto:
+            await asyncio.sleep(ACK_GAP)
+        return acked
 
     async def _commit(self, socket: aiohttp.ClientWebSocketResponse, lease: str, next: int) -> None:
         frame = {"type": "commit", "offset": next - 1, "epoch": self.epoch}

@@ -99,6 +99,10 @@ class AssignedFrame(TypedDict):
     type: Literal["assigned"]
 
 
+class AutoCommitFrame(TypedDict):
+    type: Literal["autoCommit"]
+
+
 class Backfill(TypedDict):
     done: int
     """positions of the log that it has covered"""
@@ -2487,6 +2491,8 @@ class StreamStatus(TypedDict):
 
 
 class SubscribedFrame(TypedDict):
+    autoCommit: NotRequired[bool]
+    """true: on a WebSocket, the broker accepts an AutoCommitFrame"""
     causes: NotRequired[bool]
     """true: the broker accepts causedBy in a publish"""
     end: int

@@ -35,6 +35,7 @@ export interface SubscribeOptions {
 }
 
 const window = 1000 // messages that the client may have in hand
+const ackGap = 5 // milliseconds between acks that count as commits, so that a busy subscription sends one for many messages
 
 /** A received message, or only an offset that has no more messages before it. */
 interface Item<T> {
@@ -79,6 +80,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private leaving: string[] = []
   private wake = () => {}
   private over = false
+  private left = false
   private era = 0
   private epoch = 0
   /** Of the point. */
@@ -90,7 +92,11 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   /** By lease: the offset before which everything was handled. */
   private readonly done = new Map<string, number>()
   /** By lease: how much of it the broker knows on this connection. */
-  private readonly told = new Map<string, number>()
+  private told = new Map<string, number>()
+  /** While the broker commits what is acked: told at the beginning of this connection. */
+  private auto?: Map<string, number>
+  /** Runs while no further ack is due. */
+  private resting?: ReturnType<typeof setTimeout>
   private reported = { lease: '', next: 0 }
   /** The offset after the last received message, without a group. */
   private received = 0
@@ -157,6 +163,10 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   }
 
   leave(): void {
+    clearTimeout(this.resting)
+    this.told = this.auto ?? this.told // the last commit is confirmed
+    this.auto = undefined
+    this.left = true
     this.end()
   }
 
@@ -198,6 +208,10 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     if (!this.leases) {
       this.told.set('', next)
     }
+    this.auto = frame.autoCommit && this.commits && !this.left ? new Map(this.told) : undefined
+    if (this.auto) {
+      this.write({ type: 'autoCommit' })
+    }
     this.accept([], next)
   }
 
@@ -238,7 +252,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         this.confirm()
         break
       case 'error':
-        if (frame.offset !== undefined) {
+        // An ack for a partition that has just moved is refused too, but the handover has its offset.
+        if (frame.offset !== undefined && (!this.commits || this.reports(frame.lease ?? '', frame.offset))) {
           this.refused(refusal(frame.problem))
         }
     }
@@ -291,6 +306,10 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     if (handover) {
       return { frame: handover, answered: false }
     }
+    if (this.auto && this.resting) {
+      return
+    }
+    let acked = false
     for (const [lease, handled] of this.done) {
       if (this.leaving.includes(lease)) {
         continue
@@ -298,7 +317,11 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       const next = this.leases ? handled : Math.min(handled, this.seen)
       const news = next - (this.told.get(lease) ?? 0)
       const place = { lease: lease || undefined, offset: next - 1 }
-      if (this.commits && news > 0) {
+      if (this.auto && news > 0) {
+        this.told.set(lease, next)
+        this.write({ type: 'ack', ...place })
+        acked = true
+      } else if (this.commits && news > 0) {
         this.reported = { lease, next }
         return { frame: { type: 'commit', ...place, epoch: this.epoch }, answered: true }
       }
@@ -307,7 +330,18 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         return { frame: { type: 'ack', ...place }, answered: false } // it makes room for more messages
       }
     }
+    if (acked) {
+      this.resting = setTimeout(() => {
+        this.resting = undefined
+        this.tell()
+      }, ackGap)
+    }
     return
+  }
+
+  /** Whether this is the last commit. */
+  private reports(lease: string, offset: number): boolean {
+    return lease === this.reported.lease && offset === this.reported.next - 1
   }
 
   private confirm(): void {

@@ -1,0 +1,144 @@
+package replication
+
+import (
+	"context"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/supervise"
+)
+
+// waitersEvery is how often a broker with unstored progress looks for waiters at other brokers and in SQL.
+const waitersEvery = 25 * time.Millisecond
+
+// autoCommit makes the subscriber's acks count as commits. Run stores them once a second, and when the subscription ends.
+func (s *Subscription) autoCommit() {
+	s.member.auto.Store(true)
+	s.member.progressed()
+}
+
+// handledUpTo returns the offset to which acks allow the cursor of a partition to move. Once all messages are acked, that
+// includes those that the subscriber did not get. It needs the mutex.
+func (s *Subscription) handledUpTo(sh *share) eventstore.Offset {
+	read := max(sh.from, s.next)
+	if max(sh.acked, sh.committed) >= sh.sent {
+		return read
+	}
+	return min(sh.acked, read)
+}
+
+// progressed notes that the member may have something to store.
+func (m *membership) progressed() {
+	if m != nil && m.auto.Load() {
+		signal(m.points.progress)
+	}
+}
+
+const announceWaitSQL = `-- replication.announceWait
+select nextval('leat.point_waits')
+from leat.channels c
+join leat.point_cursors o on o.channel_id = c.id
+where c.name = $1 and c.deleted_at is null and o.name = $2 and (o.owner).broker <> $3
+limit 1`
+
+// Flush stores the automatic commits of a point's readers at this broker, and asks other brokers to do so soon. Whoever waits
+// for a point calls it before each look. After a failure, the commits are stored within a second as usual.
+func (p *Points) Flush(ctx context.Context, stream, point string) {
+	if alone := p.flushOwn(ctx, stream, point); alone {
+		return
+	}
+	if _, err := p.pool.Exec(ctx, announceWaitSQL, stream, point, p.broker); err != nil {
+		p.logger.Debug("ask other brokers for their automatic commits", "point", point, "error", err)
+	}
+}
+
+// flushOwn stores the automatic commits of a point's readers at this broker. It reports whether the only reader is among them.
+func (p *Points) flushOwn(ctx context.Context, stream, point string) (alone bool) {
+	p.flush(ctx, func(m *membership) bool {
+		match := m.stream == stream && m.point == point
+		alone = alone || match && m.partitions == 1
+		return match
+	})
+	return alone
+}
+
+// flush stores the automatic commits of some members, including those that have just left.
+func (p *Points) flush(ctx context.Context, match func(*membership) bool) {
+	var (
+		members, owners []*membership
+		due             []*commit
+	)
+	p.mu.Lock()
+	for m := range p.members {
+		if match(m) && m.auto.Load() {
+			members = append(members, m)
+		}
+	}
+	for m, last := range p.leaving {
+		if match(m) && m.auto.Load() {
+			for _, one := range last {
+				due, owners = append(due, one), append(owners, m)
+			}
+		}
+	}
+	p.mu.Unlock()
+	for _, m := range members {
+		for _, one := range m.due(true) {
+			if one.last >= 0 {
+				due, owners = append(due, one), append(owners, m)
+			}
+		}
+	}
+	if len(due) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, tendWithin)
+	defer cancel()
+	verdicts, err := p.commits.settle(ctx, due)
+	if err != nil {
+		p.logger.Debug("store automatic commits early", "error", err)
+	}
+	for _, v := range verdicts {
+		if v.Code == "" {
+			owners[v.Item-1].stored(due[v.Item-1])
+		}
+	}
+}
+
+// stored notes a commit before the next look shows it, so that it is not repeated.
+func (m *membership) stored(c *commit) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if l, ok := m.leases[c.partition]; ok && l.id == c.lease {
+		l.next = max(l.next, c.last+1)
+		m.leases[c.partition] = l
+	}
+}
+
+const waitsSQL = `-- replication.waits
+select w.last_value from leat.point_waits w`
+
+// serveWaiters stores all automatic commits whenever somebody waits elsewhere. It polls, because a waiter in SQL cannot notify
+// before its transaction ends. It rests once Run has stored the last progress.
+func (p *Points) serveWaiters(ctx context.Context) {
+	seen := int64(1) // the start of the sequence
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-p.progress:
+		}
+		for until := time.Now().Add(tendEvery); time.Now().Before(until); {
+			asking, cancel := context.WithTimeout(ctx, tendWithin)
+			waits, err := queryOne[int64](asking, p.pool, waitsSQL)
+			cancel()
+			if err == nil && waits != seen { // Run reports an unavailable database
+				seen = waits
+				p.flush(ctx, func(*membership) bool { return true })
+			}
+			if !supervise.Sleep(ctx, waitersEvery) {
+				return
+			}
+		}
+	}
+}
