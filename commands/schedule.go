@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -115,34 +116,80 @@ func (b Broker) runSchedule(ctx context.Context, s dueSchedule) error {
 		return errors.New("the cron expression is not due again")
 	}
 	err = pgx.BeginFunc(ctx, b.env.Pool, func(tx pgx.Tx) error {
-		var (
-			request = PublishRequest{Messages: make([]Message, 1)}
-			m       = &request.Messages[0]
-			ttl     pgtype.Interval
-			headers string
-		)
-		err := stmt.Run(ctx, tx, stmt.NoRow(scheduleLocksSQL), stmt.OneRow(takeScheduleSQL, []any{s.Name, s.At, rfc3339(last)},
-			&request.Channel, &m.RoutingKey, &m.Payload, &m.ContentType, &m.Priority, &ttl, &request.Actor, &headers))
-		if errors.Is(err, pgx.ErrNoRows) {
+		_, err := b.publishScheduled(ctx, tx, scheduleRun{schedule: s.Name, was: s.At, due: last, next: next})
+		switch {
+		case errors.Is(err, pgx.ErrNoRows):
 			return nil
+		case err == nil && last.After(s.At):
+			return stmt.Run(ctx, tx, stmt.NoRow(skipRunsSQL, s.Name, rfc3339(s.At), rfc3339(last)))
+		}
+		return err
+	})
+	return eventstore.FromPg(err)
+}
+
+// scheduleRun is one occurrence of a schedule.
+type scheduleRun struct {
+	schedule  string
+	actor     string    // "" is the user who declared the schedule
+	due       time.Time // for the header leat-due-at
+	was, next time.Time // next_at before and after the run
+}
+
+// publishScheduled publishes the message of a run, and records the run. The error is pgx.ErrNoRows if the schedule has
+// changed, or another transaction holds it.
+func (b Broker) publishScheduled(ctx context.Context, tx pgx.Tx, run scheduleRun) (Published, error) {
+	var (
+		request = PublishRequest{Messages: make([]Message, 1)}
+		m       = &request.Messages[0]
+		ttl     pgtype.Interval
+		headers string
+	)
+	err := stmt.Run(ctx, tx, stmt.NoRow(scheduleLocksSQL), stmt.OneRow(takeScheduleSQL, []any{run.schedule, run.was, rfc3339(run.due)},
+		&request.Channel, &m.RoutingKey, &m.Payload, &m.ContentType, &m.Priority, &ttl, &request.Actor, &headers))
+	if err != nil {
+		return Published{}, err
+	}
+	request.Actor = cmp.Or(run.actor, request.Actor)
+	m.Headers, m.TTL = json.RawMessage(headers), time.Duration(ttl.Microseconds)*time.Microsecond
+	result, err := b.publisher.PublishTx(ctx, tx, request)
+	if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
+		b.env.Channels.Forget(request.Channel) // it may have been declared again
+	}
+	if err != nil {
+		return Published{}, err
+	}
+	published := result.Messages[0]
+	return published, stmt.Run(ctx, tx, stmt.NoRow(moveScheduleSQL, run.schedule, run.next, run.due, published.MessageID))
+}
+
+const holdScheduleSQL = `-- commands.holdSchedule
+select s.next_at, clock_timestamp() from leat.schedules s where s.name = $1 for update`
+
+// RunSchedule publishes the message of a schedule now, in the name of the actor. The schedule's regular times stay as they
+// are. The error is schedule_not_found, or that of a publish.
+func (b Broker) RunSchedule(ctx context.Context, actor, name string) (published Published, err error) {
+	leave, err := b.env.Enter()
+	if err != nil {
+		return published, err
+	}
+	defer leave()
+	ctx, cancel := context.WithTimeout(ctx, scheduleTimeout)
+	defer cancel()
+	err = pgx.BeginFunc(ctx, b.env.Pool, func(tx pgx.Tx) error {
+		run := scheduleRun{schedule: name, actor: actor}
+		err := stmt.QueryRow(ctx, tx, holdScheduleSQL, []any{check.ToStorable(name)}, &run.was, &run.due)
+		if errors.Is(err, pgx.ErrNoRows) {
+			return eventstore.NewError(eventstore.ScheduleNotFound, "There is no schedule %q.", name)
 		} else if err != nil {
 			return err
 		}
-		m.Headers, m.TTL = json.RawMessage(headers), time.Duration(ttl.Microseconds)*time.Microsecond
-		result, err := b.publisher.PublishTx(ctx, tx, request)
-		if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
-			b.env.Channels.Forget(request.Channel) // it may have been declared again
-		}
-		if err != nil {
-			return err
-		}
-		statements := []stmt.Statement{stmt.NoRow(moveScheduleSQL, s.Name, next, last, result.Messages[0].MessageID)}
-		if last.After(s.At) {
-			statements = append(statements, stmt.NoRow(skipRunsSQL, s.Name, rfc3339(s.At), rfc3339(last)))
-		}
-		return stmt.Run(ctx, tx, statements...)
+		// The run is recorded like any other, because an erasure finds the schedule of a message through that event.
+		run.next = run.was
+		published, err = b.publishScheduled(ctx, tx, run)
+		return err
 	})
-	return eventstore.FromPg(err)
+	return published, eventstore.FromPg(err)
 }
 
 func rfc3339(t time.Time) string { return t.UTC().Format(time.RFC3339) }

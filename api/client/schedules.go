@@ -23,6 +23,11 @@ func (c *Client) DeclareSchedule(ctx context.Context, name string, spec api.Sche
 	return call[api.Schedule](ctx, c, request{method: http.MethodPut, path: []string{"v1", "schedules", name}, body: spec})
 }
 
+// RunSchedule publishes the message of a schedule now. Its regular times stay as they are.
+func (c *Client) RunSchedule(ctx context.Context, name string) (api.Published, error) {
+	return call[api.Published](ctx, c, request{method: http.MethodPost, path: []string{"v1", "schedules", name, "run"}})
+}
+
 // DeleteSchedule deletes a schedule. Its messages stay.
 func (c *Client) DeleteSchedule(ctx context.Context, name string) error {
 	_, err := call[struct{}](ctx, c, request{method: http.MethodDelete, path: []string{"v1", "schedules", name}})

@@ -109,6 +109,7 @@ GET /v1/schedules: operator auditor configure publish consume recover read
 PUT /v1/schedules/{schedule}: operator auditor configure publish consume recover read
 GET /v1/schedules/{schedule}: operator auditor configure publish consume recover read
 DELETE /v1/schedules/{schedule}: operator auditor configure publish consume recover read
+POST /v1/schedules/{schedule}/run: operator auditor configure publish consume recover read
 GET /v1/circuits: operator auditor
 POST /v1/queues/{name}/circuits/open: operator recover
 POST /v1/queues/{name}/circuits/close: operator recover
@@ -257,6 +258,7 @@ func TestChannelsInBodies(t *testing.T) {
 		{"GET", "/v1/schedules/theirs", ""},
 		{"PUT", "/v1/schedules/theirs", schedule + `orders.new"}`},
 		{"DELETE", "/v1/schedules/theirs", ""},
+		{"POST", "/v1/schedules/theirs/run", ""},
 	} {
 		p := shop.must(403, c.method, c.path, c.body).problem()
 		require.Equal(t, api.Forbidden, p.Code)

@@ -309,6 +309,8 @@ func TestContract(t *testing.T) {
 	call(422, "PUT", "/v1/schedules/s", `{"cron":"never","channel":"q","payload":1}`)
 	call(200, "GET", "/v1/schedules", "")
 	call(200, "GET", "/v1/schedules/s", "")
+	call(201, "POST", "/v1/schedules/s/run", "")
+	call(404, "POST", "/v1/schedules/none/run", "")
 	call(204, "DELETE", "/v1/schedules/s", "")
 	call(404, "DELETE", "/v1/schedules/s", "")
 	call(200, "POST", "/v1/republishes", `{"source":"q","target":"s","key":"k","dryRun":true}`)

@@ -85,6 +85,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{put, "/v1/schedules/{schedule}", access.SignedIn, s.declareSchedule, declareScheduleDoc},
 		{get, "/v1/schedules/{schedule}", access.SignedIn, s.getSchedule, getScheduleDoc},
 		{remove, "/v1/schedules/{schedule}", access.SignedIn, s.deleteSchedule, deleteScheduleDoc},
+		{post, "/v1/schedules/{schedule}/run", access.SignedIn, s.runSchedule, runScheduleDoc},
 
 		{get, "/v1/circuits", access.Recover | access.Read, s.listCircuits, listCircuitsDoc},
 		{post, "/v1/queues/{name}/circuits/open", access.Recover, s.openCircuit, openCircuitDoc},

@@ -101,6 +101,23 @@ func (s *server) deleteSchedule(c *call) error {
 	return nil
 }
 
+var runScheduleDoc = operation{
+	id: "runSchedule", summary: "Publish the message of a schedule now; its regular times stay as they are",
+	about:   "Who may publish to the channel may run its schedules.",
+	answers: []answer{gives[api.Published](http.StatusCreated, "The message is stored.")},
+}
+
+func (s *server) runSchedule(c *call) error {
+	if _, err := s.scheduleFor(c, access.Publish); err != nil {
+		return err
+	}
+	published, err := s.Commands.RunSchedule(c.ctx(), c.actor, c.param("schedule"))
+	if err != nil {
+		return err
+	}
+	return c.answer(http.StatusCreated, publishedOf(published))
+}
+
 // scheduleFor returns the schedule of the path, if the user has the right on its channel.
 func (s *server) scheduleFor(c *call, need access.Right) (queries.Schedule, error) {
 	schedule, err := s.Queries.Schedule(c.ctx(), c.param("schedule"))

@@ -28,7 +28,7 @@ var results = func() map[string][]result {
 	}
 	add(nil, "serve", "openapi", "cancel", "channel delete", "link delete", "point delete", "relay delete", "mirror stop", "schedule delete",
 		"user delete", "token revoke", "config schema", "log checkpoint", "log key",
-		"signing-key create", "signing-key show", "signing-key rotate", "signing-key retire")
+		"signing-key create", "signing-key show", "signing-key rotate", "signing-key retire", "sandbox")
 
 	add(listOf[api.PublishResult]("messages"), "publish")
 	add(listOf[api.PollResult]("deliveries"), "poll")
@@ -52,6 +52,7 @@ var results = func() map[string][]result {
 	add(objectOf[api.Mirror](), "mirror declare", "mirror show", "mirror skip")
 	add(listOf[api.MirrorList]("mirrors"), "mirror list")
 	add(objectOf[api.Schedule](), "schedule declare", "schedule show")
+	add(objectOf[api.Published](), "schedule run")
 	add(listOf[api.ScheduleList]("schedules"), "schedule list")
 	add(listOf[api.Plan]("changes"), "config plan", "config apply")
 	add(objectOf[api.Configuration](), "config export", "config import")

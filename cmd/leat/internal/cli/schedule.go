@@ -15,9 +15,9 @@ func scheduleCommand(c *cli) *cobra.Command {
 		Use:   "schedule",
 		Short: "Publish recurring messages on a cron schedule",
 		Long: "Publish recurring messages on a cron schedule. The running brokers publish each\n" +
-			"message exactly once. These commands declare, list and delete the schedules.",
+			"message exactly once. These commands declare, list, run and delete the schedules.",
 	}
-	cmd.AddCommand(scheduleDeclareCommand(c), scheduleListCommand(c), scheduleShowCommand(c), scheduleDeleteCommand(c))
+	cmd.AddCommand(scheduleDeclareCommand(c), scheduleListCommand(c), scheduleShowCommand(c), scheduleRunCommand(c), scheduleDeleteCommand(c))
 	return cmd
 }
 
@@ -93,6 +93,20 @@ func scheduleShowCommand(c *cli) *cobra.Command {
 		RunE: c.remote(func(c *call) error {
 			schedule, err := c.broker.Schedule(c.ctx(), c.args[0])
 			return c.schedule(&schedule, err)
+		}),
+	}
+}
+
+func scheduleRunCommand(c *cli) *cobra.Command {
+	return &cobra.Command{
+		Use:   "run <schedule>",
+		Short: "Publish a schedule's message now; its regular times stay as they are",
+		RunE: c.remote(func(c *call) error {
+			published, err := c.broker.RunSchedule(c.ctx(), c.args[0])
+			if err != nil {
+				return err
+			}
+			return c.show(published, func(t *table) { publishedRows(t, api.PublishResult{Messages: []api.Published{published}}) })
 		}),
 	}
 }
