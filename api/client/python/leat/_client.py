@@ -18,6 +18,7 @@ from leat._publisher import Publisher
 from leat._reader import Work, readers
 from leat._requests import CORRELATION, REPLY_TO, REPLY_TTL, await_reply, persist
 from leat._subscription import Subscription
+from leat._tx import TxOptions, execute_async, publish_statement
 from leat._values import Duration, Key, duration, moment, seconds
 from leat._versions import EventStore
 from leat.types import Channel, Flow, PolicyPatch, Published
@@ -156,6 +157,17 @@ class AsyncClient(EventStore):
         if channel not in self._publishers:
             self._publishers[channel] = Publisher(self, channel, on_idle=self._publishers.pop)
         return await self._publishers[channel].publish(line, key or "", repeatable=dedup_id != "")
+
+    async def publish_tx(self, tx: Any, channel: str, payload: Any, **options: Unpack[TxOptions]) -> int:
+        """Stores a message in the caller's database transaction, and returns its id. It commits or rolls back with it.
+
+        The options are those of publish, but there is no dedup_id by default. If the message is refused, the driver
+        raises its own error, with one of Leat's SQLSTATEs, and the transaction is aborted.
+
+        :param tx: a connection or cursor of psycopg 2 or 3, to the broker's database, with the role leat_publisher.
+            Only AsyncClient takes an asynchronous one.
+        """
+        return await execute_async(tx, publish_statement(self, channel, payload, **options))
 
     async def flow(self, message: int | Message, *, scope: Literal["all", "direct", "ancestors", "descendants"] = "all") -> Flow:
         """Returns the messages that led to a message and those that followed from them, by ascending id.

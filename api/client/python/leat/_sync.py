@@ -9,13 +9,17 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 from leat._client import AsyncClient
 from leat._reader import stop_at_sigterm
+from leat._tx import TxOptions, execute, publish_statement
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+CALL = "leat call"
+"""the name of a task that a thread is waiting for"""
 
 
 def waiting(
@@ -66,6 +70,11 @@ class Client:
             self._process = 0
             self._end()
 
+    def publish_tx(self, tx: Any, channel: str, payload: Any, **options: Unpack[TxOptions]) -> int:
+        """See AsyncClient.publish_tx."""
+        # The connection belongs to the calling thread, and waiting for a lock must not block the client's loop.
+        return execute(tx, publish_statement(self._make(), channel, payload, **options))
+
     declare = waiting(AsyncClient.declare)
     publish = waiting(AsyncClient.publish)
     consume = waiting(AsyncClient.consume, reads=True)
@@ -107,6 +116,8 @@ class Client:
         result: concurrent.futures.Future[R] = concurrent.futures.Future()
 
         async def work() -> None:
+            if task := asyncio.current_task():
+                task.set_name(CALL)
             try:
                 result.set_result(await call(client))
             except BaseException as error:  # also SystemExit, which would end the loop
@@ -133,6 +144,13 @@ def end(client: AsyncClient, loop: asyncio.AbstractEventLoop, thread: threading.
 
     async def close() -> None:
         await client.close()
+        # A call may outlive its reader, as project does to disconnect. If the loop stopped first, its thread would hang.
+        if calls := [task for task in asyncio.all_tasks() if task.get_name() == CALL]:
+            _, late = await asyncio.wait(calls, timeout=1)
+            for task in late:
+                task.cancel()
+            await asyncio.wait(calls)
+            await client.close()
         loop.stop()
 
     asyncio.run_coroutine_threadsafe(close(), loop)

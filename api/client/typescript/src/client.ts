@@ -10,6 +10,7 @@ import { Projection, type ProjectOptions } from './projection.js'
 import { Publisher, randomId } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
+import { publishTx } from './tx.js'
 import type { Published, Schemas } from './types.js'
 import { EventStore } from './versions.js'
 
@@ -47,6 +48,23 @@ export class Client extends EventStore {
    */
   async publish(channel: string, payload: unknown, options: PublishOptions = {}): Promise<Published> {
     return this.submit(channel, payload, options)
+  }
+
+  /**
+   * Stores a message in the caller's database transaction, and resolves to its id. It commits or rolls back with it.
+   *
+   * The options are those of publish, but there is no dedupId by default. If the message is refused, the driver throws its own
+   * error, with one of Leat's SQLSTATEs, and the transaction is aborted.
+   *
+   * @param tx a client of node-postgres, connected to the broker's database with the role leat_publisher.
+   */
+  publishTx(
+    tx: Database,
+    channel: string,
+    payload: unknown,
+    options: Omit<PublishOptions, 'expectedVersion'> = {},
+  ): Promise<number> {
+    return publishTx(tx, channel, payload, { ...options, causedBy: causesOf(this, options.causedBy) })
   }
 
   private submit(channel: string, payload: unknown, options: PublishOptions, signal?: AbortSignal): Promise<Published> {

@@ -56,7 +56,7 @@ function bytesOf(value: unknown): Uint8Array | undefined {
 }
 
 /** Decodes a message that parseMessages has read. */
-export function received<T, Wire extends Schemas['Delivery'] | Schemas['StreamMessage']>(
+export function received<T, Wire extends Schemas['Delivery' | 'StreamMessage' | 'StoredMessage']>(
   wire: Wire,
   bigints?: boolean,
 ): Received<Wire, T> {
@@ -94,7 +94,7 @@ function fromBase64(text: string): Uint8Array {
   return bytes
 }
 
-function toBase64(bytes: Uint8Array): string {
+export function toBase64(bytes: Uint8Array): string {
   let binary = ''
   for (let i = 0; i < bytes.length; i += 8192) {
     binary += String.fromCharCode(...bytes.subarray(i, i + 8192))

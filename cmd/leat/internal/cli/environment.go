@@ -70,9 +70,10 @@ func unknownVariables(root *cobra.Command, environment []string) (unknown []stri
 }
 
 // knownVariables returns the variables of all flags, the variable of package pgserver, the
-// variables of credentials, and the variables that consume sets for its commands.
+// variables of credentials and of the test kits, and the variables that consume sets for its commands.
 func knownVariables(root *cobra.Command) []string {
 	known := []string{pgserver.BinEnv, tokenVariable, authorityVariable, certVariable, keyVariable, contextFileVariable, causeVariable}
+	known = append(known, kitVariables...)
 	for _, entry := range messageEnvironment(api.Delivery{}) {
 		name, _, _ := strings.Cut(entry, "=")
 		known = append(known, name)

@@ -82,7 +82,7 @@ func addCommands(c *cli, root *cobra.Command) {
 			root.AddCommand(cmd)
 		}
 	}
-	group("Start", serveCommand(c), contextCommand(c), statusCommand(c))
+	group("Start", serveCommand(c), sandboxCommand(c), contextCommand(c), statusCommand(c))
 	group("Declare channels and routes", channelCommand(c), linkCommand(c), scheduleCommand(c), relayCommand(c), mirrorCommand(c), configCommand(c))
 	group("Publish", publishCommand(c), transactCommand(c), republishCommand(c))
 	group("Consume queues", consumeCommand(c), pollCommand(c), ackCommand(c), nackCommand(c), extendCommand(c), releaseCommand(c), disconnectCommand(c))

@@ -10,11 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A program that only calls a broker links none of the server's dependencies.
+// A program that only calls a broker, or is tested with one, links none of the server's dependencies.
 func TestClientIsLight(t *testing.T) {
 	t.Parallel()
 	module := modulePath(t)
-	out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", "{{with .Module}}{{.Path}}{{end}}", module+"/api/client").Output()
+	out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", "{{with .Module}}{{.Path}}{{end}}", module+"/api/client", module+"/api/client/leattest").Output()
 	require.NoError(t, err)
 	modules := strings.Fields(string(out))
 	require.Contains(t, modules, module)
@@ -45,7 +45,7 @@ func TestDependenciesOfRoles(t *testing.T) {
 	for file, text := range readSources(t) {
 		switch {
 		case within(file, "api/server"), within(file, "api/pubsub"): // one assembles a broker; the other is an SQL client
-		case within(file, "api/client/inbox"), within(file, "api/client/projection"), within(file, "api/client/internal/driver"): // they use the application's database
+		case within(file, "api/client/inbox"), within(file, "api/client/pgtx"), within(file, "api/client/projection"), within(file, "api/client/internal/driver"): // they use the application's database
 		case within(file, "api"), within(file, "cmd"):
 			assert.Empty(t, usesDatabase.FindString(text), "%s must leave the database to commands and queries", file)
 		case within(file, "queries"):

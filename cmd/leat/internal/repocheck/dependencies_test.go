@@ -58,7 +58,7 @@ var homes = map[string][]string{
 	"github.com/rabbitmq/":                   {},
 	"pgregory.net/rapid":                     {},
 	"github.com/santhosh-tekuri/jsonschema/": {},
-	"testing":                                {"migrations/dbtest", "api/internal/servertest", "migrations/fuzztest", "cmd/leat/internal/clitest"},
+	"testing":                                {"migrations/dbtest", "api/internal/servertest", "migrations/fuzztest", "cmd/leat/internal/clitest", "api/client/leattest"},
 }
 
 // goPackage is what go list says of a package.

@@ -1,0 +1,230 @@
+// Package leattest tests an application on a real broker. Each test gets an empty one, so tests may run in parallel.
+//
+//	broker := leattest.New(t, "shop.yml")
+//	broker.Publish("orders", "ann", Order{Total: 30})
+//	broker.Drain("billing", bill)
+//	broker.AssertPublished("mails", Mail{To: "ann"})
+//
+// The brokers come from leat sandbox. The package starts it once for each test binary, from LEAT_PROGRAM or the PATH, unless
+// LEAT_SANDBOX_URL names a running one. It links none of the server's dependencies. See docs/guides/testing.md.
+//
+// A method that fails ends the test, so call it from the test's goroutine.
+package leattest
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"leat/api"
+	"leat/api/client"
+	"leat/eventstore/domain"
+)
+
+// Broker is the broker of one test.
+type Broker struct {
+	// Client is connected to the broker. Its URL method has the address for other clients.
+	Client *client.Client
+	// DatabaseURL leads to the broker's database, where the application may create its tables.
+	DatabaseURL string
+	// Timeout bounds Drain and Wait. Default: 30 s.
+	Timeout time.Duration
+
+	t       testing.TB
+	control string
+}
+
+// New returns an empty broker, which is deleted at the end of the test. It applies the configuration file, unless the name is
+// "", but leaves out its users, mirrors and relays.
+func New(t testing.TB, configurationFile string) *Broker {
+	t.Helper()
+	b := &Broker{t: t, Timeout: 30 * time.Second}
+	var configuration []byte
+	if configurationFile != "" {
+		var err error
+		configuration, err = os.ReadFile(configurationFile)
+		b.check(err)
+	}
+	// The test's own context ends before its cleanups, which may still need the broker.
+	ctx, end := context.WithCancel(context.WithoutCancel(t.Context()))
+	t.Cleanup(end)
+	l, err := borrow(ctx, configuration)
+	b.check(err)
+	b.DatabaseURL, b.control = l.DatabaseURL, l.ControlURL
+	b.Client, err = client.New(l.URL, client.Options{Client: "test"})
+	b.check(err)
+	t.Cleanup(b.Client.Close)
+	return b
+}
+
+// Publish publishes a payload, as client.Encode encodes it.
+func (b *Broker) Publish(channel, routingKey string, payload any) domain.MessageID {
+	b.t.Helper()
+	m := encode(b.t, payload)
+	m.RoutingKey = routingKey
+	published, err := b.Client.Publish(b.t.Context(), channel, m)
+	b.check(err)
+	return published.MessageID
+}
+
+// RunSchedule publishes the message of a schedule now.
+func (b *Broker) RunSchedule(name string) domain.MessageID {
+	b.t.Helper()
+	published, err := b.Client.RunSchedule(b.t.Context(), name)
+	b.check(err)
+	return published.MessageID
+}
+
+// Drain consumes a queue with a handler until only dead letters and deliberately delayed messages are left. A message that
+// fails is retried without its backoff. Drain returns how often it has called the handler.
+func (b *Broker) Drain(queue string, handle func(context.Context, api.Delivery) error) int {
+	b.t.Helper()
+	ctx, stop := context.WithCancel(b.t.Context())
+	defer stop()
+	var calls atomic.Int64
+	consumed := make(chan error, 1)
+	go func() {
+		defer stop() // the handler may end the consumer with client.ErrStop
+		consumed <- b.Client.Consume(ctx, queue, client.ConsumeConfig{}, func(ctx context.Context, d api.Delivery) error {
+			calls.Add(1)
+			return handle(ctx, d)
+		})
+	}()
+	_, err := b.call(ctx, "drain", command{Channel: queue})
+	if ctx.Err() != nil {
+		err = nil
+	}
+	stop()
+	b.check(cmp.Or(<-consumed, err))
+	return int(calls.Load())
+}
+
+// Go runs a worker in the background. Its context ends with the test, which fails if the worker returns an error.
+func (b *Broker) Go(worker func(ctx context.Context) error) {
+	ctx, ended := b.t.Context(), make(chan struct{})
+	b.t.Cleanup(func() { <-ended })
+	go func() {
+		defer close(ended)
+		if err := worker(ctx); err != nil && !errors.Is(err, ctx.Err()) {
+			b.t.Errorf("leattest: a worker failed: %v", err)
+		}
+	}()
+}
+
+// Wait returns when the workers have finished everything that a message has set off, and skips backoffs meanwhile. A dead
+// letter or a stopped replication point in the flow fails the test.
+func (b *Broker) Wait(id domain.MessageID) {
+	b.t.Helper()
+	b.do("wait", command{MessageID: id})
+}
+
+// SkipDelays makes the delayed messages of all queues due now, and returns their number.
+func (b *Broker) SkipDelays() int {
+	b.t.Helper()
+	return b.do("skip-delays", command{}).Skipped
+}
+
+// Published returns the messages that a channel has received, in order and with their current states. They include copies
+// from links, and messages that have been consumed.
+func (b *Broker) Published(channel string) []api.StoredMessage {
+	b.t.Helper()
+	return b.do("published", command{Channel: channel}).Messages
+}
+
+// AssertPublished fails the test unless a channel has received exactly these payloads, in this order. A JSON object may have
+// more fields than the expected one. Without payloads, it asserts that the channel has received nothing.
+func (b *Broker) AssertPublished(channel string, payloads ...any) {
+	b.t.Helper()
+	c := command{Channel: channel}
+	for _, payload := range payloads {
+		c.Expected = append(c.Expected, encode(b.t, payload))
+	}
+	b.do("assert", c)
+}
+
+// Delivery returns a message of a queue with this payload, for calling a handler without a broker.
+func Delivery(t testing.TB, payload any) api.Delivery {
+	t.Helper()
+	id, now := nextID(), time.Now()
+	return api.Delivery{
+		MessageID: id, OriginMessageID: id, Content: content(t, payload), Attempt: 1, PublishedAt: now, LeaseUntil: now.Add(time.Hour),
+	}
+}
+
+// StreamMessage returns a message of a stream with this payload, for calling a handler without a broker.
+func StreamMessage(t testing.TB, payload any) client.Message {
+	t.Helper()
+	id := nextID()
+	return client.Message{StreamMessage: api.StreamMessage{MessageID: id, OriginMessageID: id, Content: content(t, payload), PublishedAt: time.Now()}}
+}
+
+// lastID keeps the ids distinct, because an inbox would take equal ones for redeliveries.
+var lastID atomic.Int64
+
+func nextID() domain.MessageID { return domain.MessageID(lastID.Add(1)) }
+
+func content(t testing.TB, payload any) api.Content {
+	t.Helper()
+	m := encode(t, payload)
+	if m.PayloadBase64 != nil {
+		return api.NewContent(m.PayloadBase64, "application/octet-stream", nil)
+	}
+	return api.NewContent(m.Payload, api.ContentJSON, nil)
+}
+
+func encode(t testing.TB, payload any) api.Message {
+	t.Helper()
+	m, err := client.Encode(payload, "")
+	if err != nil {
+		t.Fatalf("leattest: %v", err)
+	}
+	return m
+}
+
+// command and result are the JSON of the sandbox's actions.
+type (
+	command struct {
+		Channel   string           `json:"channel"`
+		MessageID domain.MessageID `json:"messageId,omitzero"`
+		Timeout   float64          `json:"timeout"`
+		Expected  []api.Message    `json:"expected"`
+	}
+	result struct {
+		Skipped  int
+		Messages []api.StoredMessage
+	}
+)
+
+func (b *Broker) do(action string, c command) result {
+	b.t.Helper()
+	r, err := b.call(b.t.Context(), action, c)
+	b.check(err)
+	return r
+}
+
+func (b *Broker) call(ctx context.Context, action string, c command) (r result, err error) {
+	c.Timeout = b.Timeout.Seconds()
+	data, err := api.Marshal(c)
+	if err != nil {
+		return r, err
+	}
+	body, err := post(ctx, b.control+"/"+action, data)
+	if err != nil {
+		return r, err
+	}
+	defer body.Close()
+	err = json.NewDecoder(body).Decode(&r)
+	return r, err
+}
+
+func (b *Broker) check(err error) {
+	b.t.Helper()
+	if err != nil {
+		b.t.Fatalf("leattest: %v", err)
+	}
+}

@@ -1,0 +1,90 @@
+// Package pgtx publishes inside a transaction of the application, so that a message commits or rolls back with the
+// application's data. The transaction has to be in the broker's database, with the role leat_publisher.
+package pgtx
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/api"
+	"leat/api/client"
+	"leat/eventstore/domain"
+	"leat/eventstore/wire"
+)
+
+// Publish stores a message in a transaction of pgx, and returns its id. A message without a CausedBy gets the causes that
+// leat.Publish would give it with ctx; the client makes no request.
+//
+// If the broker refuses the message, the error is the driver's, with one of Leat's SQLSTATEs, and the transaction is aborted.
+func Publish(ctx context.Context, leat *client.Client, tx pgx.Tx, channel string, message api.Message) (domain.MessageID, error) {
+	return publish(channel, message, leat.Causes(ctx), func(args ...any) pgx.Row { return tx.QueryRow(ctx, publishSQL, args...) })
+}
+
+// PublishSQL is Publish for a transaction of database/sql, with any PostgreSQL driver.
+func PublishSQL(ctx context.Context, leat *client.Client, tx *sql.Tx, channel string, message api.Message) (domain.MessageID, error) {
+	return publish(channel, message, leat.Causes(ctx), func(args ...any) pgx.Row { return tx.QueryRowContext(ctx, publishSQL, args...) })
+}
+
+// All parameters are text, which every driver can send. "" stands for null.
+const publishSQL = `-- pgtx.publish
+select leat.publish($1::text, decode($2::text, 'base64'), $3::text, $4::text::jsonb, $5::text, $6::text::smallint,
+    coalesce(nullif($7::text, '')::timestamptz, clock_timestamp() + nullif($8::text, '')::interval),
+    coalesce(nullif($9::text, '')::timestamptz, clock_timestamp() + nullif($10::text, '')::interval),
+    nullif($11::text, ''), string_to_array(nullif($12::text, ''), ',')::bigint[])`
+
+func publish(channel string, m api.Message, causes []domain.MessageID, query func(args ...any) pgx.Row) (domain.MessageID, error) {
+	if err := check(&m); err != nil {
+		return 0, fmt.Errorf("publish to %s: %w", channel, err)
+	}
+	payload, contentType := []byte(m.Payload), api.ContentJSON
+	if m.PayloadBase64 != nil {
+		payload, contentType = m.PayloadBase64, "application/octet-stream"
+	}
+	if m.CausedBy != nil {
+		causes = m.CausedBy
+	}
+	var id int64
+	err := query(channel, base64.StdEncoding.EncodeToString(payload), m.RoutingKey, cmp.Or(string(m.Headers), "{}"),
+		cmp.Or(m.ContentType, contentType), fmt.Sprint(m.Priority), moment(m.DeliverAt), interval(m.Delay), moment(m.ExpiresAt),
+		interval(m.TTL), m.DedupID, api.FormatCauses(causes)).Scan(&id)
+	if err != nil {
+		return 0, fmt.Errorf("publish to %s: %w", channel, err)
+	}
+	return domain.MessageID(id), nil
+}
+
+// check refuses what the statement cannot express. The database checks the rest.
+func check(m *api.Message) error {
+	switch {
+	case (len(m.Payload) == 0) == (m.PayloadBase64 == nil):
+		return errors.New("the message needs either a Payload or a PayloadBase64")
+	case len(m.Payload) > 0 && !wire.Valid(m.Payload):
+		return errors.New("the Payload is not JSON: put other bytes in PayloadBase64")
+	case m.Delay != 0 && m.DeliverAt != nil, m.TTL != 0 && m.ExpiresAt != nil:
+		return errors.New("the message has both a duration and a time for its delay, or for its expiry")
+	case m.ExpectedVersion != nil:
+		return errors.New("an ExpectedVersion needs the SQL function leat.append_message")
+	}
+	return nil
+}
+
+func moment(t *time.Time) string {
+	if t == nil {
+		return ""
+	}
+	return t.UTC().Format(time.RFC3339Nano)
+}
+
+func interval(d api.Duration) string {
+	if d == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%.6f seconds", time.Duration(d).Seconds())
+}

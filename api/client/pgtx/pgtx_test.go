@@ -1,0 +1,92 @@
+package pgtx_test
+
+import (
+	"context"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/api/client"
+	"leat/api/client/pgtx"
+	"leat/api/internal/servertest"
+	"leat/api/server"
+	"leat/eventstore/domain"
+	"leat/migrations/dbtest"
+)
+
+func TestMain(m *testing.M) { os.Exit(dbtest.Main(m, server.Functions()...)) }
+
+func TestPublishInTransaction(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	pool, url := dbtest.NewURL(t)
+	leat, err := client.New(servertest.Start(t, server.Config{DatabaseURL: url}).URL, client.Options{})
+	require.NoError(t, err)
+	defer leat.Close()
+	_, err = leat.DeclareChannel(ctx, "q", api.ChannelSpec{})
+	require.NoError(t, err)
+	publish := func(ctx context.Context, m api.Message) (id domain.MessageID, err error) {
+		err = pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) (err error) {
+			id, err = pgtx.Publish(ctx, leat, tx, "q", m)
+			return err
+		})
+		return id, err
+	}
+	stored := func(id domain.MessageID) api.StoredMessage {
+		m, err := leat.Message(ctx, id)
+		require.NoError(t, err)
+		return m
+	}
+
+	// What a handler publishes has the handler's message as its cause.
+	cause, err := publish(ctx, api.Message{Payload: []byte("1")})
+	require.NoError(t, err)
+	var effect domain.MessageID
+	require.NoError(t, leat.Consume(ctx, "q", client.ConsumeConfig{Prefetch: 1}, func(ctx context.Context, _ api.Delivery) error {
+		effect, err = publish(ctx, api.Message{Payload: []byte("2"), Delay: api.Duration(time.Hour), TTL: api.Duration(2 * time.Hour)})
+		return client.ErrStop
+	}))
+	require.NoError(t, err)
+	m := stored(effect)
+	require.Equal(t, []domain.MessageID{cause}, m.CausedBy)
+	require.WithinDuration(t, m.PublishedAt.Add(time.Hour), *m.DueAt, time.Minute)
+	require.WithinDuration(t, m.PublishedAt.Add(2*time.Hour), *m.ExpiresAt, time.Minute)
+
+	// The message is the one that HTTP would have stored.
+	later := time.Now().Add(time.Hour).Truncate(time.Second)
+	for _, m := range []api.Message{
+		{Payload: []byte(`{"a": "\\x41"}`), RoutingKey: "k", Headers: []byte(`{"h":1}`), Priority: 3, DeliverAt: &later, CausedBy: []domain.MessageID{cause, effect}},
+		{PayloadBase64: []byte{0, 255}, ExpiresAt: &later},
+		{PayloadBase64: []byte{}, ContentType: "text/plain"},
+	} {
+		id, err := publish(ctx, m)
+		require.NoError(t, err)
+		other, err := leat.Publish(ctx, "q", m)
+		require.NoError(t, err)
+		want, got := stored(other.MessageID), stored(id)
+		want.MessageID, want.OriginMessageID, want.PublishedAt = id, id, got.PublishedAt
+		require.Equal(t, want, got)
+	}
+	for _, bad := range []api.Message{{}, {Payload: []byte("{")}, {Payload: []byte("1"), Delay: 1, DeliverAt: &later}, {Payload: []byte("1"), ExpectedVersion: new(int64)}} {
+		_, err := publish(ctx, bad)
+		require.Error(t, err)
+	}
+
+	db := stdlib.OpenDBFromPool(pool)
+	defer db.Close()
+	tx, err := db.BeginTx(ctx, nil)
+	require.NoError(t, err)
+	id, err := pgtx.PublishSQL(ctx, leat, tx, "q", api.Message{Payload: []byte("1"), DedupID: "once"})
+	require.NoError(t, err)
+	again, err := pgtx.PublishSQL(ctx, leat, tx, "q", api.Message{Payload: []byte("1"), DedupID: "once"})
+	require.NoError(t, err)
+	require.Equal(t, id, again)
+	require.NoError(t, tx.Rollback())
+	_, err = leat.Message(ctx, id)
+	require.ErrorContains(t, err, string(domain.MessageNotFound))
+}

@@ -1,0 +1,104 @@
+"""Publishing inside a database transaction of the application."""
+
+from __future__ import annotations
+
+import base64
+import inspect
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, TypedDict
+
+from leat._causes import Causes, causes_of
+from leat._payload import dumps, encode
+from leat._transport import Transport
+from leat._values import Duration, Key, duration, moment
+
+PUBLISH = """
+select leat.publish(%s::text, decode(%s::text, 'base64'), %s::text, %s::text::jsonb, %s::text, %s::smallint,
+    coalesce(%s::text::timestamptz, clock_timestamp() + %s::text::interval),
+    coalesce(%s::text::timestamptz, clock_timestamp() + %s::text::interval),
+    %s::text, %s::bigint[]) as id"""
+
+Statement = tuple[str, tuple[object, ...]]
+
+
+class TxOptions(TypedDict, total=False):
+    """See AsyncClient.publish."""
+
+    key: Key
+    headers: Mapping[str, Any] | None
+    content_type: str | None
+    priority: int
+    delay: Duration | None
+    deliver_at: datetime | None
+    ttl: Duration | None
+    expires_at: datetime | None
+    dedup_id: Key | None
+    caused_by: Causes | None
+
+
+def publish_statement(
+    client: Transport,
+    channel: str,
+    payload: Any,
+    *,
+    key: Key = "",
+    headers: Mapping[str, Any] | None = None,
+    content_type: str | None = None,
+    priority: int = 0,
+    delay: Duration | None = None,
+    deliver_at: datetime | None = None,
+    ttl: Duration | None = None,
+    expires_at: datetime | None = None,
+    dedup_id: Key | None = None,
+    caused_by: Causes | None = None,
+) -> Statement:
+    """Returns the statement that stores the same message as publish would."""
+    if (delay and deliver_at) or (ttl and expires_at):
+        raise ValueError("give either delay or deliver_at, and either ttl or expires_at")
+    content = encode(payload, content_type, headers)
+    if "payload" in content:
+        data, default_type = base64.b64encode(dumps(payload).encode()).decode(), "application/json"
+    else:
+        data, default_type = content["payloadBase64"], "application/octet-stream"
+    return PUBLISH, (
+        channel,
+        data,
+        str(key or ""),
+        dumps(content.get("headers", {})),
+        content_type or default_type,
+        priority,
+        moment("deliver_at", deliver_at),
+        duration("delay", delay or None),
+        moment("expires_at", expires_at),
+        duration("ttl", ttl or None),
+        str(dedup_id) if dedup_id else None,
+        causes_of(client, caused_by) or None,
+    )
+
+
+def is_async(tx: Any) -> bool:
+    return inspect.iscoroutinefunction(getattr(tx, "execute", None))
+
+
+def execute(tx: Any, statement: Statement) -> int:
+    """Runs a statement on a connection or a cursor, and returns the id."""
+    if is_async(tx):
+        raise TypeError("an asynchronous connection needs an AsyncClient")
+    if not hasattr(tx, "fetchone"):
+        with tx.cursor() as cursor:
+            return execute(cursor, statement)
+    tx.execute(*statement)
+    return id_in(tx.fetchone())
+
+
+async def execute_async(tx: Any, statement: Statement) -> int:
+    if not is_async(tx):
+        return execute(tx, statement)
+    cursor = await tx.execute(*statement)
+    return id_in(await cursor.fetchone())
+
+
+def id_in(row: Any) -> int:
+    """The connection's row factory decides what a row is."""
+    return int(row["id"] if isinstance(row, Mapping) else row if isinstance(row, int) else row[0])

@@ -1,0 +1,264 @@
+"""Tests an application on a real broker. With pytest, use the fixture leat_broker. See docs/guides/testing.md.
+
+The brokers come from leat sandbox. This module starts it once for each process, from LEAT_PROGRAM or the PATH, unless
+LEAT_SANDBOX_URL names a running one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import functools
+import inspect
+import itertools
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+import threading
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, closing, suppress
+from datetime import UTC, datetime
+from http.client import HTTPConnection, HTTPResponse
+from pathlib import Path
+from typing import Any, Self, Unpack
+from urllib.parse import urlsplit
+
+from leat._causes import id_of
+from leat._client import AsyncClient
+from leat._errors import Error
+from leat._message import Handler, Message
+from leat._payload import dumps, encode
+from leat._sync import Client
+from leat._tx import TxOptions
+from leat._values import Duration, Key, seconds
+
+__all__ = ["Broker", "message"]
+__tracebackhide__ = True  # pytest then shows a failure at the line of the test
+
+_ADVICE = (
+    "Install leat (docs/operations/install.md in its repository) into the PATH, set LEAT_PROGRAM to its path, "
+    "or set LEAT_SANDBOX_URL to the URL that a running leat sandbox has printed."
+)
+
+
+class Broker:
+    """An empty broker for one test. Use it with `with`, or close it. A failed check raises AssertionError."""
+
+    def __init__(self, config: str | os.PathLike[str] | None = None, *, timeout: Duration = 30) -> None:
+        """:param config: a configuration file, which is applied without its users, mirrors and relays."""
+        self.timeout = timeout
+        """bounds drain and wait"""
+        self._workers: list[threading.Thread] = []
+        self._failures: list[BaseException] = []
+        self._closing = threading.Event()
+        self._clients: list[Client] = []
+        file = Path(config).read_bytes() if config else b""
+        with ExitStack() as stack:
+            loan = json.loads(_post(stack, _sandbox() + "/brokers", file).readline())
+            self._loan = stack.pop_all()  # the sandbox deletes the broker when this connection ends
+        self._control: str = loan["controlUrl"]
+        self.url: str = loan["url"]
+        self.database_url: str = loan["databaseUrl"]
+        """of the broker's database, where the application may create its tables"""
+        self.client = Client(self.url, name="test")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Stops the workers, and deletes the broker. Raises what a worker has raised."""
+        self._closing.set()
+        with self._loan:
+            for _ in range(150):  # a worker may begin to consume only after a close; handlers have 10 s to finish
+                for client in self.client, *self._clients:
+                    client.close()
+                if not (running := [worker for worker in self._workers if worker.is_alive()]):
+                    break
+                running[0].join(0.1)
+            else:
+                raise AssertionError("a worker does not stop: it has to consume with the client that start gives it")
+        self._check_workers()
+
+    def publish(self, channel: str, payload: Any, **options: Unpack[TxOptions]) -> int:
+        """Publishes a message as Client.publish does, and returns its id."""
+        return self.client.publish(channel, payload, **options)["messageId"]
+
+    def run_schedule(self, name: str) -> int:
+        """Publishes the message of a schedule now, and returns its id."""
+        return int(self.client.call("POST", "/v1/schedules/{name}/run", name=name)["messageId"])
+
+    def drain(self, queue: str, handle: Handler) -> int:
+        """Consumes a queue until only dead letters and deliberately delayed messages are left.
+
+        A message that fails is retried without its backoff. Returns how often it has called the handler.
+        """
+        return asyncio.run(self.drain_async(queue, handle))
+
+    async def drain_async(self, queue: str, handle: Handler) -> int:
+        """Does the same as drain in the running event loop, which the clients of an async handler belong to."""
+        calls = 0
+
+        def plain(message: Message) -> Any:
+            nonlocal calls
+            calls += 1
+            return handle(message)
+
+        async def awaiting(message: Message) -> None:
+            await plain(message)
+
+        async with AsyncClient(self.url, name="test") as client:
+            counted = awaiting if inspect.iscoroutinefunction(handle) else plain
+            consuming = asyncio.create_task(client.consume(queue, counted))
+            drained = asyncio.create_task(self._call_async("drain", channel=queue))
+            try:
+                done, _ = await asyncio.wait({consuming, drained}, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                consuming.cancel()
+                drained.cancel()
+                await asyncio.gather(consuming, drained, return_exceptions=True)
+        (drained if drained in done else consuming).result()  # a handler may end the consumer with Stop
+        return calls
+
+    def start(self, worker: Callable[[Any], object]) -> None:
+        """Runs a worker in a thread until the test ends.
+
+        :param worker: gets a Client to consume or subscribe with. An async function gets an AsyncClient.
+        """
+
+        async def work_async() -> None:
+            async with AsyncClient(self.url, name="test") as client:
+                task = asyncio.ensure_future(worker(client))  # type: ignore[call-overload]
+                while not task.done() and not self._closing.is_set():
+                    await asyncio.wait({task}, timeout=0.02)
+                task.cancel()
+                with suppress(asyncio.CancelledError):
+                    await task
+
+        def work(client: Client) -> None:
+            try:
+                asyncio.run(work_async()) if inspect.iscoroutinefunction(worker) else worker(client)
+            except asyncio.CancelledError:
+                pass  # close has ended a call that was not consuming yet
+            except BaseException as error:
+                self._failures.append(error)
+
+        self._clients.append(Client(self.url, name="test"))
+        self._workers.append(threading.Thread(target=work, args=[self._clients[-1]], name="leat worker", daemon=True))
+        self._workers[-1].start()
+
+    def wait(self, message: int | Message) -> None:
+        """Returns when the workers have finished everything that a message has set off, and skips backoffs meanwhile.
+
+        A dead letter or a stopped replication point in the flow is a failure.
+        """
+        try:
+            self._call("wait", messageId=id_of("wait", message))
+        finally:
+            self._check_workers()  # a worker that has ended explains a timeout
+
+    def skip_delays(self) -> int:
+        """Makes the delayed messages of all queues due now, and returns their number."""
+        return int(self._call("skip-delays")["skipped"])
+
+    def published(self, channel: str) -> list[Message]:
+        """Returns the messages that a channel has received, in order, also copies and consumed ones.
+
+        Their fields are a types.StoredMessage, with the current state.
+        """
+        return [Message.of(fields) for fields in self._call("published", channel=channel)["messages"]]
+
+    def assert_published(self, channel: str, *payloads: Any) -> None:
+        """Fails unless a channel has received exactly these payloads, in this order.
+
+        A JSON object may have more fields than the expected one. Without payloads, the channel must have got nothing.
+        """
+        self._call("assert", channel=channel, expected=[encode(payload, None, None) for payload in payloads])
+
+    def _check_workers(self) -> None:
+        if self._failures:
+            raise self._failures.pop(0)
+
+    def _command(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
+        return {**arguments, "timeout": seconds("timeout", self.timeout)}
+
+    def _call(self, action: str, **arguments: Any) -> Any:
+        with ExitStack() as stack:
+            return json.load(_post(stack, f"{self._control}/{action}", dumps(self._command(arguments)).encode()))
+
+    async def _call_async(self, action: str, **arguments: Any) -> None:
+        async with AsyncClient(self._control) as sandbox:
+            try:
+                await sandbox.call("POST", f"/{action}", self._command(arguments))
+            except Error as error:
+                raise AssertionError(error.detail) from None
+
+
+_ids = itertools.count(1)  # an inbox would take equal ids for redeliveries
+
+
+def message(
+    payload: Any,
+    *,
+    key: Key = "",
+    headers: Mapping[str, Any] | None = None,
+    content_type: str | None = None,
+    attempt: int = 1,
+) -> Message:
+    """Returns the message that a handler would get for this payload, for calling the handler without a broker."""
+    id, content = next(_ids), json.loads(dumps(encode(payload, content_type, headers)))
+    content.setdefault("contentType", "application/json" if "payload" in content else "application/octet-stream")
+    fields = {"messageId": id, "originMessageId": id, "routingKey": str(key), "attempt": attempt}
+    return Message.of(content | fields | {"publishedAt": datetime.now(UTC).isoformat()})
+
+
+_starting = threading.Lock()
+
+
+def _sandbox() -> str:
+    with _starting:
+        return os.environ.get("LEAT_SANDBOX_URL", "").rstrip("/") or _start(os.environ.get("LEAT_PROGRAM") or "leat")
+
+
+@functools.cache
+def _start(name: str) -> str:
+    """Starts a sandbox, which stops when this process ends and thereby closes its stdin."""
+    program = shutil.which(name)
+    if not program:
+        raise RuntimeError(f"There is no program {name}. {_ADVICE}")
+    with tempfile.TemporaryFile("w+") as log:
+        command, pipe = [os.path.abspath(program), "sandbox", "--attached"], subprocess.PIPE
+        process = subprocess.Popen(command, cwd=tempfile.gettempdir(), stdin=pipe, stdout=pipe, stderr=log, text=True)
+        assert process.stdout
+        if url := process.stdout.readline().strip():
+            atexit.register(_stop, process)
+            return str(url)
+        process.communicate()
+        log.seek(0)
+        raise RuntimeError(f"{program} sandbox did not start: {log.read()}")
+
+
+def _stop(process: subprocess.Popen[str]) -> None:
+    with suppress(subprocess.TimeoutExpired):  # a forked child may still hold its stdin
+        process.communicate(timeout=10)
+
+
+def _post(stack: ExitStack, url: str, body: bytes) -> HTTPResponse:
+    """Calls the sandbox, and returns a successful response. The stack closes the connection."""
+    address = urlsplit(url)
+    connection = stack.enter_context(closing(HTTPConnection(address.netloc)))
+    try:
+        connection.request("POST", address.path, body)
+        response = stack.enter_context(connection.getresponse())
+    except OSError as error:
+        raise RuntimeError(f"The sandbox at {address.netloc} cannot be reached: {error}") from None
+    if response.status < 300:
+        return response
+    with suppress(ValueError, TypeError, KeyError):
+        if (problem := json.load(response))["code"] == "test_failed":
+            raise AssertionError(problem["detail"])
+    raise RuntimeError(f"{address.netloc} is not a leat sandbox, and tests never use an ordinary broker. {_ADVICE}")

@@ -1,0 +1,176 @@
+"""The test kit, and publishing in the caller's transaction, which is easiest to observe with it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from conftest import LEAT
+from conftest import Broker as OrdinaryBroker
+from psycopg.rows import dict_row
+
+import leat
+from leat.testing import Broker, message
+
+CONFIG = """
+channels:
+  jobs: {policy: {maxDeliveries: 3, retry: {baseDelay: 1h, maxDelay: 1h}}}
+  results: {}
+schedules:
+  leap: {cron: "0 3 29 2 *", channel: jobs, payload: {n: 29}}
+"""
+
+
+@dataclass
+class Price:
+    total: Decimal
+
+
+@pytest.fixture
+def kit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
+    monkeypatch.setenv("LEAT_PROGRAM", str(LEAT))
+    (tmp_path / "app.yml").write_text(CONFIG)
+    with Broker(tmp_path / "app.yml") as broker:
+        yield broker
+
+
+def test_drain_settles_and_records_causes(kit: Broker) -> None:
+    def work(job: leat.Message) -> None:
+        if job.payload["n"] == 0:
+            raise ValueError("no zero")
+        kit.client.publish("results", {"n": job.payload["n"], "more": True})
+
+    kit.publish("jobs", {"n": 0})
+    leap = kit.run_schedule("leap")
+    kit.publish("jobs", {"n": 2}, delay="1d")
+    assert kit.drain("jobs", work) == 3 + 1
+    assert [result.caused_by for result in kit.published("results")] == [[leap]]
+    assert kit.skip_delays() == 1
+
+    async def later() -> int:
+        async with leat.AsyncClient(kit.url) as client:
+
+            async def work(job: leat.Message) -> None:
+                await client.publish("results", job.payload)
+
+            return await kit.drain_async("jobs", work)
+
+    assert asyncio.run(later()) == 1
+    kit.assert_published("results", {"n": 29}, {"n": 2})
+    with pytest.raises(AssertionError, match=r'(?s)but it got 2 messages.*"n":29.*dead letters.*no zero'):
+        kit.assert_published("results")
+    with pytest.raises((AssertionError, leat.Error), match="channel_not_found"):
+        kit.drain("typo", work)
+
+
+def test_workers_in_the_background(kit: Broker) -> None:
+    def forward(client: leat.Client) -> None:
+        def handle(job: leat.Message) -> None:
+            if job.attempt == 1 or job.payload == "bad":
+                raise ValueError("not yet")
+            client.publish("results", job.payload)
+
+        client.consume("jobs", handle)
+
+    async def finish(client: leat.AsyncClient) -> None:
+        await client.consume("results", lambda _: None)
+
+    kit.start(forward)
+    kit.start(finish)
+    kit.wait(kit.publish("jobs", "good"))
+    assert [result.fields["state"] for result in kit.published("results")] == ["acked"]
+    with pytest.raises(AssertionError, match="not yet"):
+        kit.wait(kit.publish("jobs", "bad"))
+    kit.start(lambda client: client.consume("typo", print))
+    kit._workers[-1].join()
+    with pytest.raises(leat.Error, match="channel_not_found"):
+        kit.close()
+
+
+def test_closing_a_client_ends_project_in_another_thread(kit: Broker) -> None:
+    kit.client.declare("sales", kind="stream")
+    kit.client.call("PUT", "/v1/streams/sales/points/totals", {})
+    seen: list[int] = []
+
+    def project(client: leat.Client) -> None:
+        client.project(
+            "sales", "totals", lambda _, m: seen.append(m.payload), connect=lambda: psycopg.connect(kit.database_url)
+        )
+
+    kit.start(project)
+    kit.wait(kit.publish("sales", 30))
+    kit.close()  # fails if the thread goes on
+    assert seen == [30]
+
+
+def test_publish_in_a_transaction(kit: Broker) -> None:
+    cases: list[tuple[Any, dict[str, Any]]] = [
+        (Price(Decimal("1.10")), {"key": "ann", "headers": {"a": 1}, "priority": 2, "dedup_id": ""}),
+        ("100% \\x41 ü", {"content_type": "text/plain"}),
+        (b"\0\xff", {}),
+        (None, {}),
+    ]
+    with psycopg.connect(kit.database_url, row_factory=dict_row) as db:
+        kit.client.publish_tx(db, "results", "rolled back")
+        db.rollback()
+        for payload, options in cases:
+            kit.client.publish_tx(db.cursor(), "results", payload, **options)
+            db.commit()
+            kit.publish("results", payload, **options)
+        seen = [(m.raw, m.key, m.headers, m.fields["contentType"], m.fields["priority"]) for m in kit.published("results")]
+        assert len(seen) == 2 * len(cases) and seen[::2] == seen[1::2]
+
+        def work(_: leat.Message) -> None:
+            with db.transaction():
+                kit.client.publish_tx(db, "results", "effect", delay="1h", ttl=7200)
+
+        job = kit.publish("jobs", 1)
+        assert kit.drain("jobs", work) == 1
+    effect = kit.published("results")[-1]
+    assert (effect.caused_by, effect.fields["state"], "expiresAt" in effect.fields) == ([job], "delayed", True)
+
+    async def twice() -> set[int]:
+        async with leat.AsyncClient(kit.url) as client, await psycopg.AsyncConnection.connect(kit.database_url) as db:
+            with pytest.raises(TypeError, match="AsyncClient"):
+                kit.client.publish_tx(db, "jobs", 1)
+            return {await client.publish_tx(tx, "jobs", 2, dedup_id="once") for tx in (db, db.cursor())}
+
+    assert asyncio.run(twice()) == {kit.published("jobs")[-1].id}
+
+
+def test_a_message_for_a_unit_test() -> None:
+    first, second = message(Price(Decimal("1.10")), key="ann"), message(b"\xff")
+    assert (first.payload, first.key, first.attempt, second.payload) == ({"total": "1.10"}, "ann", 1, b"\xff")
+    assert first.id != second.id
+
+
+def test_without_a_sandbox(broker: OrdinaryBroker, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("LEAT_PROGRAM", str(tmp_path / "missing"))
+    with pytest.raises(RuntimeError, match="Install leat"):
+        Broker()
+    monkeypatch.setenv("LEAT_SANDBOX_URL", broker.url)
+    with pytest.raises(RuntimeError, match="not a leat sandbox"):
+        Broker()
+
+
+def test_the_plugin_reads_its_setting_and_leaves_nothing_behind(tmp_path: Path) -> None:
+    (tmp_path / "app.yml").write_text(CONFIG)
+    (tmp_path / "pytest.ini").write_text("[pytest]\nleat_config = app.yml\n")
+    (tmp_path / "test_app.py").write_text(
+        "def test_app(leat_broker):\n"
+        "    leat_broker.assert_published('jobs')\n"
+        "    with __import__('psycopg').connect(leat_broker.database_url) as db:\n"
+        "        open('data', 'w').write(db.execute('show data_directory').fetchone()[0])\n"
+    )
+    env = os.environ | {"LEAT_PROGRAM": str(LEAT), "PYTHONPATH": str(Path(leat.__file__).parents[1])}
+    subprocess.run([sys.executable, "-m", "pytest", "-p", "leat.pytest_plugin"], cwd=tmp_path, env=env, check=True)
+    assert not Path((tmp_path / "data").read_text()).exists()

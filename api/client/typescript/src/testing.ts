@@ -1,0 +1,173 @@
+// The entry point leat-client/testing: tests an application on a real broker, in Node.js. See docs/guides/testing.md.
+
+import { AssertionError } from 'node:assert'
+import { readFile } from 'node:fs/promises'
+import { Client, type PublishOptions } from './client.js'
+import type { Delivery } from './consumer.js'
+import { LeatError } from './error.js'
+import { parseMessages, stringify } from './json.js'
+import { type ContentOptions, encode, type Received, received } from './payload.js'
+import { borrow, type Loan } from './sandbox.js'
+import type { StreamMessage } from './subscription.js'
+import type { Schemas } from './types.js'
+
+/** Runs a function after a test: the context of node:test, or that of Vitest. */
+export type TestContext = { after(end: () => Promise<void>): void } | { onTestFinished(end: () => Promise<void>): void }
+
+/** An empty broker for one test. A failed check throws an AssertionError. */
+export class TestBroker {
+  readonly url: string
+  /** Of the broker's database, where the application may create its tables. */
+  readonly databaseUrl: string
+  readonly client: Client
+  /** Bounds drain and wait, in milliseconds. */
+  timeout = 30_000
+
+  private readonly closing = new AbortController()
+  private readonly workers: Promise<unknown>[] = []
+  private readonly failures: unknown[] = []
+
+  private constructor(private readonly loan: Loan) {
+    this.url = loan.url
+    this.databaseUrl = loan.databaseUrl
+    this.client = new Client(loan.url, { name: 'test' })
+  }
+
+  /**
+   * Gets a broker from leat sandbox, which is started once for each process, from LEAT_PROGRAM or the PATH, unless
+   * LEAT_SANDBOX_URL names a running one.
+   *
+   * @param test closes the broker at its end. Without it, call close.
+   * @param config a configuration file, which is applied without its users, mirrors and relays.
+   */
+  static async create(test?: TestContext | null, config?: string | URL): Promise<TestBroker> {
+    const broker = new TestBroker(await borrow(config ? await readFile(config) : undefined))
+    if (test) {
+      'onTestFinished' in test ? test.onTestFinished(() => broker.close()) : test.after(() => broker.close())
+    }
+    return broker
+  }
+
+  /** Stops the workers, and deletes the broker. Throws what a worker has thrown. */
+  async close(): Promise<void> {
+    this.closing.abort()
+    await Promise.all(this.workers)
+    this.loan.end()
+    this.checkWorkers()
+  }
+
+  /** Publishes a message as Client.publish does, and resolves to its id. */
+  async publish(channel: string, payload: unknown, options?: PublishOptions): Promise<number> {
+    return (await this.client.publish(channel, payload, options)).messageId as number
+  }
+
+  /** Publishes the message of a schedule now, and resolves to its id. */
+  async runSchedule(schedule: string): Promise<number> {
+    return (await this.client.call('post', '/v1/schedules/{schedule}/run', { path: { schedule } })).messageId as number
+  }
+
+  /**
+   * Consumes a queue until only dead letters and deliberately delayed messages are left. A message that fails is retried without
+   * its backoff. Resolves to how often it has called the handler.
+   */
+  async drain<T = unknown>(queue: string, handler: (message: Delivery<T>, signal: AbortSignal) => unknown): Promise<number> {
+    let calls = 0
+    const stop = new AbortController()
+    const counted: typeof handler = (message, signal) => {
+      calls++
+      return handler(message, signal)
+    }
+    const both = [
+      this.client.consume(queue, counted, { signal: stop.signal }),
+      this.call('drain', { channel: queue }, stop.signal),
+    ]
+    try {
+      await Promise.race(both)
+    } finally {
+      stop.abort()
+      await Promise.allSettled(both)
+    }
+    return calls
+  }
+
+  /** Runs a worker in the background. It has to end when the signal aborts, at the end of the test. */
+  start(worker: (signal: AbortSignal) => Promise<unknown>): void {
+    this.workers.push(worker(this.closing.signal).catch((error) => this.failures.push(error)))
+  }
+
+  /**
+   * Resolves when the workers have finished everything that a message has set off, and skips backoffs meanwhile. A dead letter
+   * or a stopped replication point in the flow is a failure.
+   */
+  async wait(messageId: number): Promise<void> {
+    await this.call('wait', { messageId }).finally(() => this.checkWorkers()) // a worker that has ended explains a timeout
+  }
+
+  /** Makes the delayed messages of all queues due now, and resolves to their number. */
+  async skipDelays(): Promise<number> {
+    return (await this.call('skip-delays', {})).skipped
+  }
+
+  /** Resolves to the messages that a channel has received, in order and with their current states, also copies. */
+  async published<T = unknown>(channel: string): Promise<Received<Schemas['StoredMessage'], T>[]> {
+    const { messages } = await this.call('published', { channel })
+    return messages.map((stored) => received<T, Schemas['StoredMessage']>(stored))
+  }
+
+  /**
+   * Fails unless a channel has received exactly these payloads, in this order. A JSON object may have more fields than the
+   * expected one. Without payloads, the channel must have received nothing.
+   */
+  async assertPublished(channel: string, ...payloads: unknown[]): Promise<void> {
+    await this.call('assert', { channel, expected: await Promise.all(payloads.map((payload) => encode(payload, {}))) })
+  }
+
+  private checkWorkers(): void {
+    if (this.failures.length > 0) {
+      throw this.failures.shift()
+    }
+  }
+
+  private async call(action: string, command: object, signal?: AbortSignal) {
+    type Result = { skipped: number; messages: Schemas['StoredMessage'][] }
+    const body = stringify({ ...command, timeout: this.timeout / 1000 })
+    try {
+      return await new Client(this.loan.controlUrl).send<Result>('post', `/${action}`, {}, { body, signal, messages: true })
+    } catch (error) {
+      throw error instanceof LeatError && error.code === 'test_failed' ? new AssertionError({ message: error.detail }) : error
+    }
+  }
+}
+
+export interface MessageOptions extends ContentOptions {
+  key?: string
+  attempt?: number
+}
+
+let lastId = 0 // an inbox would take equal ids for redeliveries
+
+/** Returns the message that a handler of a queue or stream would get for this payload, for calling it without a broker. */
+export function message<T>(payload: T, options: MessageOptions = {}): Delivery<T> & StreamMessage<T> {
+  const content = encode(payload, options)
+  if (content instanceof Promise) {
+    throw new TypeError('Give the bytes of a Blob.')
+  }
+  const { key: routingKey = '', attempt = 1 } = options
+  const [messageId, now] = [++lastId, new Date().toISOString()]
+  const wire: Schemas['Delivery'] & Pick<StreamMessage, 'offset' | 'epoch'> = {
+    ...content,
+    contentType: content.contentType ?? (content.payloadBase64 === undefined ? 'application/json' : 'application/octet-stream'),
+    messageId,
+    originMessageId: messageId,
+    receipt: '',
+    channel: '',
+    routingKey,
+    priority: 0,
+    attempt,
+    offset: 0,
+    epoch: 0,
+    publishedAt: now,
+    leaseUntil: now,
+  }
+  return received<T, typeof wire>(parseMessages(stringify(wire)))
+}

@@ -1,0 +1,51 @@
+// Publishing inside a database transaction of the application.
+
+import type { PublishOptions } from './client.js'
+import type { Database } from './inbox.js'
+import { stringify } from './json.js'
+import { encode, toBase64 } from './payload.js'
+
+// The id comes as text, because the application may have changed how the driver parses a bigint.
+const statement = `select leat.publish($1::text, decode($2::text, 'base64'), $3::text, $4::text::jsonb, $5::text, $6::smallint,
+  coalesce($7::timestamptz, clock_timestamp() + $8::interval),
+  coalesce($9::timestamptz, clock_timestamp() + nullif($10::interval, '0')),
+  $11::text, $12::bigint[])::text as id`
+
+/** Stores the same message as publish would, and returns its id. */
+export async function publishTx(tx: Database, channel: string, payload: unknown, options: PublishOptions): Promise<number> {
+  const { routingKey } = options as { routingKey?: string }
+  const { key = routingKey, priority = 0, delay, deliverAt, ttl, expiresAt, dedupId, causedBy } = options
+  if ('totalCount' in tx) {
+    throw new TypeError('A pool would publish outside your transaction: pass the client that has begun it.')
+  }
+  if ((delay && deliverAt) || (ttl && expiresAt)) {
+    throw new TypeError('Give either delay or deliverAt, and either ttl or expiresAt.')
+  }
+  if (options.expectedVersion !== undefined) {
+    throw new TypeError('An expectedVersion needs the SQL function leat.append_message.')
+  }
+  const content = await encode(payload, options)
+  const { rows } = await tx.query(statement, [
+    channel,
+    content.payloadBase64 ?? toBase64(new TextEncoder().encode(stringify(content.payload))),
+    key ?? '',
+    stringify(content.headers ?? {}),
+    content.contentType || (content.payloadBase64 === undefined ? 'application/json' : 'application/octet-stream'),
+    priority,
+    deliverAt,
+    interval('delay', delay),
+    expiresAt,
+    interval('ttl', ttl),
+    dedupId || null,
+    causedBy,
+  ])
+  return Number(rows[0]?.id)
+}
+
+/** Spells a duration for PostgreSQL, which would take a bare number for seconds where the broker refuses it. */
+function interval(name: string, duration?: string): string | undefined {
+  if (duration && duration !== '0' && !/[a-z]/i.test(duration)) {
+    throw new TypeError(`${name} must be a duration with a unit, such as '5m', not ${duration}.`)
+  }
+  return duration ? duration.replace(/[µμ]/g, 'u').replace(/([a-z])(\d)/g, '$1 $2') : undefined
+}

@@ -1,0 +1,166 @@
+package sandbox
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strconv"
+	"time"
+
+	"leat/api"
+	"leat/api/client"
+	httpapi "leat/api/http"
+	"leat/api/server"
+	"leat/eventstore/domain"
+)
+
+// broker is the broker of one test.
+type broker struct{ *client.Client }
+
+// loan tells a test where its broker is.
+type loan struct {
+	URL         string `json:"url"`
+	DatabaseURL string `json:"databaseUrl"`
+	ControlURL  string `json:"controlUrl"`
+}
+
+// lend runs a broker on a new database for as long as the request lasts.
+func (s *sandbox) lend(w http.ResponseWriter, r *http.Request, configuration []byte) error {
+	ctx, name := r.Context(), "sandbox_"+strconv.FormatInt(s.last.Add(1), 10)
+	if err := s.createDatabase(ctx, name, template); err != nil {
+		return fmt.Errorf("create a database: %w", err)
+	}
+	defer s.dropDatabase(context.WithoutCancel(ctx), name)
+	address, stop, err := s.start(ctx, name)
+	if err != nil {
+		return fmt.Errorf("start a broker: %w", err)
+	}
+	defer stop()
+	leat, err := client.New(address, client.Options{Client: "sandbox"})
+	if err != nil {
+		return err
+	}
+	defer leat.Close()
+	b := broker{leat}
+	if err := b.configure(ctx, configuration); err != nil {
+		return fmt.Errorf("apply the configuration: %w", err)
+	}
+	s.brokers.Store(name, b)
+	defer s.brokers.Delete(name)
+	w.Header().Set("Content-Type", "application/x-ndjson")
+	w.WriteHeader(http.StatusCreated)
+	if writeLine(w, loan{address, s.databaseURL(name), s.url + "/brokers/" + name}) == nil && http.NewResponseController(w).Flush() == nil {
+		<-ctx.Done()
+	}
+	return nil
+}
+
+// dropDatabase also ends the sessions that the test has left open.
+func (s *sandbox) dropDatabase(ctx context.Context, name string) {
+	ctx, cancel := context.WithTimeout(ctx, stopWithin)
+	defer cancel()
+	if _, err := s.admin.Exec(ctx, "drop database "+name+" with (force)"); err != nil {
+		s.Logger.Warn("drop the database of a test", "database", name, "error", err)
+	}
+}
+
+// start runs a broker, and returns when it serves.
+func (s *sandbox) start(ctx context.Context, database string) (url string, stop func(), err error) {
+	listener, err := listen(ctx, 0)
+	if err != nil {
+		return "", nil, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	serving, ended := make(chan struct{}), make(chan error, 1)
+	go func() {
+		ended <- server.Run(ctx, server.Config{
+			Listener: listener, Logger: s.Logger.With("database", database), Version: s.Version, Serving: func() { close(serving) },
+			// Each session plans Leat's functions anew, so a short-lived broker is faster with few of them.
+			DatabaseURL: s.databaseURL(database) + "&pool_max_conns=8",
+			Tail:        server.TailNotify, // the write-ahead log has the changes of all tests
+		})
+	}()
+	select {
+	case <-serving:
+		return "http://" + listener.Addr().String(), func() {
+			cancel()
+			if err := <-ended; err != nil {
+				s.Logger.Warn("the broker of a test failed", "database", database, "error", err)
+			}
+		}, nil
+	case err := <-ended:
+		defer cancel()
+		if err == nil {
+			err = ctx.Err()
+		}
+		return "", nil, err
+	}
+}
+
+// configure applies an application's configuration file, without the parts that belong to its deployment: users would lock
+// the test out, mirrors would send its messages to real systems, and relays need tables that do not exist yet.
+func (b broker) configure(ctx context.Context, file []byte) error {
+	if len(file) == 0 {
+		return nil
+	}
+	// The broker reports the faults of an invalid file, with their lines.
+	if c, invalid := httpapi.ParseConfiguration(file); invalid == nil && (c.Users != nil || c.Mirrors != nil || c.Relays != nil) {
+		c.Users, c.Mirrors, c.Relays = nil, nil, map[string]api.RelaySpec{} // a file without any section is refused
+		for _, vhost := range c.VHosts {
+			clear(vhost.Permissions) // they name users
+		}
+		var err error
+		if file, err = api.Marshal(c); err != nil {
+			return err
+		}
+	}
+	_, err := b.ApplyConfiguration(ctx, file, client.ConfigurationOptions{})
+	return err
+}
+
+// command has the arguments of all actions.
+type command struct {
+	Channel   string           `json:"channel"`
+	MessageID domain.MessageID `json:"messageId"`
+	Timeout   float64          `json:"timeout"` // in seconds
+	Expected  []api.Message    `json:"expected"`
+}
+
+// result has the results of all actions.
+type result struct {
+	Skipped  int                 `json:"skipped"`
+	Messages []api.StoredMessage `json:"messages"`
+}
+
+func (s *sandbox) control(w http.ResponseWriter, r *http.Request, body []byte) (err error) {
+	found, _ := s.brokers.Load(r.PathValue("name"))
+	b, ok := found.(broker)
+	if !ok {
+		return fmt.Errorf("the broker %s is gone: its test has ended", r.PathValue("name"))
+	}
+	var c command
+	if err := json.Unmarshal(body, &c); err != nil {
+		return fmt.Errorf("read the command: %w", err)
+	}
+	ctx, timeout, done := r.Context(), time.Duration(c.Timeout*float64(time.Second)), result{Messages: []api.StoredMessage{}}
+	switch action := r.PathValue("action"); action {
+	case "drain":
+		err = b.drain(ctx, c.Channel, timeout)
+	case "wait":
+		err = b.wait(ctx, c.MessageID, timeout)
+	case "skip-delays":
+		done.Skipped, err = b.skip(ctx, func(*api.StoredMessage) bool { return true })
+	case "published":
+		done.Messages, err = b.published(ctx, c.Channel)
+	case "assert":
+		err = b.assert(ctx, c.Channel, c.Expected)
+	default:
+		err = fmt.Errorf("leat %s has no action %q: use a program that is as new as the client", s.Version, action)
+	}
+	if err != nil {
+		return err
+	}
+	w.Header().Set("Content-Type", api.ContentJSON)
+	return writeLine(w, done)
+}

@@ -1,0 +1,220 @@
+package sandbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"os"
+	"path/filepath"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/api/client"
+	"leat/api/client/leattest"
+	"leat/eventstore/domain"
+)
+
+// serve runs a sandbox for the test kit.
+func serve(t testing.TB) string {
+	t.Helper()
+	ctx, stop := context.WithCancel(context.WithoutCancel(t.Context()))
+	serving, ended := make(chan string, 1), make(chan struct{})
+	go func() {
+		defer close(ended)
+		defer close(serving)
+		assert.NoError(t, Run(ctx, Config{Logger: slog.New(slog.DiscardHandler), Serving: func(url string) { serving <- url }}))
+	}()
+	t.Cleanup(func() {
+		stop()
+		<-ended
+	})
+	url := <-serving
+	require.NotEmpty(t, url)
+	t.Setenv("LEAT_SANDBOX_URL", url)
+	return url
+}
+
+const configuration = `
+channels:
+  orders: {kind: stream}
+  jobs: {mode: fifo, policy: {maxDeliveries: 3, retry: {baseDelay: 1h, maxDelay: 1h}}}
+  results: {}
+links:
+  - {source: orders, target: jobs}
+schedules:
+  leap: {cron: "0 3 29 2 *", channel: results, payload: {n: 29}}
+users:
+  ann: {role: admin}
+`
+
+func file(t testing.TB, text string) string {
+	t.Helper()
+	name := filepath.Join(t.TempDir(), "app.yml")
+	require.NoError(t, os.WriteFile(name, []byte(text), 0o600))
+	return name
+}
+
+// recorder keeps the failure of a kit from failing the real test.
+type recorder struct {
+	testing.TB
+	failure string
+}
+
+func (r *recorder) Fatalf(format string, args ...any) {
+	r.failure = fmt.Sprintf(format, args...)
+	runtime.Goexit()
+}
+
+func (r *recorder) failureOf(do func()) string {
+	r.failure = ""
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		do()
+	}()
+	<-done
+	return r.failure
+}
+
+func TestKit_System(t *testing.T) {
+	url, config := serve(t), file(t, configuration)
+	type job struct{ N int }
+	forward := func(b *leattest.Broker) func(context.Context, api.Delivery) error {
+		return func(ctx context.Context, d api.Delivery) error {
+			var j job
+			if err := client.Decode(d.Content, &j); err != nil || d.Attempt < j.N {
+				return errors.Join(err, errors.New("not yet"))
+			}
+			_, err := b.Client.Publish(ctx, "results", api.Message{Payload: d.Payload})
+			return err
+		}
+	}
+
+	t.Run("drain", func(t *testing.T) {
+		r := &recorder{TB: t}
+		b := leattest.New(r, config)
+		require.Empty(t, r.failureOf(func() {
+			b.Publish("orders", "ann", job{2})
+			b.Publish("orders", "bob", job{9})
+			assert.Equal(t, 2+3, b.Drain("jobs", forward(b)))
+			b.AssertPublished("jobs", job{2}, job{9})
+			assert.Equal(t, []domain.MessageID{b.Published("jobs")[0].MessageID}, b.Published("results")[0].CausedBy)
+
+			// An intended delay also holds back the rest of its key.
+			_, err := b.Client.Publish(t.Context(), "jobs", api.Message{RoutingKey: "eve", Payload: []byte(`{"N":0}`), Delay: api.Duration(time.Hour)})
+			assert.NoError(t, err)
+			b.Publish("jobs", "eve", job{1})
+			assert.Zero(t, b.Drain("jobs", forward(b)))
+			assert.Equal(t, 1, b.SkipDelays())
+			assert.Equal(t, 2, b.Drain("jobs", forward(b)))
+			b.RunSchedule("leap")
+			b.AssertPublished("results", job{2}, job{0}, job{1}, map[string]any{"n": 29})
+		}))
+		assert.Regexp(t, `(?s)expected 1 message in results\n  {"N":7}\nbut it got 4 messages\n  {"N":2} .*dead letters:\n  {"N":9} .*3 attempts: not yet`,
+			r.failureOf(func() { b.AssertPublished("results", job{7}) }))
+		assert.Contains(t, r.failureOf(func() { b.AssertPublished("typo") }), "channel_not_found")
+		assert.Contains(t, r.failureOf(func() { b.Drain("typo", forward(b)) }), "channel_not_found")
+		b.Timeout = time.Millisecond
+		assert.Regexp(t, `(?s)results was not drained within 1ms.*"n": ?29`, r.failureOf(func() {
+			b.Drain("results", func(context.Context, api.Delivery) error { return client.ErrRelease })
+		}))
+	})
+
+	t.Run("wait", func(t *testing.T) {
+		r := &recorder{TB: t}
+		b := leattest.New(r, config)
+		b.Go(func(ctx context.Context) error {
+			return b.Client.Consume(ctx, "jobs", client.ConsumeConfig{}, forward(b))
+		})
+		b.Go(func(ctx context.Context) error {
+			return b.Client.Consume(ctx, "results", client.ConsumeConfig{}, func(context.Context, api.Delivery) error { return nil })
+		})
+		require.Empty(t, r.failureOf(func() {
+			b.Wait(b.Publish("orders", "ann", job{3}))
+			assert.Equal(t, "acked", b.Published("results")[0].State)
+		}))
+		assert.Contains(t, r.failureOf(func() { b.Wait(b.Publish("orders", "ann", job{9})) }), "not yet")
+	})
+
+	t.Run("brokers are separate, and end with their tests", func(t *testing.T) {
+		b := leattest.New(t, config)
+		t.Run("other", func(t *testing.T) { leattest.New(t, config).Publish("orders", "", 1) })
+		b.AssertPublished("orders")
+		db, err := pgx.Connect(t.Context(), b.DatabaseURL)
+		require.NoError(t, err)
+		defer db.Close(t.Context())
+		require.Eventually(t, func() bool {
+			var n int
+			return db.QueryRow(t.Context(), `select count(*) from pg_database where datname ~ '^sandbox_\d'`).Scan(&n) == nil && n == 1
+		}, time.Minute, 10*time.Millisecond)
+		var schema string
+		require.NoError(t, db.QueryRow(t.Context(), `select current_schema()`).Scan(&schema))
+		assert.Equal(t, "public", schema)
+	})
+
+	t.Run("refusals", func(t *testing.T) {
+		r := &recorder{TB: t}
+		assert.Regexp(t, `(?s)apply the configuration.*knd`, r.failureOf(func() { leattest.New(r, file(t, "channels:\n  q: {knd: stream}\n")) }))
+
+		request, err := http.NewRequest(http.MethodPost, url+"/brokers", nil)
+		require.NoError(t, err)
+		request.Header.Set("Origin", "https://shop.example")
+		response, err := http.DefaultClient.Do(request)
+		require.NoError(t, err)
+		defer response.Body.Close()
+		assert.Equal(t, http.StatusForbidden, response.StatusCode)
+
+		t.Setenv("LEAT_SANDBOX_URL", leattest.New(t, "").Client.URL())
+		assert.Contains(t, r.failureOf(func() { leattest.New(r, "") }), "is not a leat sandbox")
+	})
+}
+
+func TestMatches(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		expected, got string
+		matches       bool
+	}{
+		{`{"a":{"b":1}}`, `{"c":2,"a":{"d":3,"b":1.0}}`, true},
+		{`[{"a":1}]`, `[{"a":1,"b":2}]`, true},
+		{`[1]`, `[1,2]`, false},
+		{`{"a":null}`, `{}`, false},
+		{`{}`, `[]`, false},
+		{`null`, `{}`, false},
+		{`1`, `"1"`, false},
+		{`9007199254740993`, `9007199254740992`, false},
+		{`"plain text"`, `plain text`, true},
+	} {
+		got := api.StoredMessage{Content: leattest.Delivery(t, []byte(c.got)).Content}
+		got.ContentType = api.ContentJSON
+		assert.Equal(t, c.matches, matches(api.Message{Payload: []byte(c.expected)}, got), "%s and %s", c.expected, c.got)
+	}
+}
+
+// BenchmarkBrokerPerTest measures what the kit adds to a test: a broker with a configuration, and the end of the previous one.
+func BenchmarkBrokerPerTest(b *testing.B) {
+	serve(b)
+	config := file(b, configuration)
+	for b.Loop() {
+		test := &shortTest{TB: b}
+		leattest.New(test, config)
+		for _, end := range test.cleanups {
+			end()
+		}
+	}
+}
+
+type shortTest struct {
+	testing.TB
+	cleanups []func()
+}
+
+func (t *shortTest) Cleanup(end func()) { t.cleanups = append(t.cleanups, end) }
