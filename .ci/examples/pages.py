@@ -6,7 +6,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^```(?P<info>[^\n]*)\n(?P<text>.*?)^```$|^<!-- smoke: (?P<hidden>[^\n]*) -->$", re.M | re.S)
-FILE_NAME = re.compile(r"(?:#|//) (_try/[\w-]+\.(?:go|py|mts))\n")
+FILE_NAME = re.compile(r"(?:#|//) (_try/[\w-]+\.(?:go|py|mts|yml))\n")
 NUMBER = r"-?\d(?:[\d.,:]|-\d|T\d)*(?:Z|[nµm]?s\b)?"  # also a receipt, a time or a duration
 OPTION = re.compile(r"prometheus|until-output|exit=\d+")
 
@@ -64,12 +64,15 @@ class Page:
 def read(name: str) -> Page:
     page, text = Page(name), (ROOT / name).read_text()
     last: Step | None = None  # the commands to which an output block belongs
+    borrowed: dict[str, str] = {}
     for block in BLOCK.finditer(text):
         line = text.count("\n", 0, block.start()) + 1
         language, *options = (block["info"] or "").split() or [""]
         before, last = last, None
         if block["hidden"] == "own broker":
             page.own_broker = True
+        elif (block["hidden"] or "").startswith("files of "):
+            borrowed |= read(block["hidden"].removeprefix("files of ")).programs
         elif block["hidden"]:
             page.steps.append(Step(line, block["hidden"]))
         elif "not-run" in options:
@@ -89,9 +92,12 @@ def read(name: str) -> Page:
             if not (file := FILE_NAME.match(block["text"])):
                 raise Failure(f"{name}:{line}: a program begins with a comment that names its file, as in _try/a.py")
             page.programs[file[1]] = block["text"]
+        elif language == "yaml" and (file := FILE_NAME.match(block["text"])):
+            page.programs[file[1]] = block["text"]
     for program in page.programs:
         if not any(program in step.script for step in page.steps):
             raise Failure(f"{name}: no command runs {program}")
+    page.programs |= borrowed
     return page
 
 

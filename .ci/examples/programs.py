@@ -46,8 +46,12 @@ def go(names: list[str], work: Path) -> dict[str, str]:
             package.mkdir()
             shutil.copy(work / name, package)
         flags = ["-trimpath", "-buildvcs=false", "-tags=nomsgpack"]  # as in the Makefile, to share its build cache
-        run("go", "build", *flags, "-ldflags=-s -w", "-o", work / "_try", *packages)
-    return {f"go run {name}": name.removesuffix(".go") for name in names}
+        tests = [package for package in packages if package.name.endswith("_test")]
+        for command, chosen in (["build"], [p for p in packages if p not in tests]), (["test", "-c", "-vet=off"], tests):
+            if chosen:
+                run("go", *command, *flags, "-ldflags=-s -w", "-o", f"{work}/_try/", *chosen)
+    commands = {f"go run {name}": name.removesuffix(".go") for name in names}
+    return commands | {f"go test -v _try/{test.name}.go": f"(cd _try && ./{test.name}.test -test.v)" for test in tests}
 
 
 def typescript(names: list[str], work: Path) -> dict[str, str]:
@@ -78,7 +82,9 @@ def python(names: list[str], work: Path) -> dict[str, str]:
     (work / "_try/leat").symlink_to(ROOT / "api/client/python/leat")
     commands = {}
     for name in names:
-        if "import pika" not in (work / name).read_text():
+        if Path(name).name.startswith("test_"):  # the client is not installed, so pytest has to be told of its plugin
+            commands[f"pytest {name}"] = f"PYTHONPATH=_try {interpreter} -B -m pytest -p leat.pytest_plugin {name}"
+        elif "import pika" not in (work / name).read_text():
             commands[f"python {name}"] = f"{interpreter} -Bu {name}"
         elif os.path.isdir("/usr/lib/python3/dist-packages/pika"):  # .ci/amqp installs Debian's package
             commands[f"python {name}"] = f"/usr/bin/python3 -Bu {name}"

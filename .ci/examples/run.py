@@ -25,7 +25,7 @@ PORTS: tuple[str, ...] = "8080", "8443", "8444", "9099", "5672", "4222", "9092" 
 PORTS += tuple(map(str, range(8331, 8339)))  # SeaweedFS
 SEAWEEDFS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "leat/seaweedfs/bin"
 MAKE = re.compile(r"^make (run|build|test\S*|torture)\b.*\n", re.M)
-PROGRAM = re.compile(r"(?:go run|python|node) _try/\S+")
+PROGRAM = re.compile(r"(?:go run|go test -v|python|pytest|node) _try/\S+")
 
 
 def wait_until(condition: Callable[[], bool], every: float = 0.02) -> None:

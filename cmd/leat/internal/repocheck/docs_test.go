@@ -103,7 +103,8 @@ func TestDocsNameTests(t *testing.T) {
 	for page, text := range texts {
 		for _, name := range testName.FindAllString(text, -1) {
 			// TestG9… stands for all tests of this name.
-			found := tests[name] || slices.ContainsFunc(slices.Collect(maps.Keys(tests)), func(test string) bool { return strings.HasPrefix(test, name) })
+			example := strings.Contains(text, "\nfunc "+name+"(") // the page itself declares it
+			found := example || tests[name] || slices.ContainsFunc(slices.Collect(maps.Keys(tests)), func(test string) bool { return strings.HasPrefix(test, name) })
 			require.True(t, found, "%s: there is no %s", page, name)
 			named++
 		}
