@@ -19,11 +19,21 @@ type EraseRequest struct {
 	From       domain.Position    `json:"from,omitempty" doc:"next of an interrupted request; default: the beginning of the log"`
 
 	WithEffects bool `json:"withEffects,omitempty" doc:"whether to erase the messages that the selected ones have caused too, directly or not"`
+
+	Archived []ArchivedMessage `json:"archived,omitempty" doc:"what leat erase --archive has found in an archive for the same request; they are erased or counted with the others"`
+}
+
+// ArchivedMessage is a published message that an archive has, and that the log may have dropped.
+type ArchivedMessage struct {
+	MessageID domain.MessageID `json:"messageId"`
+	Channel   string           `json:"channel,omitempty" doc:"of an effect"`
+	Effect    bool             `json:"effect,omitempty" doc:"whether the selected messages have caused it, so that it is erased only with withEffects"`
 }
 
 // Erasure is the result of an EraseRequest, or its progress.
 type Erasure struct {
 	Messages int64           `json:"messages" doc:"published messages whose payloads and headers are gone; for a dry run, messages that would be erased"`
+	Archived int64           `json:"archived,omitempty" doc:"further messages that only an archive has: those of the request, or in a dry run those of the continuous archive"`
 	Purged   int64           `json:"purged" doc:"messages that were removed from queues, copies included"`
 	Next     domain.Position `json:"next" doc:"messages before this position of the log are done"`
 	End      domain.Position `json:"end" doc:"last position of the log when the request came; later messages stay"`
@@ -34,7 +44,7 @@ type Erasure struct {
 
 // ErasureEffects are the messages that the selected ones have caused, directly or not, and that were not erased before.
 type ErasureEffects struct {
-	Count    int64           `json:"count" doc:"with withEffects, they are among the messages of the erasure"`
+	Count    int64           `json:"count" doc:"with withEffects, they are among the messages of the erasure, or its archived ones"`
 	Messages []ErasureEffect `json:"messages" nullable:"false" doc:"the first 1000"`
 	Complete bool            `json:"complete" doc:"false: there may be more, because a dry run without withEffects stops at about 10,000, or the projection causes is far behind"`
 }

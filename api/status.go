@@ -166,5 +166,6 @@ type Archive struct {
 	LagSeconds      Seconds         `json:"lagSeconds" doc:"age of the oldest event that the archive lacks; 0 if it lacks none"`
 	IntervalSeconds Seconds         `json:"intervalSeconds" doc:"how long an event normally waits for the archive at most"`
 	PendingErasures int             `json:"pendingErasures" doc:"erasures that have yet to reach the archive"`
+	LastErasureEnd  domain.Position `json:"lastErasureEnd,omitempty" doc:"the greatest end of those erasures; one with a greater end is complete"`
 	Failure         string          `json:"failure,omitempty" doc:"why the last run has failed"`
 }

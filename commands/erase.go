@@ -42,11 +42,17 @@ type EraseRequest struct {
 	WithEffects bool
 	// FindEffects is queries.Queries.Effects. Without it, a dry run lists no effects.
 	FindEffects func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error)
+
+	// Archived is what a search of an archive has found for the same request. The messages are erased or counted with the others.
+	Archived []ArchivedMessage
+	// FindArchived makes that search for a dry run without Archived. Without it, the dry run covers only the log.
+	FindArchived func(ctx context.Context) (found []ArchivedMessage, truncated bool, err error)
 }
 
 // Erasure says what an erasure has done so far.
 type Erasure struct {
 	Messages int64               // published messages whose payloads and headers are gone; in a dry run, messages that would be erased
+	Archived int64               // further messages of EraseRequest.Archived, which the log no longer has
 	Purged   int64               // messages that were removed from queues, copies included
 	Next     eventstore.Position // messages before this position are done
 	End      eventstore.Position // the erasure ends here: later messages stay
@@ -142,6 +148,7 @@ type eraseJob struct {
 	counted  map[eventstore.MessageID]bool // in a dry run
 	queued   int64                         // the id in leat.archive_erasures; 0: there is none
 	effects  effectList
+	archived archivedMessages
 	eraseFindings
 }
 
@@ -168,8 +175,8 @@ func (j *eraseJob) begin(ctx context.Context) error {
 			return err
 		}
 	}
-	if j.DryRun {
-		return nil
+	if err := j.sortArchived(ctx); err != nil || j.DryRun {
+		return err
 	}
 	return eventstore.New(j.env.Pool).PrepareErasure(ctx)
 }
@@ -189,6 +196,9 @@ func (j *eraseJob) step(ctx context.Context, after eventstore.Position) (searche
 		return after, err
 	}
 	j.origins = append(j.origins, origins...)
+	if err := j.addArchived(ctx); err != nil {
+		return after, err
+	}
 	last := searched >= j.done.End
 	if !last && len(j.origins) > 0 && len(j.origins) < eraseBatch/2 {
 		return searched, nil
@@ -222,7 +232,7 @@ func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 	if err != nil {
 		return err
 	}
-	if j.DryRun {
+	if j.countLost(s); j.DryRun {
 		maps.Copy(j.counted, erased)
 		j.done.Messages = int64(len(j.counted))
 		return nil
@@ -309,6 +319,11 @@ func (req *EraseRequest) check() error {
 	for i, id := range req.IDs {
 		if id <= 0 {
 			f.Invalid(i, "messageIds", "must be greater than 0")
+		}
+	}
+	for i, m := range req.Archived {
+		if m.MessageID <= 0 {
+			f.Invalid(i, "archived", "must have a messageId greater than 0")
 		}
 	}
 	return f.Err()

@@ -6,7 +6,72 @@ import (
 	"slices"
 
 	"leat/commands/internal/stmt"
+	"leat/eventstore"
 )
+
+// ArchivedMessage is a published message that an archive has, and that the log may have dropped.
+type ArchivedMessage struct {
+	MessageID eventstore.MessageID
+	Channel   string // needed only for an effect
+	Effect    bool   // the selected messages have caused it, so it is erased only WithEffects
+}
+
+// archivedMessages is what a job knows of EraseRequest.Archived.
+type archivedMessages struct {
+	left    []eventstore.MessageID          // that the job has yet to add to a batch
+	unseen  map[eventstore.MessageID]bool   // those to erase, until they are counted as lost
+	effects map[eventstore.MessageID]string // with their channels
+}
+
+func (j *eraseJob) sortArchived(ctx context.Context) (err error) {
+	found := j.Archived
+	if j.DryRun && found == nil && j.FindArchived != nil && j.From <= j.done.End && (j.Channel == "" || j.scope != nil) {
+		if found, j.effects.cut, err = j.FindArchived(ctx); err != nil {
+			return err
+		}
+	}
+	a := &j.archived
+	a.unseen, a.effects = map[eventstore.MessageID]bool{}, map[eventstore.MessageID]string{}
+	for _, m := range found {
+		if m.Effect {
+			a.effects[m.MessageID] = m.Channel
+		}
+		if !m.Effect || j.WithEffects {
+			a.left, a.unseen[m.MessageID] = append(a.left, m.MessageID), true
+		}
+	}
+	return nil
+}
+
+// addArchived adds the archived messages to those that were found, and erases the batches that they fill.
+func (j *eraseJob) addArchived(ctx context.Context) error {
+	for ids := range slices.Chunk(j.archived.left, eraseBatch) {
+		if len(j.origins) >= eraseBatch {
+			if err := j.eraseFound(ctx, false); err != nil {
+				return err
+			}
+			j.origins = nil
+		}
+		var origins []eventstore.MessageID
+		if err := stmt.QueryRow(ctx, j.env.Pool, findErasableSQL, []any{ids, nil, nil, nil, 0, j.done.End, nil}, nil, &origins); err != nil {
+			return err
+		}
+		j.origins = union(j.origins, origins)
+	}
+	j.archived.left = nil
+	return nil
+}
+
+// countLost counts the archived messages of a survey that the log does not have.
+func (j *eraseJob) countLost(s *eraseSurvey) {
+	_, _, dropped := s.messages()
+	for _, id := range dropped {
+		if j.archived.unseen[id] {
+			j.done.Archived++
+			delete(j.archived.unseen, id)
+		}
+	}
+}
 
 // The archiver waits for the erasure in the log, but completes one that was interrupted.
 const queueErasureSQL = `-- commands.queueErasure
@@ -25,7 +90,7 @@ func (j *eraseJob) queueForArchive(ctx context.Context) error {
 	if j.LogOnly || j.queued != 0 || j.From > j.done.End {
 		return nil
 	}
-	selection := map[string]any{"MessageIDs": j.IDs, "Channel": j.Channel, "RoutingKey": j.RoutingKey}
+	selection := map[string]any{"MessageIDs": j.IDs, "Channel": j.Channel, "RoutingKey": j.RoutingKey, "WithEffects": j.WithEffects}
 	if len(j.Headers) > 0 {
 		selection["Headers"] = j.Headers
 	}

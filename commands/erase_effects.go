@@ -45,6 +45,11 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 		j.effects.channels = map[eventstore.MessageID]eventstore.ChannelID{}
 	}
 	selected := maps.Clone(s.intact)
+	if !j.WithEffects && s.last && len(j.archived.effects) > 0 { // they may have effects in the log
+		if err := s.cover(ctx, s.subject.Add(slices.Sorted(maps.Keys(j.archived.effects))...)); err != nil {
+			return nil, err
+		}
+	}
 	switch {
 	case j.WithEffects:
 		err = s.addEffects(ctx, erasedEffects)
@@ -55,7 +60,10 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 		j.effects.cut, err = true, nil
 	}
 	for _, m := range s.subject.Messages() {
-		if selected[m.ID] {
+		_, archived := j.archived.effects[m.ID]
+		if archived && !s.intact[m.ID] { // the log has erased it
+			delete(j.archived.effects, m.ID)
+		} else if selected[m.ID] && !archived {
 			delete(j.effects.channels, m.ID) // an earlier batch has found it as an effect
 		} else if s.intact[m.ID] && !j.counted[m.ID] {
 			j.effects.channels[m.ID] = subjectChannel(m.Channel)
@@ -99,12 +107,15 @@ func (s *eraseSurvey) addEffects(ctx context.Context, room int) error {
 }
 
 func (j *eraseJob) listEffects(ctx context.Context) (*ErasureEffects, error) {
-	ids := slices.Sorted(maps.Keys(j.effects.channels))
+	ids := union(slices.Collect(maps.Keys(j.effects.channels)), slices.Collect(maps.Keys(j.archived.effects)))
 	list := &ErasureEffects{Count: int64(len(ids)), Complete: !j.effects.cut}
 	for _, id := range ids[:min(len(ids), listedEffects)] {
-		name, err := j.env.Channels.NameOf(ctx, j.env.Pool, j.effects.channels[id])
-		if err != nil {
-			return nil, err
+		name, archived := j.archived.effects[id]
+		if !archived {
+			var err error
+			if name, err = j.env.Channels.NameOf(ctx, j.env.Pool, j.effects.channels[id]); err != nil {
+				return nil, err
+			}
 		}
 		list.Messages = append(list.Messages, ErasureEffect{id, name})
 	}

@@ -141,8 +141,8 @@ func (p *prover) segmentsAt(positions []Position) (map[Position]*tree.Segment, e
 	return found, err
 }
 
-// findRecords completes the claims of an archived event. An erasure in the archive has salts of its own, which the log does not
-// record, so a proof has to withhold what that erasure has rewritten.
+// findRecords completes the claims of an archived event. A proof has to withhold what an erasure in the archive has rewritten
+// with a salt that the log does not record.
 func (p *prover) findRecords(e *provable) error {
 	recorded := true
 	for i := range e.claims {

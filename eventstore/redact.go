@@ -136,14 +136,42 @@ func recordRewrites(ctx context.Context, tx pgx.Tx, s *tree.Stored, rewrites []t
 	if len(rewrites) == 0 {
 		return nil
 	}
-	var events []string
+	events, err := resealedEvents(rewrites)
+	if err == nil {
+		_, err = tx.Exec(ctx, recordRewritesSQL, s.To, s.Salts, actor, events)
+	}
+	return err
+}
+
+// resealedEvents returns the data of the log.resealed events that record some rewrites.
+func resealedEvents(rewrites []tree.Rewrite) (events []string, err error) {
 	for chunk := range slices.Chunk(rewrites, rewritesPerEvent) {
 		data, err := json.Marshal(tree.Resealed{Rewrites: chunk})
 		if err != nil {
-			return err
+			return nil, err
 		}
 		events = append(events, string(data))
 	}
-	_, err := tx.Exec(ctx, recordRewritesSQL, s.To, s.Salts, actor, events)
-	return err
+	return events, nil
+}
+
+// NoteRewrites appends log.resealed events for what an erasure has rewritten in an archive, after the log had dropped those
+// events. Package archive makes the argument.
+func (s *Store) NoteRewrites(ctx context.Context, rewrites json.RawMessage) error {
+	var list []tree.Rewrite
+	if err := json.Unmarshal(rewrites, &list); err != nil {
+		return err
+	}
+	events, err := resealedEvents(list)
+	if err != nil {
+		return err
+	}
+	return FromPg(s.inLog(ctx, func(tx pgx.Tx) error {
+		for _, data := range events {
+			if _, err := tx.Exec(ctx, appendResealedSQL, data); err != nil {
+				return err
+			}
+		}
+		return nil
+	}))
 }

@@ -17,8 +17,10 @@ type Archive struct {
 	Files    int
 	Lag      time.Duration // age of the first event that it lacks; seals and notes of files do not count
 	Erasures int           // that have yet to reach it
-	Failure  string        // of the last run
-	Due      bool          // there is a reason for a run
+	// The greatest Erasure.End among them.
+	LastErasureEnd eventstore.Position
+	Failure        string // of the last run
+	Due            bool   // there is a reason for a run
 }
 
 // A run is due
@@ -37,6 +39,7 @@ select a.location,
        a.files,
        greatest(a.lag, '0'),
        (select count(*) from leat.archive_erasures),
+       (select coalesce(max(x.last_position), 0) from leat.archive_erasures x),
        a.failure,
        a.unfinished or a.failure <> ''
            or exists (select from leat.archive_erasures x where x.due_at <= clock_timestamp())

@@ -48,10 +48,7 @@ func (a *archivedLog) findHits(ctx context.Context, f *FindFilter, all reach, li
 	if err != nil {
 		return nil, 0, err
 	}
-	if low, err = a.archive.Window(m.channels, all.low, all.high, findEvents); err != nil {
-		return nil, 0, err
-	}
-	err = a.archive.Arrivals(m.channels, low, all.high, func(e *wire.Event) (bool, error) {
+	low, err = a.archive.LastArrivals(m.channels, f.RoutingKey, all.low, all.high, findEvents, func(e *wire.Event) (bool, error) {
 		more, err := m.hits(ctx, fromWire(e))
 		hits = append(hits, more...)
 		hits = hits[max(0, len(hits)-limit):]

@@ -2,10 +2,12 @@ package httpapi
 
 import (
 	"cmp"
+	"context"
 	"net/http"
 
 	"leat/api"
 	"leat/commands"
+	"leat/eventstore/archive"
 )
 
 var eraseDoc = operation{
@@ -13,7 +15,7 @@ var eraseDoc = operation{
 	about: "Erases payloads, headers, routing keys, dedup ids and failure reasons, with all copies in all queues and streams. A message that waits in a queue is removed from it. " +
 		"The log keeps the events of the messages. A message.erased event names the user that erased them. Seals and " +
 		"proofs stay valid. In place of their payloads, the messages have the header leat-erased. Its value is the position of that event.\n\n" +
-		"If the request ends early, what it has erased stays erased. Repeat it for the rest. A broker with --archive then erases the messages there, also those that the log has dropped. Other archives are erased by leat archive.",
+		"If the request ends early, what it has erased stays erased. Repeat it for the rest. A broker with --archive then erases the messages there, also those that the log has dropped, and its dry run includes them. Other archives are erased by leat archive.",
 	bodies: takes[api.EraseRequest](),
 	answers: []answer{
 		gives[api.Erasure](http.StatusOK, "The messages are erased."),
@@ -21,12 +23,15 @@ var eraseDoc = operation{
 	},
 }
 
+// eraseBody has room for the 100,000 archived messages that leat erase sends at most.
+const eraseBody = 32 << 20
+
 func (s *server) erase(c *call) error {
 	var wire struct {
 		api.EraseRequest
 		Channel *string `json:"channel"` // tells an empty name from none
 	}
-	if err := c.decode(&wire); err != nil {
+	if err := c.decodeUpTo(eraseBody, &wire); err != nil {
 		return err
 	}
 	if wire.Channel != nil && *wire.Channel == "" {
@@ -37,14 +42,34 @@ func (s *server) erase(c *call) error {
 		Headers: wire.Headers, Actor: c.actor, Reason: wire.Reason, DryRun: wire.DryRun, From: wire.From,
 		WithEffects: wire.WithEffects, FindEffects: s.Queries.Effects,
 	}
+	for _, m := range wire.Archived {
+		req.Archived = append(req.Archived, commands.ArchivedMessage(m))
+	}
+	req.FindArchived = func(ctx context.Context) ([]commands.ArchivedMessage, bool, error) { return s.findArchived(ctx, &req) }
 	return inSteps(c, erasureOf, func(progress func(commands.Erasure)) (commands.Erasure, error) {
 		req.Progress = progress
 		return s.Commands.Erase(c.ctx(), req)
 	})
 }
 
+// findArchived returns what the broker would erase in its continuous archive.
+func (s *server) findArchived(ctx context.Context, req *commands.EraseRequest) (found []commands.ArchivedMessage, truncated bool, err error) {
+	selection := archive.Selection{MessageIDs: req.IDs, Channel: req.Channel, RoutingKey: req.RoutingKey, Headers: req.Headers, WithEffects: req.WithEffects}
+	if req.WithoutKey {
+		selection.RoutingKey = new("")
+	}
+	plan, err := s.Queries.PlanErasure(ctx, selection)
+	if err != nil {
+		return nil, false, err
+	}
+	for _, m := range plan.Messages {
+		found = append(found, commands.ArchivedMessage{MessageID: m.MessageID, Channel: m.Channel, Effect: m.Effect})
+	}
+	return found, plan.Truncated, nil
+}
+
 func erasureOf(e commands.Erasure) api.Erasure {
-	wire := api.Erasure{Messages: e.Messages, Purged: e.Purged, Next: e.Next, End: e.End, Finished: e.Finished()}
+	wire := api.Erasure{Messages: e.Messages, Archived: e.Archived, Purged: e.Purged, Next: e.Next, End: e.End, Finished: e.Finished()}
 	if e.Remains != nil {
 		wire.Remains = &api.Remains{}
 		for _, place := range e.Remains.Places {

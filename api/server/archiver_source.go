@@ -106,3 +106,7 @@ func (s logSource) Erase(ctx context.Context, actor, reason string, ids []events
 	}
 	return nil
 }
+
+func (s logSource) NoteRewrites(ctx context.Context, rewrites json.RawMessage) error {
+	return s.store.NoteRewrites(ctx, rewrites)
+}

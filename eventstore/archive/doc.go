@@ -32,7 +32,16 @@
 //	summaries in the manifest ─▶ index of a file ─▶ chunk (ranged read, checksum) ─▶ block of events
 //
 // A Reader finds the events of a message for package queries and for proofs. An index only narrows the search, so a reader
-// that lacks a valid one makes it from the file (TestIndex). See index.go, index_keys.go, chunks.go, reader.go, snapshot.go and lookup.go.
+// that lacks a valid one makes it from the file (TestIndex). See index.go, index_keys.go, index_filter.go, chunks.go, reader.go,
+// snapshot.go and lookup.go.
+//
+// # Erasure
+//
+//	plan (select, add relatives and effects) ─▶ the log records the messages ─▶ plan the edits ─▶ rewrite each file once
+//
+// A Follower and an Eraser both do that in a session, which finds events by the indexes and downloads no file twice
+// (TestFiltersSpareFiles). A damaged file stops only the erasures whose searches lead to it (TestErasureBesideADamagedFile). See
+// erase_plan.go, erase_requests.go, erase_session.go, erase_dropped.go and eraser.go.
 //
 // # Restore
 //

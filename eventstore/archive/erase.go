@@ -6,13 +6,13 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strconv"
 	"time"
 
 	"leat/eventstore"
-	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/erasure"
 	"leat/eventstore/wire"
 )
@@ -35,6 +35,11 @@ func (x *erasures) note(e *wire.Event) error {
 	for _, id := range e.Messages {
 		x.messages[id] = cmp.Or(x.messages[id], e.Position)
 	}
+	return x.noteEdits(e, func(erasure.Edit) bool { return true })
+}
+
+// noteEdits adds some edits of a message.erased event.
+func (x *erasures) noteEdits(e *wire.Event, wanted func(erasure.Edit) bool) error {
 	var data struct {
 		Edits []erasure.Edit `json:"edits"`
 	}
@@ -43,7 +48,7 @@ func (x *erasures) note(e *wire.Event) error {
 			return fmt.Errorf("read the erasure at position %d: %w", e.Position, err)
 		}
 	}
-	x.add(data.Edits, e.Position)
+	x.add(slices.DeleteFunc(data.Edits, func(d erasure.Edit) bool { return !wanted(d) }), e.Position)
 	return nil
 }
 
@@ -87,19 +92,24 @@ func isErased(e *wire.Event) bool {
 	return err == nil && eventstore.Position(erasure) > e.Position
 }
 
-// concern reports whether events of the file's range may change.
-func (x *erasures) concern(f *File) bool {
-	for id := range x.messages {
-		if position := eventstore.Position(id); position >= f.From && position <= f.To {
-			return true
+func erasuresOf(events []wire.Event) (*erasures, error) {
+	x := newErasures()
+	for i := range events {
+		if err := x.note(&events[i]); err != nil {
+			return nil, err
 		}
 	}
-	for position := range x.edits {
-		if position >= f.From && position <= f.To {
-			return true
-		}
-	}
-	return false
+	return x, nil
+}
+
+// ids returns the messages in ascending order.
+func (x *erasures) ids() []eventstore.MessageID { return slices.Sorted(maps.Keys(x.messages)) }
+
+// positions returns the events that may change, in ascending order.
+func (x *erasures) positions() []eventstore.Position {
+	all := slices.AppendSeq(positionsOf(x.ids()), maps.Keys(x.edits))
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 // Leftovers is what an erasure in an archive has learned from the events that the log has dropped.
@@ -109,104 +119,6 @@ type Leftovers struct {
 	Copies []eventstore.MessageID // of the erased messages: the log's statistics may have their failures
 
 	Unsigned bool // the broker has no key, so the archive no longer verifies against one
-}
-
-// Erase applies the erasures of the log to an archive, as Write does. Among the events that the log has dropped, it also
-// erases what a selection matches outside of messages: traces of the routing key, and former schedules.
-func Erase(ctx context.Context, from Source, dir string, r Selection) (left Leftovers, err error) {
-	err = edit(ctx, dir, func(dir storage.Store, m *Manifest) error {
-		left, err = m.eraseSelected(ctx, from, dir, m.last(), r.erasure())
-		return err
-	})
-	return left, err
-}
-
-// erase applies the erasures of the log to the files of the archive. since is the last position of the
-// archive before this run.
-func (m *Manifest) erase(ctx context.Context, from Source, dir storage.Store, since eventstore.Position) error {
-	_, err := m.eraseSelected(ctx, from, dir, since, erasure.Selection{})
-	return err
-}
-
-func (m *Manifest) eraseSelected(ctx context.Context, from Source, dir storage.Store, since eventstore.Position, selection erasure.Selection) (left Leftovers, err error) {
-	x, last, err := m.pending(ctx, from, dir, since)
-	if err != nil {
-		return left, err
-	}
-	if len(x.messages) > 0 || len(x.edits) > 0 || selection.RoutingKey != nil || selection.Headers != nil {
-		if left, err = m.planDropped(ctx, from, dir, x, selection); err != nil {
-			return left, err
-		}
-	}
-	if err := m.rewriteAll(ctx, from, dir, x, last); err != nil {
-		return left, err
-	}
-	if m.Erased == last {
-		return left, nil
-	}
-	m.Erased = last
-	return left, m.saveEnd(dir)
-}
-
-// pending returns the erasures that the files may lack, and the position up to which it has looked.
-func (m *Manifest) pending(ctx context.Context, from Source, dir storage.Store, since eventstore.Position) (x *erasures, last eventstore.Position, err error) {
-	x, last = newErasures(), max(m.last(), m.Erased)
-	for _, f := range m.Files { // an earlier run may have ended before its erasures
-		if f.To > m.Erased && f.To <= since {
-			if err := f.each(dir, func(e *wire.Event, _ []byte) error { return x.note(e) }); err != nil {
-				return nil, 0, err
-			}
-		}
-	}
-	for e, err := range from.Events(ctx, eventstore.MessageErased, max(since, m.Erased)+1) {
-		if err = cmp.Or(err, x.note(&e)); err != nil {
-			return nil, 0, fmt.Errorf("ask which messages were erased: %w", err)
-		}
-		last = max(last, e.Position)
-	}
-	return x, last, nil
-}
-
-// rewriteAll goes backwards, so that a run after an interrupted one still finds the routing keys of the messages.
-func (m *Manifest) rewriteAll(ctx context.Context, from Source, dir storage.Store, x *erasures, last eventstore.Position) error {
-	for i := range slices.Backward(m.Files) {
-		if err := m.rewrite(ctx, from, dir, i, x, last); err != nil {
-			return fmt.Errorf("erase messages in %s: %w", m.Files[i].Name, err)
-		}
-	}
-	return nil
-}
-
-// rewrite writes a file anew if erasures change it.
-func (m *Manifest) rewrite(ctx context.Context, from Source, dir storage.Store, i int, x *erasures, last eventstore.Position) error {
-	if !x.concern(&m.Files[i]) {
-		return nil
-	}
-	found := false
-	err := m.Files[i].eachSealed(dir, func(e *wire.Event, limited bool) (err error) {
-		changed, err := x.apply(e, limited)
-		found = found || changed
-		return err
-	})
-	if !found || err != nil {
-		return err
-	}
-	return m.redact(ctx, from, dir, i, last, func(e *wire.Event, limited bool) bool {
-		changed, _ := x.apply(e, limited) // it has just worked
-		return changed
-	})
-}
-
-// eachSealed visits the events of a file, and says of each whether an earlier release has sealed it.
-func (f *File) eachSealed(dir storage.Store, visit func(e *wire.Event, limited bool) error) error {
-	if err := f.verify(dir); err != nil {
-		return err
-	}
-	_, segments, err := f.openTree(dir)
-	if err != nil {
-		return err
-	}
-	return f.each(dir, func(e *wire.Event, _ []byte) error { return visit(e, segments.At(e.Position) == nil) })
 }
 
 // Erased is what an archive records as erased.

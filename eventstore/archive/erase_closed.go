@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -44,43 +43,22 @@ func (m *Manifest) lastErasure() eventstore.Position {
 	return last
 }
 
-// CheckErasable changes nothing, and returns an error unless an archive is whole, writable and of the source's log. It reports
-// whether the archive is closed: the log cannot continue it, because retention has overtaken it, or the log was restored to
-// an earlier point.
+// CheckErasable is Eraser.Check, and also returns an error unless all files are whole.
 func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, err error) {
-	store, err := storage.At(ctx, dir)
+	store, m, err := openFilled(ctx, dir)
 	if err != nil {
 		return false, err
 	}
-	unlock, err := store.Lock()
-	if err != nil {
+	w := newSession(from, store)
+	defer w.close()
+	ends := make([]eventstore.Position, len(m.Files))
+	for i := range m.Files {
+		ends[i] = m.Files[i].To
+	}
+	if err := w.reader.Read(ctx, func(s *Snapshot) error { return w.verify(s, ends) }); err != nil {
 		return false, err
 	}
-	defer func() { err = errors.Join(err, unlock()) }()
-	m, err := filled(store)
-	if err != nil {
-		return false, err
-	}
-	const probe = manifestName + ".probe.tmp"
-	if err := cmp.Or(store.Write(probe, func(*os.File) error { return nil }), store.Remove(probe)); err != nil {
-		return false, fmt.Errorf("write to the archive: %w", err)
-	}
-	declared := map[int64]bool{}
-	for _, f := range m.Files {
-		err := f.eachSealed(store, func(e *wire.Event, _ bool) error {
-			for _, at := range declarationsOf(e) {
-				declared[at] = true
-			}
-			return ctx.Err()
-		})
-		if err != nil {
-			return false, err
-		}
-	}
-	if page, err := from.Verify(ctx, m.end()); err == nil && len(page.Faults) == 0 {
-		return false, nil
-	}
-	return true, shareChannel(ctx, from, store, declared)
+	return w.check(ctx)
 }
 
 // shareChannel makes sure that the log has a channel that the archive has, by the microsecond of its declaration. Unlike
@@ -133,13 +111,16 @@ func declarationsOf(e *wire.Event) (times []int64) {
 // rewritten file gets a receipt.
 func EraseClosed(ctx context.Context, from ReceiptSource, dir string, ids []eventstore.MessageID, r Selection) (left Leftovers, err error) {
 	err = edit(ctx, dir, func(dir storage.Store, m *Manifest) error {
-		left, err = m.eraseClosed(ctx, from, dir, ids, r)
+		w := m.session(from, dir)
+		defer w.close()
+		left, err = w.eraseClosed(ctx, from, ids, &r)
 		return err
 	})
 	return left, err
 }
 
-func (m *Manifest) eraseClosed(ctx context.Context, from ReceiptSource, dir storage.Store, ids []eventstore.MessageID, r Selection) (left Leftovers, err error) {
+func (w *session) eraseClosed(ctx context.Context, from ReceiptSource, ids []eventstore.MessageID, r *Selection) (left Leftovers, err error) {
+	m := w.m
 	recorded, last := newErasures(), m.last()+1
 	for e, err := range from.Events(ctx, eventstore.MessageErased, 0) {
 		if err = cmp.Or(err, recorded.note(&e)); err != nil {
@@ -152,15 +133,15 @@ func (m *Manifest) eraseClosed(ctx context.Context, from ReceiptSource, dir stor
 	for _, id := range m.Erasing { // the manifest is saved with each rewritten file
 		x.messages[id] = cmp.Or(recorded.messages[id], last) // retention may have dropped the record
 	}
-	if left, err = m.planUpTo(dir, m.last(), x, r.erasure()); err != nil {
+	if left, err = w.planDropped(ctx, m.last(), x, m.Erasing, r.erasure()); err != nil {
 		return left, err
 	}
 	source := closedSource{from}
-	if err := m.rewriteAll(ctx, source, dir, x, last); err != nil {
+	if err := w.rewriteAll(ctx, source, x, last, 0); err != nil {
 		return left, err
 	}
 	m.Erasing = nil
-	left.Unsigned, err = m.signReceipts(ctx, source, dir)
+	left.Unsigned, err = m.signReceipts(ctx, source, w.dir)
 	return left, err
 }
 

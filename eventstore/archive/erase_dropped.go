@@ -5,11 +5,12 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
+	"math"
 	"slices"
 	"time"
 
 	"leat/eventstore"
-	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/erasure"
 	"leat/eventstore/internal/kinds"
 	"leat/eventstore/wire"
@@ -28,32 +29,22 @@ func lastDropped(ctx context.Context, from Source) (eventstore.Position, error) 
 	return dropped.To, nil
 }
 
-// planDropped adds edits for the events that the log has dropped, and that its erasures therefore could not plan.
-func (m *Manifest) planDropped(ctx context.Context, from Source, dir storage.Store, x *erasures, selection erasure.Selection) (left Leftovers, err error) {
-	dropped, err := lastDropped(ctx, from)
-	if err != nil || len(m.Files) == 0 || dropped < m.Files[0].From {
-		return left, err
+// planDropped adds edits for the events up to the position dropped, which the erasures in the log could not plan: for what they
+// repeat of some of x's messages, and for what a selection matches outside of messages.
+func (w *session) planDropped(
+	ctx context.Context, dropped eventstore.Position, x *erasures, ids []eventstore.MessageID, selection erasure.Selection,
+) (left Leftovers, err error) {
+	if len(w.m.Files) == 0 || dropped < w.m.Files[0].From {
+		return left, nil
 	}
-	return m.planUpTo(dir, dropped, x, selection)
-}
-
-// planUpTo adds edits for the events up to the position dropped.
-func (m *Manifest) planUpTo(dir storage.Store, dropped eventstore.Position, x *erasures, selection erasure.Selection) (left Leftovers, err error) {
-	s := &study{Subject: erasure.NewSubject(selection), recorded: x, requests: map[string]time.Time{}}
-	for id := range x.messages {
-		s.Add(id)
-	}
-	for _, f := range m.Files {
-		if err := f.eachSealed(dir, s.learn); err != nil {
-			return left, err
-		}
-	}
-	if err := s.holdKeys(dir, m, &selection); err != nil {
+	s := &study{recorded: x, selection: selection, ids: ids, blocks: map[fragment]bool{}}
+	if err := w.read(ctx, s.run); err != nil {
 		return left, err
 	}
 	plan := s.Plan(nil)
 	x.add(plan.Edits, dropped)
 	left.Sealed = plan.Sealed
+	listed := map[erasure.Key]bool{}
 	for _, m := range s.Messages() {
 		if eventstore.Position(m.ID) > dropped {
 			break
@@ -62,18 +53,118 @@ func (m *Manifest) planUpTo(dir storage.Store, dropped eventstore.Position, x *e
 			left.Copies = append(left.Copies, m.ID)
 		}
 		k := erasure.Key{Channel: m.Channel, Name: m.Key}
-		if m.Version > 0 && m.Key != "" && !s.Holds(k) && !slices.Contains(left.Keys, k) {
-			left.Keys = append(left.Keys, k)
+		if m.Version > 0 && m.Key != "" && !s.Holds(k) && !listed[k] {
+			left.Keys, listed[k] = append(left.Keys, k), true
 		}
 	}
 	return left, nil
 }
 
-// study teaches a Subject an archive, in the order of the log.
+// study teaches a Subject the blocks of an archive that may concern it, in the order of the log. What the Subject learns leads to
+// further blocks, also earlier ones. So it begins again until there are no more.
 type study struct {
+	recorded  *erasures
+	selection erasure.Selection
+	ids       []eventstore.MessageID // in order
+	blocks    map[fragment]bool
+	held      []erasure.Key
+
+	// Of the last pass.
 	*erasure.Subject
-	recorded *erasures
-	requests map[string]time.Time // by stream: the time of its last request, if that has appended one of the messages
+	requests map[string]time.Time   // by stream: the time of its last request, if that has appended one of the messages
+	produced map[string]bool        // the streams that have producers
+	claims   []int64                // the times of deliveries that lose their key, which the other events of their claim share
+	batched  []eventstore.MessageID // the origins of copies that share their headers with one of the messages
+}
+
+func (s *study) run(archive *Snapshot) error {
+	for position, edits := range s.recorded.edits { // what the log has removed from a schedule has to go everywhere
+		if slices.ContainsFunc(edits, func(d *erasure.Edit) bool { return d.Op == erasure.OpData }) {
+			if err := s.choose(archive, search{low: position, high: position, may: func(*keys) bool { return true }}); err != nil {
+				return err
+			}
+		}
+	}
+	arrivals := func(k *keys) bool { return hasAny(k.Named, s.ids...) || k.mayDeriveFrom(s.ids) }
+	if err := s.choose(archive, search{low: firstOf(s.ids), high: archive.Last, may: arrivals}); err != nil {
+		return err
+	}
+	if err := s.pass(archive); err != nil {
+		return err
+	}
+	if err := s.holdKeys(archive); err != nil {
+		return err
+	}
+	for {
+		known := len(s.blocks)
+		if err := s.choose(archive, search{high: archive.Last, may: s.wants()}); err != nil || len(s.blocks) == known {
+			return err
+		}
+		if err := s.pass(archive); err != nil {
+			return err
+		}
+	}
+}
+
+// firstOf returns the position of the first of some messages, or one after any log.
+func firstOf(ids []eventstore.MessageID) eventstore.Position {
+	if len(ids) == 0 {
+		return math.MaxInt64
+	}
+	return eventstore.Position(ids[0])
+}
+
+func (s *study) choose(archive *Snapshot, q search) error {
+	return archive.eachBlock(q, func(f *indexedFile, _ *index, n int) (bool, error) {
+		s.blocks[fragment{f, n}] = true
+		return true, nil
+	})
+}
+
+// wants selects the files and blocks that may have more for the Subject of the last pass.
+func (s *study) wants() func(*keys) bool {
+	named, streams := slices.Clone(s.batched), map[string]bool{}
+	for _, m := range s.Messages() {
+		if named = append(named, m.ID); s.produced[m.Channel] { // only the order of all its messages ties them to their producers
+			streams[m.Channel] = true
+		}
+	}
+	slices.Sort(named)
+	slices.Sort(s.claims)
+	traced, produced := mayTrace(s.Traces()), channelKeys(slices.Collect(maps.Keys(streams)))
+	return func(k *keys) bool {
+		return hasAny(k.Named, named...) || hasAny(k.Arrivals, produced...) || hasAny(spans{{k.Earliest, k.Latest}}, s.claims...) || traced(k)
+	}
+}
+
+// pass teaches a new Subject the blocks that are chosen so far.
+func (s *study) pass(archive *Snapshot) error {
+	s.Subject, s.requests, s.produced, s.claims, s.batched = erasure.NewSubject(s.selection), map[string]time.Time{}, map[string]bool{}, nil, nil
+	s.Add(s.ids...)
+	s.ErasedBefore(s.recorded.ids()...)
+	for _, k := range s.held {
+		s.Hold(k)
+	}
+	inLogOrder := func(a, b fragment) int { return cmp.Or(cmp.Compare(a.file.From, b.file.From), cmp.Compare(a.n, b.n)) }
+	for _, b := range slices.SortedFunc(maps.Keys(s.blocks), inLogOrder) {
+		x, err := archive.index(b.file)
+		if err != nil {
+			return err
+		}
+		events, err := archive.block(b.file, x, b.n)
+		if err != nil {
+			return fmt.Errorf("erase messages in %s: %w", b.file.Name, err)
+		}
+		archive.keep(b.file.From)
+		segments, err := sealed{archive}.segments(archive.fileAt(b.file.From))
+		for i := 0; err == nil && i < len(events); i++ {
+			err = s.learn(new(*events[i]), segments.At(events[i].Position) == nil)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *study) learn(e *wire.Event, limited bool) error {
@@ -88,9 +179,13 @@ func (s *study) learn(e *wire.Event, limited bool) error {
 		} else if !e.At.Equal(s.requests[e.Channel]) {
 			delete(s.requests, e.Channel)
 		}
+		if kind == eventstore.MessageCopied && len(e.Headers) > 0 && s.Concerns(e) {
+			s.batched = append(s.batched, e.Origins...)
+		}
 		s.Learn(e, limited)
 		return nil
 	case eventstore.ProducerAdvanced:
+		s.produced[e.Channel] = true
 		if _, blamed := s.requests[e.Channel]; blamed {
 			s.Blame(e)
 		}
@@ -101,23 +196,41 @@ func (s *study) learn(e *wire.Event, limited bool) error {
 	if changed {
 		s.Follow(&before, e)
 	}
+	if e.Kind == string(eventstore.MessageDelivered) && s.Concerns(e) {
+		s.claims = append(s.claims, e.At.UnixMicro())
+	}
 	s.Learn(e, limited)
 	return err
 }
 
-// holdKeys keeps the routing keys that other messages have.
-func (s *study) holdKeys(dir storage.Store, m *Manifest, selection *erasure.Selection) error {
-	keys := s.Keys()
-	if len(keys) == 0 && selection.RoutingKey == nil {
-		return nil
+// holdKeys keeps the routing keys that other messages have. One such message is enough, so a common key costs little.
+func (s *study) holdKeys(archive *Snapshot) error {
+	open := s.Keys()
+	var terms []term // nil: they have to be made again
+	may := func(k *keys) bool {
+		if terms == nil {
+			terms = []term{}
+			if key := orZero(s.selection.RoutingKey); key != "" && s.selection.Headers == nil {
+				terms = append(terms, keyTerm(key))
+			}
+			for key := range open {
+				terms = append(terms, keyTerm(key.Name))
+			}
+		}
+		return len(k.Arrivals) > 0 && k.mayHaveTerm(terms)
 	}
-	return m.read(dir, 0, 0, func(e *wire.Event, _ []byte) (bool, error) {
+	return archive.each(search{high: archive.Last, may: may}, func(e *wire.Event) (bool, error) {
+		origins := originsOf(e)
 		if !kinds.Of(eventstore.Kind(e.Kind)).Has(kinds.Arrives) {
 			return true, nil
 		}
 		for i, name := range erasure.KeysOf(e) {
-			if k := (erasure.Key{Channel: e.Channel, Name: name}); !s.Has(e.Messages[i]) && (keys[k] || selection.SelectsKey(k)) {
+			k := erasure.Key{Channel: e.Channel, Name: name}
+			erased := s.Has(e.Messages[i]) || i < len(origins) && s.recorded.messages[origins[i]] > 0
+			if !erased && !s.Holds(k) && (open[k] || s.selection.SelectsKey(k)) {
 				s.Hold(k)
+				delete(open, k)
+				s.held, terms = append(s.held, k), nil
 			}
 		}
 		return true, nil

@@ -29,14 +29,18 @@ const (
 // blockBytes is the size of the lines in a block. Tests use less.
 var blockBytes = 512 << 10
 
-// index says which parts of a file a lookup has to read. It has positions, ids, times and the names of channels, which no
-// erasure changes.
+// index says which parts of a file a lookup has to read. It has positions, ids, times, the names of channels, and filters
+// of routing keys. An erasure replaces it together with its file.
 type index struct {
 	Tail     int64       `json:"tail"` // offset of the end of the file, which has its nonce
 	Chunks   []fileChunk `json:"chunks"`
 	Blocks   []block     `json:"blocks"`
 	Channels []string    `json:"channels"`
+	Terms    filter      `json:"terms,omitempty"` // for the summary
 }
+
+// detailed reports whether the keys of the blocks have their details.
+func (x *index) detailed() bool { return len(x.Blocks) == 0 || x.Blocks[0].detailed() }
 
 // fileChunk is a range of bytes that can be decoded alone: a zstd frame, or a row group.
 type fileChunk struct {
@@ -73,7 +77,7 @@ func (f *File) buildIndex(file io.ReaderAt) (x *index, err error) {
 	if err != nil {
 		return nil, err
 	}
-	channels := map[string]bool{}
+	channels, terms := map[string]bool{}, map[term]bool{}
 	for i := range x.Chunks {
 		c := &x.Chunks[i]
 		if c.Sum, err = chunkSum(tail, io.NewSectionReader(file, c.Offset, c.Size)); err != nil {
@@ -83,7 +87,7 @@ func (f *File) buildIndex(file io.ReaderAt) (x *index, err error) {
 		if err != nil {
 			return nil, err
 		}
-		err = x.addBlocks(i, events, channels)
+		err = x.addBlocks(i, events, channels, terms)
 		if events.close(); err != nil {
 			return nil, err
 		}
@@ -95,14 +99,17 @@ func (f *File) buildIndex(file io.ReaderAt) (x *index, err error) {
 	if events != f.Events {
 		return nil, fmt.Errorf("it has %d events, and the manifest says %d", events, f.Events)
 	}
+	if len(terms) <= fileFilterTerms {
+		x.Terms = newFilter(terms, fileFilterBits, x.summary().Earliest)
+	}
 	delete(channels, "")
 	x.Channels = slices.Sorted(maps.Keys(channels))
 	return x, nil
 }
 
-// addBlocks divides the events of a chunk into blocks.
-func (x *index) addBlocks(n int, events chunkReader, channels map[string]bool) error {
-	b, size := block{Chunk: n}, 0
+// addBlocks divides the events of a chunk into blocks. It adds their terms to ofFile, until that has too many for a filter.
+func (x *index) addBlocks(n int, events chunkReader, channels map[string]bool, ofFile map[term]bool) error {
+	b, size, terms := block{Chunk: n}, 0, map[term]bool{}
 	for {
 		e, err := events.next()
 		if err != nil {
@@ -113,10 +120,14 @@ func (x *index) addBlocks(n int, events chunkReader, channels map[string]bool) e
 				b.First = e.Position
 			}
 			b.Last, channels[e.Channel], size = e.Position, true, size+weight(e)
-			b.add(e)
+			b.add(e, terms)
 		}
 		if b.Events > 0 && (e == nil || size >= blockBytes) {
 			b.shrink(blockSpans)
+			if b.Terms = newFilter(terms, blockFilterBits, b.Earliest); len(ofFile) <= fileFilterTerms {
+				maps.Copy(ofFile, terms)
+			}
+			clear(terms)
 			x.Blocks = append(x.Blocks, b)
 			b, size = block{Chunk: n, Skip: b.Skip + b.Events}, 0
 		}
@@ -138,6 +149,7 @@ func (x *index) summary() *keys {
 		all.merge(&x.Blocks[i].keys)
 	}
 	all.shrink(fileSpans)
+	all.Terms = x.Terms
 	return all
 }
 
@@ -234,8 +246,8 @@ func (f *File) damaged(dir storage.Store) error {
 	return fmt.Errorf("%s is not what was archived: leat verify --archive tells more", dir.Path(f.Name))
 }
 
-// AddIndexes indexes the files of an archive that lack a valid index, and returns the manifest and their number. It needs no
-// broker. It calls progress after each file.
+// AddIndexes indexes the files of an archive that lack a valid index, or have that of an earlier release. It returns the
+// manifest and their number, and needs no broker. It calls progress after each file.
 func AddIndexes(ctx context.Context, location string, progress func(done, end eventstore.Position)) (all Manifest, added int, err error) {
 	dir, err := storage.At(ctx, location)
 	if err == nil {
@@ -248,13 +260,13 @@ func AddIndexes(ctx context.Context, location string, progress func(done, end ev
 		for i := range m.Files {
 			f := &m.Files[i]
 			x, err := f.readIndex(dir)
-			switch {
+			switch summary := f.readSummary(); {
 			case err != nil || ctx.Err() != nil:
 				return cmp.Or(err, ctx.Err())
-			case x == nil:
+			case x == nil || !x.detailed():
 				err = f.withVerified(dir, func(file io.ReaderAt) error { return f.writeIndex(dir, file) })
 				added++
-			case f.readSummary() == nil: // an earlier release has saved the manifest
+			case summary == nil || summary.detailed() != x.summary().detailed(): // an earlier release has saved the manifest, or a run has ended early
 				f.Index = base64.StdEncoding.EncodeToString(f.bind(x.summary()))
 				added++
 			}

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"leat/eventstore"
+	"leat/eventstore/erasure"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
 )
@@ -21,6 +22,50 @@ type keys struct {
 	Arrivals spans `json:"arrivals,omitempty"` // channelKey of the channels that got messages
 	Settings spans `json:"settings,omitempty"` // of those that were declared, altered or deleted, and of "" for a snapshot
 	Trims    spans `json:"trims,omitempty"`    // of the streams that were trimmed
+	details
+}
+
+// details is the part of keys that the indexes of release 1.3.0 lack, and which that release ignores. Read it through the methods of keys.
+type details struct {
+	Version  int    `json:"version,omitzero"`
+	Terms    filter `json:"terms,omitempty"`   // routing keys and causes
+	Origins  spans  `json:"origins,omitempty"` // messages that were copied or corrected, or that a schedule has published
+	Forks    spans  `json:"forks,omitempty"`   // channelKey of the streams that were forked within a message
+	Streams  spans  `json:"streams,omitempty"` // and of erasure.Traces.Streams
+	Topics   uint   `json:"topics,omitzero"`   // see erasure.Traces
+	Erasures bool   `json:"erasures,omitzero"` // there is a message.erased event
+}
+
+// detailsVersion has to grow if the same events get other details: a verification builds them again.
+const detailsVersion = 1
+
+// detailed reports whether the details can rule anything out.
+func (k *keys) detailed() bool { return k.Version == detailsVersion }
+
+func (k *keys) mayHaveTerm(terms []term) bool {
+	return len(terms) > 0 && (!k.detailed() || k.Terms.hasAny(terms, k.Earliest))
+}
+
+// mayDeriveFrom reports whether there may be a copy or a correction of one of some messages, which are in order.
+func (k *keys) mayDeriveFrom(ids []eventstore.MessageID) bool {
+	if !k.detailed() {
+		return len(ids) > 0
+	}
+	return hasAny(k.Origins, ids...)
+}
+
+func (k *keys) mayFork(streams []int64) bool {
+	return len(k.Settings) > 0 && (!k.detailed() || hasAny(k.Forks, streams...))
+}
+
+func (k *keys) mayErase() bool { return k.Erasures || !k.detailed() }
+
+// mayTrace selects the files and blocks whose events may share something with some traces.
+func mayTrace(t erasure.Traces) func(*keys) bool {
+	terms, streams := keyTerms(t.Keys...), channelKeys(t.Streams)
+	return func(k *keys) bool {
+		return !k.detailed() || k.Topics&t.Topics != 0 || hasAny(k.Streams, streams...) || k.mayHaveTerm(terms)
+	}
 }
 
 // How many ranges a set has at most, and the gap below which ranges are always joined.
@@ -32,7 +77,19 @@ const (
 
 func channelKey(name string) int64 { return int64(crc32.ChecksumIEEE([]byte(name))) }
 
-func (k *keys) add(e *wire.Event) {
+// channelKeys returns the channelKey of some channels, in order.
+func channelKeys(names []string) []int64 {
+	hashes := make([]int64, len(names))
+	for i, name := range names {
+		hashes[i] = channelKey(name)
+	}
+	slices.Sort(hashes)
+	return hashes
+}
+
+// add adds an event. The caller makes the filter from terms.
+func (k *keys) add(e *wire.Event, terms map[term]bool) {
+	k.addDetails(e, terms)
 	k.addTimes(e.At.UnixMicro(), e.At.UnixMicro())
 	for _, id := range e.Messages {
 		k.Named.add(int64(id), int64(id))
@@ -42,6 +99,7 @@ func (k *keys) add(e *wire.Event) {
 	}
 	for _, id := range causesOf(e) {
 		k.Causes.add(int64(id), int64(id))
+		terms[causeTerm(id)] = true
 	}
 	channel := channelKey(e.Channel)
 	switch eventstore.Kind(e.Kind) {
@@ -57,6 +115,59 @@ func (k *keys) add(e *wire.Event) {
 		}
 	default:
 	}
+}
+
+func (d *details) addDetails(e *wire.Event, terms map[term]bool) {
+	t := erasure.TracesOf(e)
+	d.Version, d.Topics, d.Erasures = detailsVersion, d.Topics|t.Topics, d.Erasures || e.Kind == string(eventstore.MessageErased)
+	for _, key := range t.Keys {
+		terms[keyTerm(key)] = true
+	}
+	for _, name := range t.Streams {
+		d.Streams.add(channelKey(name), channelKey(name))
+	}
+	for _, id := range e.Origins {
+		d.Origins.add(int64(id), int64(id))
+	}
+	if id := cmp.Or(correctedBy(e), scheduledBy(e)); id != 0 {
+		d.Origins.add(int64(id), int64(id))
+	}
+	if fork := cutBy(e); fork != nil {
+		d.Forks.add(channelKey(fork.Source), channelKey(fork.Source))
+	}
+}
+
+// correctedBy returns the origin of the dead letter that a published message corrects, or 0.
+func correctedBy(e *wire.Event) eventstore.MessageID {
+	var data struct {
+		Origin eventstore.MessageID `json:"correctedOrigin"`
+	}
+	if e.Kind != string(eventstore.MessagePublished) || !bytes.Contains(e.Data, []byte(`"correctedOrigin"`)) || json.Unmarshal(e.Data, &data) != nil {
+		return 0
+	}
+	return data.Origin
+}
+
+// scheduledBy returns the message of a schedule.advanced event, or 0.
+func scheduledBy(e *wire.Event) eventstore.MessageID {
+	var data struct {
+		Message eventstore.MessageID `json:"message_id"` //nolint:tagliatelle // the column's name
+	}
+	if e.Kind != string(eventstore.ScheduleAdvanced) || json.Unmarshal(e.Data, &data) != nil {
+		return 0
+	}
+	return data.Message
+}
+
+// cutBy returns the fork that an event declares, if that begins within a message.
+func cutBy(e *wire.Event) *eventstore.Fork {
+	var data struct {
+		Stream eventstore.DurableStream `json:"durable_stream"` //nolint:tagliatelle // the column's name
+	}
+	if e.Kind != string(eventstore.ChannelDeclared) || json.Unmarshal(e.Data, &data) != nil || data.Stream.Fork == nil || data.Stream.Fork.SubOffset == 0 {
+		return nil
+	}
+	return data.Stream.Fork
 }
 
 // causesOf returns the causes of a published message.
@@ -83,10 +194,12 @@ func (k *keys) addTimes(earliest, latest int64) {
 }
 
 func (k *keys) sets() []*spans {
-	return []*spans{&k.Named, &k.Causes, &k.Arrivals, &k.Settings, &k.Trims}
+	return []*spans{&k.Named, &k.Causes, &k.Arrivals, &k.Settings, &k.Trims, &k.Origins, &k.Forks, &k.Streams}
 }
 
+// merge leaves out the filter.
 func (k *keys) merge(other *keys) {
+	k.Version, k.Topics, k.Erasures = other.Version, k.Topics|other.Topics, k.Erasures || other.Erasures
 	k.addTimes(other.Earliest, other.Latest)
 	more := other.sets()
 	for i, set := range k.sets() {

@@ -67,7 +67,11 @@ func (s *Snapshot) Effects(causes []eventstore.MessageID, high eventstore.Positi
 		_, found := slices.BinarySearch(causes, id)
 		return found
 	}
-	q := search{low: eventstore.Position(causes[0]), high: high, may: func(k *keys) bool { return hasAny(k.Causes, causes...) }}
+	terms := make([]term, len(causes))
+	for i, id := range causes {
+		terms[i] = causeTerm(id)
+	}
+	q := search{low: eventstore.Position(causes[0]), high: high, may: func(k *keys) bool { return hasAny(k.Causes, causes...) && k.mayHaveTerm(terms) }}
 	err = s.each(q, func(e *wire.Event) (bool, error) {
 		if slices.ContainsFunc(causesOf(e), wanted) {
 			effects = append(effects, eventstore.MessageID(e.Position))
@@ -77,23 +81,36 @@ func (s *Snapshot) Effects(causes []eventstore.MessageID, high eventstore.Positi
 	return effects, err
 }
 
-// mayArrive selects the files and blocks that may bring messages to some channels. nil stands for all channels.
-func mayArrive(channels []string) func(*keys) bool {
-	hashes := make([]int64, len(channels))
-	for i, name := range channels {
-		hashes[i] = channelKey(name)
+// mayArrive selects the files and blocks that may bring messages with a routing key to some channels. nil stands for any.
+func mayArrive(channels []string, key *string) func(*keys) bool {
+	hashes, terms := channelKeys(channels), keyTerms(orZero(key))
+	return func(k *keys) bool {
+		return len(k.Arrivals) > 0 && (channels == nil || hasAny(k.Arrivals, hashes...)) && (orZero(key) == "" || k.mayHaveTerm(terms))
 	}
-	slices.Sort(hashes)
-	return func(k *keys) bool { return len(k.Arrivals) > 0 && (channels == nil || hasAny(k.Arrivals, hashes...)) }
 }
 
 // Arrivals visits the events from low to high that publish or copy messages to some channels, in order. nil stands for all channels.
 func (s *Snapshot) Arrivals(channels []string, low, high eventstore.Position, visit func(*wire.Event) (more bool, err error)) error {
+	return s.arrivals(channels, nil, low, high, visit)
+}
+
+// LastArrivals is Arrivals for a Window, and returns where that begins. With a routing key, it skips most events that lack it.
+func (s *Snapshot) LastArrivals(
+	channels []string, key *string, low, high eventstore.Position, events int64, visit func(*wire.Event) (more bool, err error),
+) (eventstore.Position, error) {
+	low, err := s.window(mayArrive(channels, key), low, high, events)
+	if err != nil {
+		return 0, err
+	}
+	return low, s.arrivals(channels, key, low, high, visit)
+}
+
+func (s *Snapshot) arrivals(channels []string, key *string, low, high eventstore.Position, visit func(*wire.Event) (more bool, err error)) error {
 	wanted := map[string]bool{}
 	for _, name := range channels {
 		wanted[name] = true
 	}
-	return s.each(search{low: low, high: high, may: mayArrive(channels)}, func(e *wire.Event) (bool, error) {
+	return s.each(search{low: low, high: high, may: mayArrive(channels, key)}, func(e *wire.Event) (bool, error) {
 		if originsOf(e) == nil || channels != nil && !wanted[e.Channel] {
 			return true, nil
 		}
@@ -117,7 +134,10 @@ func (s *Snapshot) FirstSince(at time.Time, low, high eventstore.Position) (even
 // Window returns where Arrivals has to begin to read about so many events before a position. It takes whole chunks, which can
 // only be read forwards.
 func (s *Snapshot) Window(channels []string, low, high eventstore.Position, events int64) (eventstore.Position, error) {
-	may := mayArrive(channels)
+	return s.window(mayArrive(channels, nil), low, high, events)
+}
+
+func (s *Snapshot) window(may func(*keys) bool, low, high eventstore.Position, events int64) (eventstore.Position, error) {
 	for _, f := range slices.Backward(s.files[:min(s.fileAt(high)+1, len(s.files))]) {
 		if f.To < low {
 			break

@@ -18,17 +18,34 @@ func (s sealed) segments(n int) (tree.Segments, error) {
 	if open, found := s.trees[n]; found {
 		return open, nil
 	}
-	f := s.files[n].File
-	listed := f.Tree
-	f.Tree = true // an earlier release saves the manifest without this field
-	_, open, err := f.openTree(s.dir)
-	if !listed {
-		err = unlessMissing(err)
+	stored, found := s.reader.trees.get(fragment{file: s.files[n]})
+	if !found {
+		f := s.files[n].File
+		listed := f.Tree
+		f.Tree = true // an earlier release saves the manifest without this field
+		t, _, err := f.openTree(s.dir)
+		if !listed {
+			err = unlessMissing(err)
+		}
+		if err != nil {
+			return nil, s.failed(err)
+		}
+		size := 0
+		for i := range t.Segments {
+			segment := &t.Segments[i]
+			size += 512 + len(segment.Members) + len(segment.Hashes) + len(segment.Salts) + 128*len(segment.Rewrites)
+		}
+		stored = t.Segments
+		s.reader.trees.put(fragment{file: s.files[n]}, stored, size, keptTreeBytes)
 	}
-	if err == nil {
-		s.trees[n] = open
+	for i := range stored { // an open segment is not safe for concurrent use
+		open, err := tree.Open(stored[i])
+		if err != nil {
+			return nil, s.failed(err)
+		}
+		s.trees[n] = append(s.trees[n], open)
 	}
-	return open, s.failed(err)
+	return s.trees[n], nil
 }
 
 func (s sealed) SegmentAt(p eventstore.Position) (*tree.Segment, error) {

@@ -12,6 +12,7 @@ import (
 	"leat/eventstore"
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/internal/tree"
+	"leat/eventstore/wire"
 )
 
 // A Reader serves so many lookups at once. Others wait, up to a time.
@@ -20,8 +21,19 @@ const (
 	readerPatience = 30 * time.Second
 )
 
-// keptBlocks is how many entries of indexes a Reader keeps from one lookup to the next. Each takes up to 5 KiB. Tests use fewer.
+// keptBlocks is how many entries of indexes a Reader keeps from one lookup to the next. Each takes some KiB. Tests use fewer.
 var keptBlocks int64 = 20_000
+
+// mostBlocks bounds them within a lookup.
+const mostBlocks = 50_000
+
+// How much a Reader keeps of decoded events, compressed chunks and trees. The proof of a flow is a lookup for each
+// message, and most of them need the same ones.
+const (
+	keptEventBytes = 32 << 20
+	keptChunkBytes = 32 << 20
+	keptTreeBytes  = 8 << 20
+)
 
 // Reader looks up events in an archive, by the indexes of its files. It reads a file without a valid index as a whole, and
 // keeps the index that it makes. It is safe for concurrent use.
@@ -30,10 +42,16 @@ type Reader struct {
 	slots   chan struct{}
 	bytes   atomic.Int64 // read so far; tests and benchmarks measure lookups by it
 	indexed atomic.Int64 // blocks in the indexes that files hold
+	erasing bool         // it serves an erasure, which searches several times, so it also completes the indexes of earlier releases
+
+	blocks recent[[]*wire.Event]
+	chunks recent[pieces]
+	trees  recent[[]tree.Stored]
 
 	mu       sync.Mutex // held while the manifest is read
 	manifest Manifest
 	files    []*indexedFile
+	pinned   bool // see Pin
 }
 
 // indexedFile is what a Reader knows of a file.
@@ -52,6 +70,19 @@ func NewReader(ctx context.Context, location string) (*Reader, error) {
 // Check returns an error unless the archive has events.
 func (r *Reader) Check(ctx context.Context) error {
 	return checkFilled(r.dir.With(ctx))
+}
+
+// Pin is Check, and makes all later lookups use the present manifest, unless an erasure replaces one of its files. That
+// suits a command with many lookups, but not a broker.
+func (r *Reader) Pin(ctx context.Context) error {
+	s, err := r.snapshot(ctx, true)
+	if err == nil && len(s.files) == 0 {
+		return r.Check(ctx)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.pinned = err == nil
+	return err
 }
 
 func checkFilled(dir storage.Store) error {
@@ -77,7 +108,7 @@ func (r *Reader) Read(ctx context.Context, use func(*Snapshot) error) error {
 		return busy
 	}
 	for tries := 3; ; tries-- {
-		s, err := r.snapshot(ctx)
+		s, err := r.snapshot(ctx, tries < 3)
 		if err != nil {
 			return unreadable(ctx, err)
 		}
@@ -110,20 +141,38 @@ func unlessMissing(err error) error {
 	return err
 }
 
-func (r *Reader) snapshot(ctx context.Context) (*Snapshot, error) {
+func (r *Reader) snapshot(ctx context.Context, stale bool) (*Snapshot, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	dir := countingStore{r.dir.With(ctx), &r.bytes}
-	m, err := r.manifest.refresh(dir.Store)
-	if err != nil {
-		return nil, err
+	if stale || !r.pinned {
+		m, err := r.manifest.refresh(r.dir.With(ctx))
+		if err != nil {
+			return nil, err
+		}
+		r.manifest = m
 	}
 	if r.indexed.Load() > keptBlocks {
-		r.indexed.Store(0)
-		for _, f := range r.files {
-			f.index.Store(nil) // the summary stays, so a later lookup loads only those that it needs
-		}
+		r.forgetIndexes(r.files)
+		r.forgetEvents()
 	}
+	return r.view(ctx, &r.manifest), nil
+}
+
+func (r *Reader) forgetIndexes(files []*indexedFile) {
+	r.indexed.Store(0)
+	for _, f := range files {
+		f.index.Store(nil) // the summary stays, so a later lookup loads only those that it needs
+	}
+}
+
+func (r *Reader) forgetEvents() {
+	r.blocks.clear()
+	r.chunks.clear()
+	r.trees.clear()
+}
+
+// view returns the archive under a manifest. The caller holds mu, or is the only user of the Reader.
+func (r *Reader) view(ctx context.Context, m *Manifest) *Snapshot {
 	files := make([]*indexedFile, len(m.Files))
 	for i := range m.Files {
 		f := &m.Files[i]
@@ -131,14 +180,18 @@ func (r *Reader) snapshot(ctx context.Context) (*Snapshot, error) {
 			files[i] = r.files[i]
 			continue
 		}
+		if i < len(r.files) { // what an erasure has removed must not stay in memory
+			r.forgetEvents()
+		}
 		files[i] = &indexedFile{File: *f}
 		files[i].summary.Store(f.readSummary())
 	}
-	r.manifest, r.files = m, files
+	r.files = files
 	return &Snapshot{
 		First: m.completeFrom(), Last: m.last(), Erased: m.Erased, erasing: m.Erasing,
-		ctx: ctx, dir: dir, files: files, indexed: &r.indexed, channels: map[string][]*Channel{}, trees: map[int]tree.Segments{},
-	}, nil
+		ctx: ctx, dir: countingStore{r.dir.With(ctx), &r.bytes}, files: files, reader: r,
+		channels: map[string][]*Channel{}, trees: map[int]tree.Segments{},
+	}
 }
 
 // countingStore counts the bytes that are read.

@@ -2,6 +2,7 @@ package archive
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -15,8 +16,9 @@ import (
 
 // redact writes a file anew, with the changes that edit makes, and destroys the salts of the old
 // values. An earlier release has sealed a limited event, so edit may only erase its payload and
-// headers. The old file stays until the manifest names the new one. The log gets the digest of the new file.
-func (m *Manifest) redact(ctx context.Context, from Source, dir storage.Store, i int, last eventstore.Position,
+// headers. The old file stays until the manifest names the new one. The log gets the digest of the new file, and the
+// records that prove the erasure of the messages up to dropped.
+func (m *Manifest) redact(ctx context.Context, from Source, dir storage.Store, i int, last, dropped eventstore.Position,
 	edit func(e *wire.Event, limited bool) (changed bool),
 ) error {
 	old := m.Files[i]
@@ -27,15 +29,19 @@ func (m *Manifest) redact(ctx context.Context, from Source, dir storage.Store, i
 	if err != nil {
 		return err
 	}
+	var unrecorded []tree.Rewrite
 	f := old
 	f.Erased, f.Receipt = max(last, old.Erased+1), "" // the name must change
 	f.Writer = m.writer
 	f.Name = f.name()
 	err = f.pack(dir, old.Events, func(w io.Writer) error {
 		return old.each(dir, func(e *wire.Event, line []byte) error {
-			changed, err := redactEvent(open, e, edit)
+			changed, rewrites, err := redactEvent(open, e, edit)
 			if err != nil {
 				return err
+			}
+			if e.Position <= dropped && e.Kind == string(eventstore.MessagePublished) {
+				unrecorded = append(unrecorded, rewrites...)
 			}
 			if line = append(slices.Clip(line), '\n'); changed {
 				line = e.AppendLine(nil)
@@ -52,6 +58,9 @@ func (m *Manifest) redact(ctx context.Context, from Source, dir storage.Store, i
 		t.Segments[i] = s.Stored
 	}
 	if err := f.saveTree(dir, &t); err != nil {
+		return err
+	}
+	if err := recordRewrites(ctx, from, unrecorded); err != nil {
 		return err
 	}
 	if closed, ok := from.(closedSource); ok { // the archive verifies even if the run ends after this file
@@ -72,15 +81,33 @@ func (m *Manifest) supersede(ctx context.Context, from Source, dir storage.Store
 	return errors.Join(note(ctx, from, f), old.remove(dir))
 }
 
-func redactEvent(open tree.Segments, e *wire.Event, edit func(*wire.Event, bool) bool) (changed bool, err error) {
+func redactEvent(open tree.Segments, e *wire.Event, edit func(*wire.Event, bool) bool) (changed bool, added []tree.Rewrite, err error) {
 	s, before := open.At(e.Position), *e
 	if !edit(e, s == nil) {
-		return false, nil
+		return false, nil, nil
 	}
 	if s != nil {
 		if commitments, member := s.Current(&before); member {
+			earlier := len(s.Rewrites)
 			err = s.Redact(commitments, e)
+			added = s.Rewrites[earlier:]
 		}
 	}
-	return true, err
+	return true, added, err
+}
+
+// recordRewrites lets a broker's own log record what an erasure has rewritten in events that the log has dropped. Without the record,
+// a proof has to withhold what is left of those fields, such as the causes that were sealed together with a dedup id.
+func recordRewrites(ctx context.Context, from Source, rewrites []tree.Rewrite) error {
+	log, ok := from.(interface {
+		NoteRewrites(ctx context.Context, rewrites json.RawMessage) error
+	})
+	if !ok || len(rewrites) == 0 {
+		return nil
+	}
+	text, err := json.Marshal(rewrites)
+	if err != nil {
+		return err
+	}
+	return log.NoteRewrites(ctx, text)
 }

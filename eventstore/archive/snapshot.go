@@ -7,17 +7,10 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"sync/atomic"
 
 	"leat/eventstore"
 	"leat/eventstore/internal/tree"
 	"leat/eventstore/wire"
-)
-
-// How much a Snapshot keeps of decoded events, and of compressed chunks.
-const (
-	keptEventBytes = 16 << 20
-	keptChunkBytes = 32 << 20
 )
 
 // Snapshot is an archive under one manifest, for one query. Callers must not change the events that it returns.
@@ -28,13 +21,11 @@ type Snapshot struct {
 	ctx     context.Context //nolint:containedctx // like a transaction, it belongs to one call
 	dir     countingStore
 	files   []*indexedFile
-	indexed *atomic.Int64 // see Reader
-	failure error         // the last error of reading
+	reader  *Reader
+	failure error // the last error of reading
 
 	erasing []eventstore.MessageID // see Manifest
 
-	blocks   recent[[]*wire.Event]
-	chunks   recent[pieces]
 	cursor   cursor
 	channels map[string][]*Channel
 	trees    map[int]tree.Segments
@@ -53,35 +44,6 @@ type cursor struct {
 	passed int64
 }
 
-// recent keeps the values that were used last, up to a size.
-type recent[T any] struct {
-	entries []entry[T]
-	bytes   int
-}
-
-type entry[T any] struct {
-	key   fragment
-	value T
-	bytes int
-}
-
-func (r *recent[T]) get(key fragment) (value T, found bool) {
-	i := slices.IndexFunc(r.entries, func(e entry[T]) bool { return e.key == key })
-	if i < 0 {
-		return value, false
-	}
-	e := r.entries[i]
-	r.entries = append(slices.Delete(r.entries, i, i+1), e)
-	return e.value, true
-}
-
-func (r *recent[T]) put(key fragment, value T, size, most int) {
-	for r.bytes += size; r.bytes > most && len(r.entries) > 0; r.entries = slices.Delete(r.entries, 0, 1) {
-		r.bytes -= r.entries[0].bytes
-	}
-	r.entries = append(r.entries, entry[T]{key, value, size})
-}
-
 // search is a walk over the events from low to high.
 type search struct {
 	low, high eventstore.Position
@@ -91,6 +53,22 @@ type search struct {
 
 // each visits the events of the blocks that may have wanted ones.
 func (s *Snapshot) each(q search, visit func(e *wire.Event) (more bool, err error)) error {
+	return s.eachBlock(q, func(f *indexedFile, x *index, n int) (bool, error) {
+		events, err := s.block(f, x, n)
+		for _, e := range inOrder(events, q.backwards) {
+			if e.Position < q.low || e.Position > q.high {
+				continue
+			}
+			if more, err := visit(e); err != nil || !more {
+				return false, err
+			}
+		}
+		return true, err
+	})
+}
+
+// eachBlock is each without reading the blocks.
+func (s *Snapshot) eachBlock(q search, visit func(f *indexedFile, x *index, n int) (more bool, err error)) error {
 	files := s.files[s.fileAt(q.low):]
 	files = files[:min(len(files), max(0, s.fileAt(q.high)+1-s.fileAt(q.low)))]
 	for _, f := range inOrder(files, q.backwards) {
@@ -105,17 +83,8 @@ func (s *Snapshot) each(q search, visit func(e *wire.Event) (more bool, err erro
 			if b := &x.Blocks[n]; b.Last < q.low || b.First > q.high || !q.may(&b.keys) {
 				continue
 			}
-			events, err := s.block(f, x, n)
-			if err != nil {
+			if more, err := visit(f, x, n); err != nil || !more {
 				return err
-			}
-			for _, e := range inOrder(events, q.backwards) {
-				if e.Position < q.low || e.Position > q.high {
-					continue
-				}
-				if more, err := visit(e); err != nil || !more {
-					return err
-				}
 			}
 		}
 	}
@@ -148,7 +117,7 @@ func (s *Snapshot) index(f *indexedFile) (*index, error) {
 		return x, nil
 	}
 	x, err := f.readIndex(s.dir)
-	if err = cmp.Or(err, s.ctx.Err()); err == nil && x == nil {
+	if err = cmp.Or(err, s.ctx.Err()); err == nil && (x == nil || s.reader.erasing && !x.detailed()) {
 		s.dir.bytes.Add(f.Size)
 		err = f.withVerified(s.dir, func(file io.ReaderAt) (err error) {
 			if x, err = f.buildIndex(file); err != nil {
@@ -160,14 +129,19 @@ func (s *Snapshot) index(f *indexedFile) (*index, error) {
 	if err != nil {
 		return nil, s.failed(err)
 	}
-	f.summary.CompareAndSwap(nil, x.summary()) // first, so that whoever finds the index finds a summary too
+	if s.reader.indexed.Load() > mostBlocks {
+		s.reader.forgetIndexes(s.files)
+	}
+	if known := f.summary.Load(); known == nil || !known.detailed() {
+		f.summary.Store(x.summary()) // first, so that whoever finds the index finds a summary too
+	}
 	f.index.Store(x)
-	s.indexed.Add(int64(len(x.Blocks)))
+	s.reader.indexed.Add(int64(len(x.Blocks)))
 	return x, nil
 }
 
 func (s *Snapshot) block(f *indexedFile, x *index, n int) ([]*wire.Event, error) {
-	if events, found := s.blocks.get(fragment{f, n}); found {
+	if events, found := s.reader.blocks.get(fragment{f, n}); found {
 		return events, nil
 	}
 	b, c := &x.Blocks[n], &s.cursor
@@ -194,7 +168,7 @@ func (s *Snapshot) block(f *indexedFile, x *index, n int) ([]*wire.Event, error)
 		s.closeCursor()
 		return nil, s.failed(fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err))
 	}
-	s.blocks.put(fragment{f, n}, events, size, keptEventBytes)
+	s.reader.blocks.put(fragment{f, n}, events, size, keptEventBytes)
 	return events, nil
 }
 
@@ -221,18 +195,18 @@ func (s *Snapshot) closeCursor() {
 
 // chunk reads a chunk with the tail of its file, and verifies both.
 func (s *Snapshot) chunk(f *indexedFile, x *index, n int) (pieces, error) {
-	if data, found := s.chunks.get(fragment{f, n}); found {
+	if data, found := s.reader.chunks.get(fragment{f, n}); found {
 		return data, nil
 	}
 	c := &x.Chunks[n]
-	tail, found := s.chunks.get(fragment{f, -1})
+	tail, found := s.reader.chunks.get(fragment{f, -1})
 	if !found {
 		data, err := s.readRange(f, x.Tail, f.Size-x.Tail)
 		if err != nil {
 			return nil, err
 		}
 		tail = pieces{x.Tail: data}
-		s.chunks.put(fragment{f, -1}, tail, len(data), keptChunkBytes)
+		s.reader.chunks.put(fragment{f, -1}, tail, len(data), keptChunkBytes)
 	}
 	body, err := s.readRange(f, c.Offset, c.Size)
 	if err != nil {
@@ -242,7 +216,7 @@ func (s *Snapshot) chunk(f *indexedFile, x *index, n int) (pieces, error) {
 		return nil, f.damaged(s.dir)
 	}
 	data := pieces{c.Offset: body, x.Tail: tail[x.Tail]}
-	s.chunks.put(fragment{f, n}, data, len(body), keptChunkBytes)
+	s.reader.chunks.put(fragment{f, n}, data, len(body), keptChunkBytes)
 	return data, nil
 }
 

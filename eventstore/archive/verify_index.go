@@ -4,13 +4,14 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"slices"
 
 	"leat/eventstore/archive/internal/storage"
 	"leat/eventstore/wire"
 )
 
 // verifyIndex builds the index of a file again, and compares it with what a reader would use. Anyone can give an index a
-// valid checksum, and a false one would hide events from traces.
+// valid checksum, and a false one would hide events from traces and erasures.
 func (f *File) verifyIndex(dir storage.Store) error {
 	stored, err := f.readIndex(dir)
 	summary := f.readSummary()
@@ -23,9 +24,25 @@ func (f *File) verifyIndex(dir storage.Store) error {
 			return fmt.Errorf("index %s: %w", f.Name, err)
 		}
 		same := func(a, b any) bool { return bytes.Equal(wire.MustAppend(nil, a), wire.MustAppend(nil, b)) }
-		if stored != nil && !same(stored, built) || summary != nil && !same(summary, built.summary()) {
-			return fmt.Errorf("the index of %s was changed, so traces can miss events: delete %s, and run leat archive --index", f.Name, f.indexName())
+		whole := built.summary()
+		if summary != nil && !summary.detailed() {
+			whole.details, summary.details = details{}, details{}
+		}
+		if stored != nil && !slices.ContainsFunc(stored.Blocks, func(b block) bool { return b.detailed() }) {
+			stored.forgetDetails()
+			built.forgetDetails()
+		}
+		if stored != nil && !same(stored, built) || summary != nil && !same(summary, whole) {
+			return fmt.Errorf("the index of %s was changed, so traces and erasures can miss events: delete %s, and run leat archive --index", f.Name, f.indexName())
 		}
 		return nil
 	})
+}
+
+// forgetDetails leaves what release 1.3.0 would have written.
+func (x *index) forgetDetails() {
+	x.Terms = nil
+	for i := range x.Blocks {
+		x.Blocks[i].details = details{}
+	}
 }

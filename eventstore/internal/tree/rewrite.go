@@ -77,7 +77,7 @@ func (s *Segment) Redact(before Commitments, e *wire.Event) error {
 		r := Rewrite{Position: e.Position, Field: FieldNames[field], Sealed: sealed[field]}
 		node := saltNode(index-s.First, field)
 		if s.salts.destroy(node); value != nil {
-			salt := randomSalt()
+			salt := s.nextSalt(index-s.First, field, e)
 			s.salts.set(node, salt)
 			r.Now = Commit(salt, value)
 		}
@@ -88,6 +88,19 @@ func (s *Segment) Redact(before Commitments, e *wire.Event) error {
 		s.Rewrites = append(s.Rewrites, r)
 	}
 	return nil
+}
+
+// nextSalt returns the salt for the new value of a field. The log and its archives erase a message each by itself. They take the
+// same spare salt of its leaf, so the log's record of the rewrite proves it in all of them. A spare salt is used only once.
+func (s *Segment) nextSalt(offset int64, field int, e *wire.Event) Salt {
+	if e.Kind == published && field >= RoutingKey && field <= Data { // the others have no value afterwards
+		spare := saltNode(offset, FieldCount+field-RoutingKey)
+		if salt, unused := s.salts.seed(spare); unused {
+			s.salts.destroy(spare)
+			return salt
+		}
+	}
+	return randomSalt()
 }
 
 // SaveSalts updates Stored after Redact.

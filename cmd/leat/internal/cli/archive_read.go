@@ -24,7 +24,7 @@ func (c *cli) remoteOrArchive(cmd *cobra.Command, do func(c *call) error) func(*
 		if !cmd.Flags().Changed("archive") {
 			return c.remote(do)(cmd, args)
 		}
-		reader, err := openReader(cmd, *location)
+		reader, err := openReader(cmd, *location, (*archive.Reader).Pin)
 		if err != nil {
 			return err
 		}
@@ -46,7 +46,7 @@ func (c *cli) remoteOrArchive(cmd *cobra.Command, do func(c *call) error) func(*
 	}
 }
 
-func openReader(cmd *cobra.Command, location string) (*archive.Reader, error) {
+func openReader(cmd *cobra.Command, location string, check func(*archive.Reader, context.Context) error) (*archive.Reader, error) {
 	if location == "" {
 		return nil, wrongUsage(cmd, "--archive needs a directory or s3://bucket/prefix")
 	}
@@ -54,7 +54,7 @@ func openReader(cmd *cobra.Command, location string) (*archive.Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	return reader, reader.Check(cmd.Context())
+	return reader, check(reader, cmd.Context())
 }
 
 func (c *call) addIndexes(location string) error {

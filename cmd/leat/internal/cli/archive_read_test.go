@@ -314,19 +314,19 @@ func TestSearchInAGrowingArchive(t *testing.T) {
 	require.Contains(t, a.Exits(exitFailed, "", "find", "--text", "DE03", "--archive", dir).Errs, last)
 }
 
-// An archive's erasure has salts that no checkpoint covers. So a proof lacks the causes that were sealed together with a dedupId.
+// The causes of a message are sealed together with its dedupId. The log's record of their rewrite has to fit the archive's too.
 func TestFlowProofOfAnErasedArchive(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
 	dir := filepath.Join(a.dir, "archive")
-	effect := strings.TrimSpace(a.Leat("publish", "orders", "1", "--caused-by", a.eve, "--dedup-id", "eve", "--field", "messageId"))
+	effect := strings.TrimSpace(a.Leat("publish", "orders", "1", "--key", "k", "--caused-by", a.eve, "--dedup-id", "eve", "--field", "messageId"))
 	a.Leat("archive", "--to", dir)
 	a.Leat("erase", "--id", effect, "--archive", dir, "--yes")
 	a.Leat("archive", "--to", dir)
 	require.Contains(t, a.Leat("trace", a.eve, "--flow", "--archive", dir), "caused by "+a.eve)
 	proof := a.Exits(0, "", "trace", effect, "--flow", "--proof", "--checkpoint", a.older, "--archive", dir)
-	require.Contains(t, proof.Errs, "lacks a part of the flow")
-	require.Regexp(t, effect+` +orders .* withheld`, a.verify(0, proof.Out, "--proof", "-"))
+	require.NotContains(t, proof.Errs, "lacks a part of the flow")
+	require.Regexp(t, effect+` +orders .* caused by `+a.eve+` \(as an erasure has left it`, a.verify(0, proof.Out, "--proof", "-"))
 }
 
 // checkRepublish checks that a republish from an archive gives a channel the same messages as one from the log.

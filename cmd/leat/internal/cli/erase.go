@@ -9,14 +9,7 @@ import (
 	"golang.org/x/term"
 
 	"leat/api"
-	"leat/eventstore/archive"
 )
-
-// eraseResult is the answer of leat erase.
-type eraseResult struct {
-	api.Erasure
-	Archived int `json:"archived,omitempty"` // messages that only the archive still had
-}
 
 func eraseCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
@@ -43,7 +36,7 @@ func eraseCommand(c *cli) *cobra.Command {
 	flags.StringVar(&request.Channel, "channel", "", "only messages that were published or copied to this channel (default: all channels)")
 	flags.StringVar(&request.Reason, "reason", "", "why the messages are erased; the log keeps it")
 	flags.BoolVar(&request.DryRun, "dry-run", false, "only count the messages, and list those that they caused")
-	flags.BoolVar(&request.WithEffects, "with-effects", false, "also erase the messages that they caused, directly or not, as far as the log has them")
+	flags.BoolVar(&request.WithEffects, "with-effects", false, "also erase the messages that they caused, directly or not")
 	dir := flags.String("archive", "", "archive in which to erase the messages too: a directory, or s3://bucket/prefix")
 	yes := flags.BoolP("yes", "y", false, "do not ask before erasing them")
 	selectors(cmd, "key", "headers", "channel", "archive")
@@ -66,41 +59,30 @@ func eraseCommand(c *cli) *cobra.Command {
 }
 
 // erase checks the archive in dir, if there is one, before it changes anything. Unless told yes, it counts and asks first.
-func (c *call) erase(request api.EraseRequest, dir string, yes bool) (err error) {
+func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 	ask := !yes && !request.DryRun
 	if ask {
 		if err := c.onTerminal(); err != nil {
 			return err
 		}
 	}
-	var closed bool
-	delegated := dir != "" && !request.DryRun && c.isBrokerArchive(dir)
-	if dir != "" && !request.DryRun && !delegated {
-		if closed, err = archive.CheckErasable(c.ctx(), archiveSource{c.broker}, dir); err != nil {
+	run := c.eraseInLog
+	if dir != "" {
+		a, err := c.planErasure(&request, dir, ask || request.DryRun)
+		if err != nil && !request.DryRun {
 			return fmt.Errorf("nothing was erased: %w", err)
+		} else if err != nil {
+			return err
 		}
-	}
-	run := func(request api.EraseRequest) (result eraseResult, err error) {
-		if delegated && !request.DryRun {
-			return c.eraseThroughBroker(request, dir)
-		}
-		if dir != "" {
-			return c.eraseWithArchive(request, dir, closed)
-		}
-		result.Erasure, err = c.eraseInLog(request)
-		return result, err
-	}
-	if dir == "" && (ask || request.DryRun) {
-		if own := c.brokerArchive(); own != nil {
-			fmt.Fprintf(c.cmd.ErrOrStderr(), "Matching messages that only %s still has are erased too. --archive includes them in the count.\n", own.Location)
-		}
+		defer a.eraser.Close()
+		run = a.run
 	}
 	if ask {
 		counting := request
 		counting.DryRun = true
 		n, err := run(counting)
 		if err == nil {
-			err = c.confirm("Permanently erase " + quantity(n.Messages+int64(n.Archived), "message") + "?")
+			err = c.confirm("Permanently erase " + quantity(n.Messages+n.Archived, "message") + "?")
 		}
 		if err != nil {
 			return err
@@ -121,7 +103,7 @@ func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error 
 	}
 	const nothing = "The log has none of the messages that the archive records as erased. To erase others, select them by --id, --key or --header."
 	if request.DryRun {
-		return c.showErasure(eraseResult{Erasure: api.Erasure{Messages: found.intact, Finished: true}}, request, nothing)
+		return c.showErasure(api.Erasure{Messages: found.intact, Finished: true}, request, nothing)
 	}
 	if !yes && found.intact > 0 {
 		if err := c.onTerminal(); err != nil {
@@ -135,11 +117,11 @@ func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error 
 	if err != nil {
 		return err
 	}
-	return c.showErasure(eraseResult{Erasure: erasure}, request, nothing)
+	return c.showErasure(erasure, request, nothing)
 }
 
 // showErasure prints the result. nothing explains one without messages.
-func (c *call) showErasure(result eraseResult, request api.EraseRequest, nothing string) error {
+func (c *call) showErasure(result api.Erasure, request api.EraseRequest, nothing string) error {
 	return c.show(result, func(t *table) {
 		if request.DryRun {
 			t.row(quantity(result.Messages, "message") + " would be erased")

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,37 +20,116 @@ import (
 // afterAnyLog is the greatest position that JSON can hold.
 const afterAnyLog = 1<<53 - 1
 
-// eraseWithArchive erases in the log, and then in an archive, which may have messages that the log has lost.
-func (c *call) eraseWithArchive(request api.EraseRequest, dir string, closed bool) (result eraseResult, err error) {
-	selection := selectionOf(&request)
-	found, err := archive.Find(dir, selection)
+// sentMessages bounds the archived messages of a request, so that the broker accepts its size.
+const sentMessages = 100_000
+
+// archiveErasure is an erasure in the log and an archive. Its dry run and its real run have the same plan.
+type archiveErasure struct {
+	*call
+	dir       string
+	eraser    *archive.Eraser
+	plan      *archive.ErasurePlan
+	delegated bool // the broker writes the archive, and would compete for it
+	closed    bool
+}
+
+// planErasure changes nothing. With list, the plan has the effects in any case. The caller closes the eraser.
+func (c *call) planErasure(request *api.EraseRequest, dir string, list bool) (*archiveErasure, error) {
+	eraser, err := archive.NewEraser(c.ctx(), erasingLog{archiveSource{c.broker}}, dir)
+	if err != nil {
+		return nil, err
+	}
+	a := &archiveErasure{call: c, dir: dir, eraser: eraser, delegated: !request.DryRun && c.isBrokerArchive(dir)}
+	if !request.DryRun && !a.delegated {
+		a.closed, err = eraser.Check(c.ctx())
+	}
+	if err == nil {
+		a.plan, err = eraser.Plan(c.ctx(), selectionOf(request), list)
+	}
+	if err != nil {
+		eraser.Close()
+		return nil, err
+	}
+	return a, nil
+}
+
+func (a *archiveErasure) run(request api.EraseRequest) (result api.Erasure, err error) {
+	values := erasure.Selection{RoutingKey: request.RoutingKey, Headers: erasure.ParseHeaders(request.Headers)}
+	reason := values.Conceal(request.Reason)
+	var failure string
+	if own := a.brokerArchive(); own != nil {
+		failure = own.Failure
+	}
+	result, err = a.inLog(request, reason, sentMessages)
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == eventstore.UnknownField { // an earlier release
+		result, err = a.inLog(request, reason, 0)
+	}
+	if err != nil || request.DryRun {
+		return result, err
+	}
+	result.Remains = cmp.Or(result.Remains, &api.Remains{Places: []api.Remnant{}})
+	result.Remains.Places = slices.DeleteFunc(result.Remains.Places, func(r api.Remnant) bool { return r.Kind == "archive" && !a.closed })
+	if a.delegated {
+		return result, a.awaitBroker(result.End, failure)
+	}
+	left, err := a.eraser.Apply(a.ctx(), a.plan, result.End, reason)
 	if err != nil {
 		return result, err
 	}
-	// A restore may have undone the channel.
-	if result.Erasure, err = c.eraseInLog(request); err != nil && (len(found) == 0 || !lacksChannel(err)) {
-		return result, err
+	remains, err := a.remains(left)
+	result.Remains.Places = append(result.Remains.Places, remains...)
+	return result, err
+}
+
+// inLog erases or counts in the log what the request selects, and the messages of the plan. The request has room for some of those.
+func (a *archiveErasure) inLog(request api.EraseRequest, reason string, room int) (result api.Erasure, err error) {
+	var (
+		lost    int64
+		surplus []eventstore.MessageID
+		unsent  []api.ErasureEffect
+	)
+	for _, m := range a.plan.Messages {
+		erased := !m.Effect || request.WithEffects
+		if erased && m.Lost {
+			lost++
+		}
+		switch {
+		case !erased && !request.DryRun:
+		case !m.Foreign && len(request.Archived) < room:
+			request.Archived = append(request.Archived, api.ArchivedMessage{MessageID: m.MessageID, Channel: m.Channel, Effect: m.Effect})
+		default:
+			if !m.Foreign && erased {
+				surplus = append(surplus, m.MessageID)
+			}
+			if m.Effect && m.Lost {
+				unsent = append(unsent, api.ErasureEffect{MessageID: m.MessageID, Channel: m.Channel})
+			}
+		}
 	}
-	result.Finished = true
-	match, err := c.matchLog(dir, found)
-	if result.Archived = match.lost; err != nil || request.DryRun {
-		return result, err
+	if result, err = a.eraseInLog(request); lacksChannel(err) && len(a.plan.Messages) > 0 { // a restore may have undone the channel
+		result, err = api.Erasure{Finished: true}, nil
+		if i := slices.IndexFunc(request.Archived, func(m api.ArchivedMessage) bool { return !m.Effect }); i >= 0 {
+			result, err = a.eraseInLog(api.EraseRequest{
+				MessageIDs: []eventstore.MessageID{request.Archived[i].MessageID}, Archived: request.Archived,
+				Reason: reason, DryRun: request.DryRun, WithEffects: request.WithEffects,
+			})
+		}
 	}
-	match.pending = slices.DeleteFunc(match.pending, func(id eventstore.MessageID) bool { return slices.Contains(request.MessageIDs, id) })
-	values := erasure.Selection{RoutingKey: request.RoutingKey, Headers: erasure.ParseHeaders(request.Headers)}
-	a := archiveErasure{call: c, dir: dir, selection: selection, reason: values.Conceal(request.Reason)}
-	if closed {
-		err = a.closed(found, &match)
-	} else {
-		err = a.continued(match.pending)
+	if err == nil && !request.DryRun {
+		var more api.Erasure
+		more, err = erasingLog{archiveSource{a.broker}}.eraseAll(a.ctx(), surplus, reason)
+		result.Messages, result.Purged = result.Messages+more.Messages, result.Purged+more.Purged
 	}
-	result.Remains = cmp.Or(result.Remains, &api.Remains{Places: []api.Remnant{}})
-	result.Remains.Places = append(slices.DeleteFunc(result.Remains.Places, func(r api.Remnant) bool { return r.Kind == "archive" && !closed }), a.remains...)
+	if result.Archived = max(result.Archived, lost); unsent != nil || a.plan.Truncated && request.DryRun {
+		all := cmp.Or(result.Effects, &api.ErasureEffects{Messages: []api.ErasureEffect{}, Complete: true})
+		all.Count, all.Complete, result.Effects = all.Count+int64(len(unsent)), all.Complete && !a.plan.Truncated, all
+		all.Messages = append(all.Messages, unsent[:min(len(unsent), max(0, 1000-len(all.Messages)))]...)
+	}
 	return result, err
 }
 
 func selectionOf(request *api.EraseRequest) archive.Selection {
-	selection := archive.Selection{MessageIDs: request.MessageIDs, Channel: request.Channel, RoutingKey: request.RoutingKey, Headers: request.Headers}
+	selection := archive.Selection{MessageIDs: request.MessageIDs, Channel: request.Channel, RoutingKey: request.RoutingKey, Headers: request.Headers, WithEffects: request.WithEffects}
 	if request.WithoutKey {
 		selection.RoutingKey = new("")
 	}
@@ -61,98 +141,48 @@ func lacksChannel(err error) bool {
 	return ok && p.Code == eventstore.ChannelNotFound
 }
 
-// archiveErasure carries an erasure into an archive, after the log.
-type archiveErasure struct {
-	*call
-	dir       string
-	selection archive.Selection
-	reason    string
-	remains   []api.Remnant
-}
-
-// continued erases in an archive that the log continues, and that therefore gets the events which confirm it.
-func (a *archiveErasure) continued(pending []eventstore.MessageID) error {
-	// These come first: once the archive has the log's erasure, the selector no longer leads to their relatives.
-	if _, err := a.eraseAll(pending, a.reason); err != nil {
-		return err
-	}
-	source := archiveSource{a.broker}
-	write := func() error {
-		_, _, err := archive.Write(a.ctx(), source, a.dir, "", func(_, _ eventstore.Position) {})
-		return err
-	}
-	// After this, the archive differs from the log only where retention has dropped events.
-	first, err := archive.Erase(a.ctx(), source, a.dir, archive.Selection{})
-	if err == nil {
-		err = write()
-	}
-	if err != nil {
-		return err
-	}
-	found, err := archive.Find(a.dir, a.selection)
-	if err != nil {
-		return err
-	}
-	if _, err := a.eraseAll(found, a.reason); err != nil {
-		return err
-	}
-	second, err := archive.Erase(a.ctx(), source, a.dir, a.selection)
-	if err != nil {
-		return err
-	}
-	err = a.follow(archive.Leftovers{
-		Sealed: slices.Concat(first.Sealed, second.Sealed), Keys: slices.Concat(first.Keys, second.Keys), Copies: slices.Concat(first.Copies, second.Copies),
-	})
-	if err != nil {
-		return err
-	}
-	return write() // the archive records the erasure
-}
-
-// closed erases the messages that were found in an archive which the log cannot continue.
-func (a *archiveErasure) closed(found []eventstore.MessageID, match *logMatch) error {
-	if _, err := a.eraseAll(match.pending, a.reason); err != nil {
-		return err
-	}
-	left, err := archive.EraseClosed(a.ctx(), archiveSource{a.broker}, a.dir, found, a.selection)
-	if err != nil {
-		return err
-	}
-	left.Copies = slices.DeleteFunc(left.Copies, func(id eventstore.MessageID) bool { return !match.vacant(id) })
+// remains lists what the erasure has left in the archive.
+func (a *archiveErasure) remains(left archive.Leftovers) (places []api.Remnant, err error) {
 	if left.Unsigned {
-		a.remains = append(a.remains, api.Remnant{Kind: "seal", Name: "receipts", Detail: "The broker has no signing key, so the archive " +
+		places = append(places, api.Remnant{Kind: "seal", Name: "receipts", Detail: "The broker has no signing key, so the archive " +
 			"no longer verifies against one. Start it with the key, and repeat the command."})
 	}
-	again, err := a.findRevived(a.dir)
-	if again.intact > 0 {
-		a.remains = append(a.remains, api.Remnant{Kind: "backup", Detail: fmt.Sprintf(
-			"The log has %d messages that the archive records as erased. Run leat erase with --archive alone.", again.intact)})
-	}
-	return cmp.Or(err, a.follow(left))
-}
-
-// follow erases in the log what only the archive could tell.
-func (a *archiveErasure) follow(left archive.Leftovers) error {
-	if _, err := a.eraseAll(left.Copies, a.reason); err != nil {
-		return err
-	}
-	for _, k := range left.Keys { // a search that begins after the log's end selects no message
-		if _, err := a.eraseInLog(api.EraseRequest{Channel: k.Channel, RoutingKey: &k.Name, From: afterAnyLog, Reason: a.reason}); err != nil && !lacksChannel(err) {
-			return err
+	if a.closed {
+		var again revived
+		if again, err = a.findRevived(a.dir); again.intact > 0 {
+			places = append(places, api.Remnant{Kind: "backup", Detail: fmt.Sprintf(
+				"The log has %d messages that the archive records as erased. Run leat erase with --archive alone.", again.intact)})
 		}
 	}
-	for _, field := range slices.Compact(slices.Sorted(slices.Values(left.Sealed))) {
-		a.remains = append(a.remains, api.Remnant{
+	for _, field := range left.Sealed {
+		places = append(places, api.Remnant{
 			Kind: "seal", Name: field, Detail: fmt.Sprintf("Some %s stay in the archive, because a seal of an earlier release covers them.", field),
 		})
+	}
+	return places, err
+}
+
+// erasingLog is an archive.ErasingLog that asks a broker over HTTP.
+type erasingLog struct{ archiveSource }
+
+// Erase ignores the actor, because the broker knows the user.
+func (l erasingLog) Erase(ctx context.Context, _, reason string, ids []eventstore.MessageID, keys []erasure.Key) error {
+	if _, err := l.eraseAll(ctx, ids, reason); err != nil {
+		return err
+	}
+	for _, k := range keys { // a search that begins after the log's end selects no message
+		_, err := l.broker.Erase(ctx, api.EraseRequest{Channel: k.Channel, RoutingKey: &k.Name, From: afterAnyLog, Reason: reason}, func(api.Erasure) {})
+		if err != nil && !lacksChannel(err) {
+			return err
+		}
 	}
 	return nil
 }
 
 // eraseAll erases any number of messages.
-func (c *call) eraseAll(all []eventstore.MessageID, reason string) (sum api.Erasure, err error) {
+func (l erasingLog) eraseAll(ctx context.Context, all []eventstore.MessageID, reason string) (sum api.Erasure, err error) {
 	for ids := range slices.Chunk(all, commands.MaxMessageIDs) {
-		one, err := c.eraseInLog(api.EraseRequest{MessageIDs: ids, Reason: reason})
+		one, err := l.broker.Erase(ctx, api.EraseRequest{MessageIDs: ids, Reason: reason}, func(api.Erasure) {})
 		if err != nil {
 			return sum, err
 		}
@@ -160,6 +190,10 @@ func (c *call) eraseAll(all []eventstore.MessageID, reason string) (sum api.Eras
 		sum = one
 	}
 	return sum, nil
+}
+
+func (l erasingLog) Published(ctx context.Context, positions []eventstore.Position, visit func(*api.Event)) (eventstore.Position, error) {
+	return l.eventsNear(ctx, positions, visit, eventstore.MessagePublished)
 }
 
 // revived is what an archive records as erased, and the log has again because its database is from an earlier backup.
@@ -181,13 +215,14 @@ func (c *call) findRevived(dir string) (found revived, err error) {
 		positions = append(positions, eventstore.Position(id))
 	}
 	slices.Sort(positions)
-	err = c.eventsNear(positions, func(e *api.Event) { found.compare(e, &erased) }, eventstore.MessagePublished, eventstore.ScheduleDeclared)
+	_, err = erasingLog{archiveSource{c.broker}}.eventsNear(c.ctx(), positions, func(e *api.Event) { found.compare(e, &erased) }, eventstore.MessagePublished, eventstore.ScheduleDeclared)
 	return found, err
 }
 
-// eventsNear visits the events of some kinds at some positions, which are in ascending order, and some between them.
-func (c *call) eventsNear(positions []eventstore.Position, visit func(*api.Event), kinds ...eventstore.Kind) error {
-	log, err := c.broker.Log(c.ctx())
+// eventsNear visits the events of some kinds at some positions, which are in ascending order, and some between them. It returns
+// where the log begins.
+func (l erasingLog) eventsNear(ctx context.Context, positions []eventstore.Position, visit func(*api.Event), kinds ...eventstore.Kind) (eventstore.Position, error) {
+	log, err := l.broker.Log(ctx)
 	for err == nil && len(positions) > 0 {
 		end := positions[0] + 10_000 // of one request
 		kept := positions[0] < log.Begin
@@ -195,15 +230,15 @@ func (c *call) eventsNear(positions []eventstore.Position, visit func(*api.Event
 			end = min(end, log.Begin)
 		}
 		n, _ := slices.BinarySearch(positions, end)
-		for e, err := range c.broker.StreamEvents(c.ctx(), client.EventsFilter{From: positions[0], To: positions[n-1], Kept: kept, Kinds: kinds}) {
+		for e, err := range l.broker.StreamEvents(ctx, client.EventsFilter{From: positions[0], To: positions[n-1], Kept: kept, Kinds: kinds}) {
 			if err != nil {
-				return err
+				return 0, err
 			}
 			visit(&e)
 		}
 		positions = positions[n:]
 	}
-	return err
+	return log.Begin, err
 }
 
 // marked reports whether headers are those that an erasure leaves.
@@ -234,7 +269,7 @@ func (c *call) eraseRevived(found revived, reason string) (api.Erasure, error) {
 	if reason == "" {
 		reason = "the archive records the erasure"
 	}
-	sum, err := c.eraseAll(found.messages, reason)
+	sum, err := erasingLog{archiveSource{c.broker}}.eraseAll(c.ctx(), found.messages, reason)
 	if sum.Finished = err == nil; sum.Remains == nil {
 		sum.Remains = &api.Remains{Places: []api.Remnant{}}
 	}

@@ -1,9 +1,13 @@
 package cli
 
 import (
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/cmd/leat/internal/clitest"
 )
 
 func TestEraseWithEffects(t *testing.T) {
@@ -15,4 +19,47 @@ func TestEraseWithEffects(t *testing.T) {
 	require.Contains(t, listed, "1 message would be erased\nThey caused 1 more, which --with-effects erases too:")
 	require.Regexp(t, `message \d+ in pings`, listed)
 	require.Contains(t, p.Leat("erase", "--key", "ann", "--with-effects", "--yes"), "2 messages erased")
+}
+
+// The effects of Eve's order lead from its copy through the archive and the log to a message that the archive does not have yet.
+func TestEraseWithEffectsInBothTiers(t *testing.T) {
+	t.Parallel()
+	a := newAudited(t, "")
+	dir := filepath.Join(a.dir, "archive")
+	a.Leat("channel", "declare", "bills")
+	publish := func(payload, cause string) string {
+		return a.SQL(`select leat.publish('bills', '"` + payload + `"', caused_by => '{` + cause + `}')`)
+	}
+	invoice := publish("her invoice", a.SQL(`select message_ids[3] from leat.events where kind = 'message.copied' order by position limit 1`))
+	publish("unrelated", a.bob)
+	a.Leat("purge", "bills", "--yes")
+	a.closePartition()
+	reminder := publish("her reminder", invoice)
+	a.Leat("archive", "--to", dir)
+	a.dropClosed()
+	a.Leat("archive", "--to", dir)
+	mail := publish("her mail", reminder)
+
+	erase := func(flags ...string) (messages, archived int64, effects []string) {
+		e := clitest.Value[api.Erasure](a.Process, append([]string{"erase", "--key", "eve@example.org", "--archive", dir}, flags...)...)
+		require.True(t, e.Effects.Complete)
+		for _, m := range e.Effects.Messages {
+			require.Equal(t, "bills", m.Channel)
+			effects = append(effects, m.MessageID.String())
+		}
+		require.Len(t, effects, int(e.Effects.Count))
+		return e.Messages, e.Archived, effects
+	}
+	messages, archived, effects := erase("--dry-run")
+	require.EqualValues(t, 1, messages+archived)
+	require.Equal(t, []string{invoice, reminder, mail}, effects)
+	for _, flag := range []string{"--dry-run", "--yes"} {
+		messages, archived, effects = erase("--with-effects", flag)
+		require.Equal(t, [2]int64{2, 2}, [2]int64{messages, archived}, flag)
+		require.Equal(t, []string{invoice, reminder, mail}, effects, flag)
+	}
+	left := a.Leat("log", "--archive", dir)
+	require.NotRegexp(t, "eve@|DE03|her invoice|her reminder|her mail", left+a.Leat("log"))
+	require.Contains(t, left, "unrelated")
+	a.verify(exitOK, "", "--archive", dir)
 }

@@ -3,7 +3,6 @@ package cli
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"leat/api"
@@ -28,40 +27,36 @@ func (c *call) isBrokerArchive(dir string) bool {
 	return err == nil && own != nil && own.Location == location
 }
 
-// eraseThroughBroker leaves the archive to the broker, which would otherwise compete for it, and waits for the result.
-func (c *call) eraseThroughBroker(request api.EraseRequest, dir string) (result eraseResult, err error) {
-	counting := request
-	counting.DryRun = true
-	if result, err = c.eraseWithArchive(counting, dir, false); err != nil {
-		return result, err
-	}
-	if result.Erasure, err = c.eraseInLog(request); err != nil {
-		return result, err
-	}
-	if err := c.awaitArchiveErasures(); err != nil {
-		return result, fmt.Errorf("the messages are erased in the log, and the broker goes on with the archive: %w", err)
-	}
-	if result.Remains != nil {
-		result.Remains.Places = slices.DeleteFunc(result.Remains.Places, func(r api.Remnant) bool { return r.Kind == "archive" })
+// awaitBroker waits until the broker has carried an erasure into its archive. end is where the log ended when the erasure began, and
+// failure what the archiver reported before.
+func (a *archiveErasure) awaitBroker(end eventstore.Position, failure string) error {
+	if err := a.awaitErasure(end, failure); err != nil {
+		return fmt.Errorf("the messages are erased in the log, but not yet in the archive: %w", err)
 	}
 	// A directory of this machine may have the same name as the broker's.
-	found, err := archive.Find(dir, selectionOf(&request))
-	if err == nil && len(found) > 0 && found[0] <= eventstore.MessageID(result.End) {
-		err = fmt.Errorf("%s still has %d of the messages: if it is another archive than the broker's, give it another name, and repeat the command", dir, len(found))
+	n, err := a.eraser.Unerased(a.ctx(), a.plan)
+	if err == nil && n > 0 {
+		err = fmt.Errorf("%s still has %d of the messages: if it is another archive than the broker's, give it another name, and repeat the command", a.dir, n)
 	}
-	return result, err
+	return err
 }
 
-func (c *call) awaitArchiveErasures() error {
+// failingPatience is longer than the archiver's backoff. A failure from before the erasure may not concern it.
+const failingPatience = 3 * time.Minute
+
+func (c *call) awaitErasure(end eventstore.Position, earlier string) error {
 	defer spin("waiting for the broker to erase in the archive")()
-	for supervise.Sleep(c.ctx(), 500*time.Millisecond) {
-		switch status, err := c.broker.Status(c.ctx()); {
+	for began := time.Now(); supervise.Sleep(c.ctx(), 500*time.Millisecond); {
+		status, err := c.broker.Status(c.ctx())
+		switch own := status.Archive; {
 		case err != nil:
 			return err
-		case status.Archive == nil || status.Archive.PendingErasures == 0:
+		case own == nil:
+			return errors.New("the broker has stopped archiving: repeat the command")
+		case own.PendingErasures == 0, own.LastErasureEnd > 0 && own.LastErasureEnd < end:
 			return nil
-		case status.Archive.Failure != "":
-			return errors.New(status.Archive.Failure)
+		case own.Failure != "" && (own.Failure != earlier || time.Since(began) > failingPatience):
+			return fmt.Errorf("%s. The broker tries again", own.Failure)
 		}
 	}
 	return c.ctx().Err()

@@ -43,7 +43,7 @@ func (c *call) republishArchived(location string, request *api.RepublishRequest)
 	if err != nil {
 		return wrongUsage(c.cmd, "--key: %v", err)
 	}
-	reader, err := openReader(c.cmd, location)
+	reader, err := openReader(c.cmd, location, (*archive.Reader).Check)
 	if err != nil {
 		return err
 	}

@@ -105,7 +105,7 @@ var results = func() map[string][]result {
 	add(objectOf[api.SealResult](), "log seal")
 	add(objectOf[archive.Manifest](), "archive")
 	add(objectOf[archive.Restored](), "restore")
-	add(objectOf[eraseResult](), "erase")
+	add(objectOf[api.Erasure](), "erase")
 	add(objectOf[api.Reconciliation](), "reconcile")
 	add(objectOf[api.VerifyResult](), "verify")
 	add(objectOf[chainResult](), "verify")

@@ -109,18 +109,26 @@ func Spool(file File, use func(File) error) error {
 	})
 }
 
-// withScratch provides a temporary file without a name, so that a killed process leaves no messages on the disk.
 func withScratch(use func(*os.File) error) error {
+	file, err := newScratch()
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	return use(file)
+}
+
+// newScratch returns a temporary file without a name, so that a killed process leaves no messages on the disk.
+func newScratch() (*os.File, error) {
 	file, err := os.CreateTemp("", "leat-archive-*")
 	if home, _ := os.UserHomeDir(); err != nil && home != "" { // a container may have no other writable place
 		file, err = os.CreateTemp(home, "leat-archive-*")
 	}
 	if err != nil {
-		return fmt.Errorf("make a temporary file (TMPDIR says where): %w", err)
+		return nil, fmt.Errorf("make a temporary file (TMPDIR says where): %w", err)
 	}
-	defer file.Close()
 	if err := os.Remove(file.Name()); err != nil {
-		return err
+		return nil, errors.Join(err, file.Close())
 	}
-	return use(file)
+	return file, nil
 }

@@ -1,0 +1,316 @@
+package archive_test
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"iter"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/eventstore"
+	"leat/eventstore/archive"
+	"leat/eventstore/erasure"
+	"leat/eventstore/wire"
+	"leat/queries"
+)
+
+// lateLog is an archive.ErasingSource that has dropped all of its files but the last ones. Each file has orders of random customers,
+// who have about three each, and as many invoices for random earlier orders.
+type lateLog struct {
+	log
+	files, orders int // the latter in each file
+	erasures      []wire.Event
+}
+
+func (l *lateLog) perFile() eventstore.Position { return eventstore.Position(3 * l.orders) }
+func (l *lateLog) dropped() eventstore.Position { return eventstore.Position(l.files) * l.perFile() }
+
+// order returns the id of the nth order of a file. Its invoice and an ack of both follow it.
+func (l *lateLog) order(file, n int) eventstore.MessageID {
+	return eventstore.MessageID(3*(file*l.orders+n) + 1)
+}
+
+// flow returns 20 messages in 5 files, each of which is the only effect of the one before.
+func (l *lateLog) flow() (ids []eventstore.MessageID) {
+	for i := range 20 {
+		ids = append(ids, l.order(1+i/4*(l.files/5), 1+i%4)+1)
+	}
+	return ids
+}
+
+func (l *lateLog) event(p eventstore.Position) wire.Event {
+	if p > l.dropped() {
+		return l.erasures[p-l.dropped()-1]
+	}
+	id, random := eventstore.MessageID(p), rand.New(rand.NewPCG(uint64(p), 0))
+	e := wire.Event{Position: p, At: time.UnixMicro(1_700_000_000_000_000 + 97*int64(p)).UTC(), Kind: "message.published", Channel: "q"}
+	switch e.Messages = []eventstore.MessageID{id}; {
+	case p <= 3:
+		e.Kind, e.Messages, e.Data = "channel.declared", nil, []byte(`{"kind": "queue"}`)
+		return e
+	case p%3 == 0:
+		e.Kind, e.Messages = "message.acked", []eventstore.MessageID{id - 2, id - 1}
+		return e
+	case p%3 == 1:
+		e.RoutingKey = new(fmt.Sprint("customer-", random.IntN(l.files*l.orders/3)))
+	default:
+		cause, flow := eventstore.MessageID(4+3*random.Int64N(int64(p)/3)), l.flow()
+		if i := slices.Index(flow, id); i > 0 {
+			cause = flow[i-1]
+		}
+		if id != flow[0] {
+			e.Data = fmt.Appendf(nil, `{"causedBy": [%d]}`, cause)
+		}
+	}
+	payload := []byte(`"`)
+	for range 32 {
+		payload = fmt.Appendf(payload, "%016x", random.Uint64())
+	}
+	e.Content = wire.NewContent(append(payload, '"'), wire.ContentJSON, fmt.Appendf(nil, `{"n": %d}`, p))
+	return e
+}
+
+func (l *lateLog) Seal(context.Context) (eventstore.Position, error) {
+	return l.dropped() + eventstore.Position(len(l.erasures)), nil
+}
+
+func (l *lateLog) Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+	end, err := l.Seal(ctx)
+	to := min(after.To+l.perFile(), end)
+	return eventstore.ChainPage{
+		Begin: after, End: eventstore.ChainPoint{To: to, Digest: sha256.Sum256([]byte(to.String()))},
+		Seals: min(1, int(to-after.To)), Events: int64(to - after.To), More: to < end,
+	}, err
+}
+
+func (l *lateLog) Copy(_ context.Context, w io.Writer, from, to eventstore.Position, _ bool) error {
+	var lines []byte
+	for p := from; p <= to; p++ {
+		lines = l.event(p).AppendLine(lines)
+	}
+	_, err := w.Write(lines)
+	return err
+}
+
+func (l *lateLog) Events(_ context.Context, kind eventstore.Kind, from eventstore.Position) iter.Seq2[wire.Event, error] {
+	return func(yield func(wire.Event, error) bool) {
+		for _, e := range append([]wire.Event{{Kind: "log.dropped", Data: fmt.Appendf(nil, `{"to": %d}`, l.dropped())}}, l.erasures...) {
+			if e.Kind == string(kind) && e.Position >= from && !yield(e, nil) {
+				return
+			}
+		}
+	}
+}
+
+func (l *lateLog) Erase(ctx context.Context, _, _ string, ids []eventstore.MessageID, _ []erasure.Key) error {
+	end, err := l.Seal(ctx)
+	l.erasures = append(l.erasures, wire.Event{Position: end + 1, At: time.UnixMicro(1_800_000_000_000_000).UTC(), Kind: "message.erased", Messages: ids})
+	return err
+}
+
+// lateArchive returns a log, its archive and the size of that.
+func lateArchive(t testing.TB, files, orders int) (l *lateLog, dir string, size int64) {
+	t.Helper()
+	l, dir = &lateLog{files: files, orders: orders}, t.TempDir()
+	_, err := archive.Downloads{}.Follow(t.Context(), l, dir)
+	require.NoError(t, err)
+	return l, dir, sizeOf(t, dir, "*")
+}
+
+func sizeOf(t testing.TB, dir, pattern string) (size int64) {
+	t.Helper()
+	names, err := filepath.Glob(filepath.Join(dir, pattern))
+	require.NoError(t, err)
+	for _, name := range names {
+		info, err := os.Stat(name)
+		require.NoError(t, err)
+		size += info.Size()
+	}
+	return size
+}
+
+// keyOf returns the selection of the key of an order, and all orders that have it.
+func (l *lateLog) keyOf(file, n int) (s archive.Selection, ids []eventstore.MessageID) {
+	s.RoutingKey = l.event(eventstore.Position(l.order(file, n))).RoutingKey
+	for p := eventstore.Position(4); p < l.dropped(); p += 3 {
+		if *l.event(p).RoutingKey == *s.RoutingKey {
+			ids = append(ids, eventstore.MessageID(p))
+		}
+	}
+	return s, ids
+}
+
+func readFlow(t testing.TB, r *archive.Reader, l *lateLog) {
+	t.Helper()
+	flow, err := queries.OfArchive(r).Flow(t.Context(), l.flow()[7], queries.FlowFilter{})
+	require.NoError(t, err)
+	require.Len(t, flow.Messages, 20)
+}
+
+func TestFiltersSpareFiles(t *testing.T) {
+	t.Parallel()
+	l, dir, size := lateArchive(t, 40, 6)
+	ctx := t.Context()
+	newReader := func() *archive.Reader {
+		r, err := archive.NewReader(ctx, dir)
+		require.NoError(t, err)
+		return r
+	}
+	// erase requires that no file is downloaded twice, and returns how many were.
+	erase := func(want []eventstore.MessageID, selections ...archive.Selection) (files int) {
+		t.Helper()
+		read, before := archive.Downloads{}, len(l.erasures)
+		done, err := read.Follow(ctx, l, dir, selections...)
+		require.NoError(t, err)
+		require.Len(t, done, len(selections))
+		for name, sizes := range read {
+			if strings.HasSuffix(name, ".zst") {
+				require.Len(t, sizes, 1, name)
+				files++
+			}
+		}
+		var erased []eventstore.MessageID
+		for _, e := range l.erasures[before:] {
+			erased = append(erased, e.Messages...)
+		}
+		require.ElementsMatch(t, want, erased)
+		left, err := archive.Find(dir, archive.Selection{MessageIDs: want})
+		require.NoError(t, err)
+		require.Empty(t, left)
+		return files
+	}
+	find := func(s archive.Selection, want []eventstore.MessageID) int64 {
+		t.Helper()
+		r := newReader()
+		found, err := queries.OfArchive(r).Find(ctx, queries.FindFilter{RoutingKey: s.RoutingKey}, nil)
+		require.NoError(t, err)
+		require.Len(t, found.Messages, len(want))
+		return r.BytesRead()
+	}
+
+	r := newReader()
+	readFlow(t, r, l)
+	require.Less(t, r.BytesRead(), size/4)
+	require.Less(t, find(l.keyOf(3, 2)), size/4)
+	one, ids := l.keyOf(3, 2)
+	other, more := l.keyOf(3, 3)
+	require.LessOrEqual(t, erase(append(ids, more...), one, other), len(ids)+len(more)+1, "and the file that ends the archive")
+	header := l.order(20, 2) + 1
+	erase([]eventstore.MessageID{header}, archive.Selection{Headers: fmt.Appendf(nil, `{"n": %d}`, header)})
+
+	// The indexes of release 1.3.0 rule out less, but give the same results.
+	require.NoError(t, archive.RewriteIndexes(ctx, dir, false))
+	require.NoError(t, archive.VerifyIndexes(ctx, dir))
+	readFlow(t, newReader(), l)
+	one, ids = l.keyOf(30, 4)
+	require.Greater(t, find(one, ids), size/2)
+	erase(ids, one)
+	m, added, err := archive.AddIndexes(ctx, dir, func(_, _ eventstore.Position) {})
+	require.NoError(t, err)
+	require.Greater(t, added, len(m.Files)/2)
+	require.Less(t, find(l.keyOf(31, 4)), size/4)
+	require.NoError(t, archive.VerifyIndexes(ctx, dir))
+	erase(l.flow()[3:], archive.Selection{MessageIDs: l.flow()[3:4], WithEffects: true})
+
+	require.NoError(t, archive.RewriteIndexes(ctx, dir, true))
+	require.ErrorContains(t, archive.VerifyIndexes(ctx, dir), "was changed")
+}
+
+// The proof of a flow is a lookup for each of its messages.
+func TestReaderReadsNoBlockTwice(t *testing.T) {
+	t.Parallel()
+	l, dir, _ := lateArchive(t, 3, 6)
+	r, err := archive.NewReader(t.Context(), dir)
+	require.NoError(t, err)
+	require.NoError(t, r.Pin(t.Context()))
+	var read [2]int64
+	for i := range read {
+		_, err := queries.OfArchive(r).Lineage(t.Context(), l.order(1, 1), queries.LineageFilter{})
+		require.NoError(t, err)
+		read[i] = r.BytesRead()
+		require.NoError(t, os.RemoveAll(filepath.Join(dir, "manifest.json")))
+	}
+	require.Equal(t, read[0], read[1])
+}
+
+// BenchmarkThousandFiles reports the shares of an archive that the erasure of a key and a flow of 20 messages download, in percent. A
+// broker has the manifest in memory, but a command has to read it too.
+func BenchmarkThousandFiles(b *testing.B) {
+	archive.UseRealSizes(b)
+	l, dir, size := lateArchive(b, 1000, 300)
+	share := func(bytes int64) float64 { return 100 * float64(bytes) / float64(size) }
+	var erased, flowed int64
+	for n := 0; b.Loop(); n++ {
+		r, err := archive.NewReader(b.Context(), dir)
+		require.NoError(b, err)
+		readFlow(b, r, l)
+		flowed += r.BytesRead()
+		key, _ := l.keyOf(500+n%500, 7+n/500)
+		read := archive.Downloads{}
+		_, err = read.Follow(b.Context(), l, dir, key)
+		require.NoError(b, err)
+		for _, bytes := range slices.Concat(slices.Collect(maps.Values(read))...) {
+			erased += bytes
+		}
+	}
+	b.ReportMetric(share(erased)/float64(b.N), "%erasure")
+	b.ReportMetric(share(flowed)/float64(b.N), "%flow")
+	b.ReportMetric(share(sizeOf(b, dir, "manifest*")), "%manifest")
+	b.ReportMetric(share(sizeOf(b, dir, "*.index")), "%index")
+	b.ReportMetric(float64(size)/1e6, "MB")
+}
+
+// A damaged file stops the erasures that may need it, and no other.
+func TestErasureBesideADamagedFile(t *testing.T) {
+	t.Parallel()
+	l, dir, _ := lateArchive(t, 40, 6)
+	m, err := archive.Open(dir)
+	require.NoError(t, err)
+	path := filepath.Join(dir, m.Files[12].Name)
+	whole, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(path, make([]byte, len(whole)), 0o600))
+
+	blocked, ids := l.keyOf(12, 2)
+	scan := archive.Selection{Headers: []byte(`{"n": 0}`)}
+	free := func(file int) archive.Selection {
+		return archive.Selection{MessageIDs: []eventstore.MessageID{l.order(file, 2) + 1}}
+	}
+	requireLeft := func(s archive.Selection, n int) {
+		t.Helper()
+		left, err := archive.Find(dir, s)
+		require.NoError(t, err)
+		require.Len(t, left, n)
+	}
+	done, err := archive.Downloads{}.Follow(t.Context(), l, dir, blocked, free(20), scan)
+	require.ErrorContains(t, err, m.Files[12].Name)
+	require.Equal(t, []int64{1}, done)
+	requireLeft(free(20), 0)
+
+	// The log has recorded an erasure that cannot be applied, so the manifest must go on saying that the files lack it.
+	require.NoError(t, l.Erase(t.Context(), "", "", ids, nil))
+	done, err = archive.Downloads{}.Follow(t.Context(), l, dir, blocked, free(21))
+	require.ErrorContains(t, err, m.Files[12].Name)
+	require.Equal(t, []int64{1}, done)
+	requireLeft(free(21), 0)
+	m, err = archive.Open(dir)
+	require.NoError(t, err)
+	require.Less(t, m.Erased, l.erasures[1].Position)
+
+	require.NoError(t, os.WriteFile(path, whole, 0o600))
+	requireLeft(blocked, len(ids))
+	done, err = archive.Downloads{}.Follow(t.Context(), l, dir, blocked, scan)
+	require.NoError(t, err)
+	require.Len(t, done, 2)
+	requireLeft(blocked, 0)
+}

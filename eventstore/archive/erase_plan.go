@@ -1,0 +1,249 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"leat/eventstore"
+	"leat/eventstore/erasure"
+	"leat/eventstore/wire"
+)
+
+// ErasurePlan is what an erasure takes from an archive: the selected messages, their corrections and the parts that forks have
+// of them, and the effects of all these.
+type ErasurePlan struct {
+	Messages []PlannedMessage // published ones that are not erased yet, in ascending order
+	// The effects are incomplete. That happens only if they are listed, but not erased.
+	Truncated bool
+
+	selection Selection
+	selected  []eventstore.MessageID // also those that are erased already
+	searched  eventstore.Position    // the end of the archive at the time
+	match     logMatch
+}
+
+// PlannedMessage is a message of an ErasurePlan.
+type PlannedMessage struct {
+	MessageID eventstore.MessageID
+	Channel   string
+	Effect    bool // it is erased only with Selection.WithEffects
+	// Only Eraser.Plan sets these two.
+	Lost    bool // the log does not have it
+	Foreign bool // and may have given its id to another message, so the log must not erase by that id
+
+	at time.Time
+}
+
+// listedEffects bounds the effects of a plan that only lists them.
+const listedEffects = 10_000
+
+// PlanErasure returns the plan for a dry run, which lists effects even if the selection leaves them alone.
+func (r *Reader) PlanErasure(ctx context.Context, selection Selection) (*ErasurePlan, error) {
+	return r.planErasure(ctx, selection, true)
+}
+
+func (r *Reader) planErasure(ctx context.Context, selection Selection, list bool) (plan *ErasurePlan, err error) {
+	if err := selection.check(); err != nil {
+		return nil, err
+	}
+	err = r.Read(ctx, func(s *Snapshot) error {
+		plan = &ErasurePlan{selection: selection}
+		return plan.extend(s, s.Last, s.erasing, list)
+	})
+	return plan, err
+}
+
+// erased returns the messages that the plan erases.
+func (plan *ErasurePlan) erased() (ids []eventstore.MessageID) {
+	for _, m := range plan.Messages {
+		if !m.Effect || plan.selection.WithEffects {
+			ids = append(ids, m.MessageID)
+		}
+	}
+	return ids
+}
+
+// extend selects among the messages that the plan has not searched yet, up to a position, and expands it again. It also takes
+// the relatives of some other messages, but not their effects.
+func (plan *ErasurePlan) extend(s *Snapshot, last eventstore.Position, others []eventstore.MessageID, list bool) error {
+	p := &planner{Snapshot: s, found: map[eventstore.MessageID]*PlannedMessage{}}
+	more, err := p.search(&plan.selection, plan.searched+1, last)
+	if err != nil {
+		return err
+	}
+	plan.selected, plan.searched = append(plan.selected, more...), min(last, s.Last)
+	if err := p.add(plan.selected, false); err != nil {
+		return err
+	}
+	for len(p.causes) > 0 && (plan.selection.WithEffects || list) && !plan.Truncated {
+		if err := p.addEffects(plan.selection.WithEffects); err != nil && plan.selection.WithEffects {
+			return err
+		} else if !plan.selection.WithEffects {
+			plan.Truncated = err != nil || p.effects > listedEffects // a damaged file must not stop an erasure that does not need it
+		}
+	}
+	if err := p.add(others, false); err != nil {
+		return err
+	}
+	plan.Messages = nil
+	for _, id := range slices.Sorted(maps.Keys(p.found)) {
+		if m := p.found[id]; m != nil {
+			plan.Messages = append(plan.Messages, *m)
+		}
+	}
+	return nil
+}
+
+// planner finds the messages of a plan by the indexes.
+type planner struct {
+	*Snapshot
+	found   map[eventstore.MessageID]*PlannedMessage // nil: it is erased already, or the archive lacks it
+	causes  []eventstore.MessageID                   // messages and copies whose effects it has yet to look for
+	effects int
+}
+
+// search returns the origins of the messages from low to high that a selection chooses.
+func (p *planner) search(r *Selection, low, high eventstore.Position) (origins []eventstore.MessageID, err error) {
+	ids, headers := slices.Sorted(slices.Values(r.MessageIDs)), erasure.ParseHeaders(r.Headers)
+	q := search{low: low, high: high, may: mayArrive(r.erasure().Channels, r.RoutingKey)}
+	if r.MessageIDs != nil {
+		q.may = func(k *keys) bool { return len(k.Arrivals) > 0 && hasAny(k.Named, ids...) }
+	}
+	err = p.each(q, func(e *wire.Event) (bool, error) {
+		all := originsOf(e)
+		if all == nil || e.Origins != nil && r.MessageIDs == nil && r.Channel == "" && r.RoutingKey == nil { // headers alone choose the origin itself
+			return true, nil
+		}
+		for i, key := range erasure.KeysOf(e) {
+			if _, named := slices.BinarySearch(ids, e.Messages[i]); i >= len(all) || !named && !r.chooses(e.Channel, key) {
+				continue
+			}
+			origin := e
+			if e.Origins != nil {
+				if origin, err = p.Event(eventstore.Position(all[i])); err != nil {
+					return false, err
+				}
+			}
+			// An erased message has an empty key, but a request for the messages without one does not mean it.
+			if origin != nil && (r.MessageIDs != nil || !isErased(origin) && headers.Match(origin.Headers)) {
+				origins = append(origins, all[i])
+				p.keep(origin.Position)
+			}
+		}
+		return true, nil
+	})
+	return origins, err
+}
+
+// add adds published messages and their relatives.
+func (p *planner) add(ids []eventstore.MessageID, effect bool) error {
+	for {
+		ids = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(ids))), func(id eventstore.MessageID) bool {
+			_, known := p.found[id]
+			return known || id == 0
+		})
+		if len(ids) == 0 {
+			return nil
+		}
+		var err error
+		if ids, err = p.addGeneration(ids, effect); err != nil {
+			return err
+		}
+	}
+}
+
+// addGeneration adds new messages, which are in order, and returns their next relatives.
+func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relatives []eventstore.MessageID, err error) {
+	places := map[erasure.Place][]eventstore.Position{} // a name may have belonged to several streams
+	arrive := func(e *wire.Event, i int) {
+		if p.causes = append(p.causes, e.Messages[i]); e.Offset != nil {
+			place := erasure.Place{Channel: e.Channel, Offset: int64(*e.Offset) + int64(i)}
+			places[place] = append(places[place], e.Position)
+		}
+	}
+	for _, id := range ids {
+		e, err := p.Event(eventstore.Position(id))
+		if p.found[id] = nil; err != nil {
+			return nil, err
+		} else if e == nil || e.Kind != string(eventstore.MessagePublished) || len(e.Messages) == 0 {
+			continue
+		}
+		if !isErased(e) {
+			p.found[id] = &PlannedMessage{MessageID: id, Channel: e.Channel, Effect: effect, at: e.At}
+			p.keep(e.Position)
+		}
+		arrive(e, 0)
+		relatives = append(relatives, correctedBy(e))
+	}
+	q := search{low: eventstore.Position(ids[0]), high: p.Last, may: func(k *keys) bool { return k.mayDeriveFrom(ids) }}
+	err = p.each(q, func(e *wire.Event) (bool, error) {
+		if _, corrects := slices.BinarySearch(ids, correctedBy(e)); corrects {
+			relatives = append(relatives, eventstore.MessageID(e.Position))
+		}
+		for i := 0; e.Kind == string(eventstore.MessageCopied) && i < min(len(e.Origins), len(e.Messages)); i++ {
+			if _, copies := slices.BinarySearch(ids, e.Origins[i]); copies {
+				arrive(e, i)
+			}
+		}
+		return true, nil
+	})
+	if err != nil || len(places) == 0 {
+		return relatives, err
+	}
+	parts, err := p.partsOf(places, eventstore.Position(ids[0]))
+	return append(relatives, parts...), err
+}
+
+// partsOf returns the parts of the messages at some places, with which forks of Durable Streams begin.
+func (p *planner) partsOf(places map[erasure.Place][]eventstore.Position, low eventstore.Position) (parts []eventstore.MessageID, err error) {
+	names := map[string]bool{}
+	for place := range places {
+		names[place.Channel] = true
+	}
+	streams := channelKeys(slices.Collect(maps.Keys(names)))
+	err = p.each(search{low: low, high: p.Last, may: func(k *keys) bool { return k.mayFork(streams) }}, func(declared *wire.Event) (bool, error) {
+		fork := cutBy(declared)
+		if fork == nil {
+			return true, nil
+		}
+		arrived := places[erasure.Place{Channel: fork.Source, Offset: int64(fork.Offset)}]
+		if arrived == nil {
+			return true, nil
+		}
+		source, err := p.Channel(fork.Source, declared.Position)
+		if err != nil || !slices.ContainsFunc(arrived, func(at eventstore.Position) bool { return source.Declared < at && at < declared.Position }) {
+			return true, err
+		}
+		c, err := p.Channel(declared.Channel, declared.Position)
+		if err != nil {
+			return false, err
+		}
+		return true, p.Arrivals([]string{declared.Channel}, declared.Position, cmp.Or(c.Deleted, p.Last), func(e *wire.Event) (bool, error) {
+			if e.Origins == nil && e.Offset != nil && *e.Offset == fork.Offset {
+				parts = append(parts, eventstore.MessageID(e.Position))
+			}
+			return orZero(e.Offset) < fork.Offset, nil
+		})
+	})
+	return parts, err
+}
+
+// addEffects adds the next generation of effects: all of it, or enough to exceed listedEffects.
+func (p *planner) addEffects(all bool) error {
+	limit := listedEffects + 1 + len(p.found) // some may be known
+	if all {
+		limit = int(p.Last)
+	}
+	effects, err := p.Effects(p.causes, p.Last, limit)
+	if err != nil {
+		return err
+	}
+	known := len(p.found)
+	p.causes = nil
+	err = p.add(effects, true)
+	p.effects += len(p.found) - known
+	return err
+}

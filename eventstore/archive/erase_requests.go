@@ -1,0 +1,208 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"leat/eventstore"
+	"leat/eventstore/erasure"
+	"leat/eventstore/wire"
+)
+
+// batch is some requests that share the rewrite of each file:
+//
+//	archive the log ─▶ plan each request ─▶ the log records its messages ─▶ plan the edits ─▶ rewrite
+//
+// The first step brings all effects into the archive, so one search finds those of both tiers. The log records a plan before any
+// file changes. After an interruption it is the only one that knows the messages.
+type batch struct {
+	*session
+	log      ErasingSource
+	requests []*request
+	since    eventstore.Position // the end of the archive before the first step
+	dropped  eventstore.Position
+}
+
+// carryOut returns the requests that are complete in all files. A request that fails does not stop the others.
+func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*request) (done []*request, err error) {
+	b := &batch{session: w, log: log, requests: requests, since: w.m.last()}
+	if len(w.m.Files) == 0 { // the first files will have the log as it is then
+		return slices.DeleteFunc(slices.Clone(requests), func(r *request) bool { return !r.Due }), nil
+	}
+	if err := b.catchUp(ctx); err != nil { // it also refuses the archive of another log, whose ids mean other messages
+		return nil, err
+	}
+	if b.dropped, err = lastDropped(ctx, log); err != nil {
+		return nil, err
+	}
+	var failures []error
+	for _, r := range requests {
+		if err := b.record(ctx, r); err != nil {
+			if failures = append(failures, err); hopeless(ctx, err) {
+				return nil, errors.Join(failures...)
+			}
+		} else if r.Due {
+			done = append(done, r)
+		}
+	}
+	if err := b.apply(ctx, done, nil); err != nil {
+		failures = append(failures, err)
+		done = slices.DeleteFunc(done, func(r *request) bool { return hopeless(ctx, err) || b.apply(ctx, []*request{r}, r) != nil })
+	}
+	if len(failures) > 0 && len(done) > 0 { // no Write follows, but a verification needs the events about these erasures
+		if err := b.catchUp(ctx); err != nil {
+			done, failures = nil, append(failures, err)
+		}
+	}
+	return done, errors.Join(failures...)
+}
+
+// hopeless reports whether an error would meet every other request too.
+func hopeless(ctx context.Context, err error) bool {
+	return ctx.Err() != nil || errors.Is(err, ErrUnavailable)
+}
+
+func (b *batch) catchUp(ctx context.Context) error {
+	if _, err := b.log.Seal(ctx); err != nil {
+		return err
+	}
+	_, err := b.m.extend(ctx, b.from, b.dir, b.m.lastFormat(), func(_, _ eventstore.Position) {})
+	return err
+}
+
+// record plans a request, and lets the log erase those of its messages that it has no erasure of.
+func (b *batch) record(ctx context.Context, r *request) error {
+	if r.plan == nil && b.dropped < b.m.Files[0].From { // the log has had everything
+		return nil
+	} else if r.plan == nil {
+		r.plan = &ErasurePlan{selection: r.Selection}
+	}
+	events, _, err := b.pending(ctx, b.since)
+	if err != nil {
+		return err
+	}
+	var inLog []eventstore.MessageID // no selector finds these any more, but they may have relatives that the log did not know
+	recorded := map[eventstore.MessageID]bool{}
+	for i := range events {
+		for _, id := range events[i].Messages {
+			recorded[id] = true
+		}
+		if r.spans(&events[i]) {
+			inLog = append(inLog, events[i].Messages...)
+		}
+	}
+	err = b.read(ctx, func(s *Snapshot) error {
+		if err := r.plan.extend(s, r.Last, inLog, false); err != nil {
+			return fmt.Errorf("find the messages to erase: %w", err)
+		}
+		r.planned = r.plan.erased()
+		return b.verify(s, positionsOf(r.planned))
+	})
+	if err != nil {
+		return err
+	}
+	var ids []eventstore.MessageID
+	for _, m := range r.plan.Messages { // a running erasure counts what it selects in the log
+		if !recorded[m.MessageID] && (r.Due || m.Effect || eventstore.Position(m.MessageID) <= b.dropped) {
+			ids = append(ids, m.MessageID)
+		}
+	}
+	return b.eraseInLog(ctx, r, ids, nil)
+}
+
+// eraseInLog returns when the log shows the erasure to its readers.
+func (b *batch) eraseInLog(ctx context.Context, r *request, ids []eventstore.MessageID, keys []erasure.Key) error {
+	if len(ids)+len(keys) == 0 {
+		return nil
+	}
+	if err := b.log.Erase(ctx, r.Actor, r.Reason, ids, keys); err != nil {
+		return err
+	}
+	_, err := b.log.Seal(ctx)
+	return err
+}
+
+// apply rewrites the files for some requests and for all erasures of the log. With only, it leaves out those that belong to other
+// requests, so the manifest goes on saying that the files lack them.
+func (b *batch) apply(ctx context.Context, requests []*request, only *request) error {
+	x := newErasures()
+	rest, last, err := b.addPending(ctx, x, 0, only)
+	if err != nil {
+		return err
+	}
+	for _, r := range requests {
+		rest = slices.DeleteFunc(rest, r.plans)
+	}
+	copies := map[eventstore.MessageID]bool{}
+	for _, r := range requests {
+		if i := slices.IndexFunc(r.planned, func(id eventstore.MessageID) bool { return x.messages[id] == 0 }); i >= 0 {
+			return fmt.Errorf("the log has not recorded the erasure of message %d", r.planned[i])
+		}
+		ids := slices.Concat(r.planned, rest) // the first request also takes what none has planned
+		slices.Sort(ids)
+		if r.left, err = b.planDropped(ctx, b.dropped, x, ids, r.Selection.erasure()); err != nil {
+			return err
+		}
+		if err := b.eraseInLog(ctx, r, r.left.Copies, r.left.Keys); err != nil { // before the files lose what has led to these
+			return err
+		}
+		for _, id := range r.left.Copies {
+			copies[id] = true
+		}
+		rest = nil
+	}
+	more, last, err := b.addPending(ctx, x, last, only)
+	if err != nil {
+		return err
+	}
+	if rest = append(rest, slices.DeleteFunc(more, func(id eventstore.MessageID) bool { return copies[id] })...); len(rest) > 0 || len(requests) == 0 {
+		slices.Sort(rest)
+		if _, err := b.planDropped(ctx, b.dropped, x, rest, erasure.Selection{}); err != nil {
+			return err
+		}
+	}
+	if err := b.rewriteAll(ctx, b.from, x, last, b.dropped); err != nil || only != nil {
+		return err
+	}
+	return b.advance(last)
+}
+
+// addPending adds the erasures after a position that the files may lack, or only those of a request. It returns their messages, and the
+// position up to which it has looked.
+func (b *batch) addPending(ctx context.Context, x *erasures, after eventstore.Position, only *request) (ids []eventstore.MessageID, last eventstore.Position, err error) {
+	events, last, err := b.pending(ctx, b.since)
+	if err != nil {
+		return nil, 0, err
+	}
+	for i := range events {
+		e := &events[i]
+		switch {
+		case e.Position <= after:
+		case only == nil, only.owns(e), e.Position > only.Last && !slices.ContainsFunc(b.requests, func(r *request) bool { return r.Due && r.owns(e) }):
+			ids, err = append(ids, e.Messages...), x.note(e)
+		default: // the request's edits of this kind count members, and so rely on the earlier ones
+			err = x.noteEdits(e, func(d erasure.Edit) bool { return d.Op == erasure.OpMembers })
+		}
+		if err != nil {
+			return nil, 0, err
+		}
+	}
+	return ids, last, nil
+}
+
+// spans reports whether the log got a message.erased event while the request was running there.
+func (r *request) spans(e *wire.Event) bool {
+	return e.Position > r.Last && (r.DueAt.IsZero() || !e.At.After(r.DueAt))
+}
+
+// owns reports whether a message.erased event may belong to the request.
+func (r *request) owns(e *wire.Event) bool {
+	return r.spans(e) || slices.ContainsFunc(e.Messages, r.plans)
+}
+
+func (r *request) plans(id eventstore.MessageID) bool {
+	_, found := slices.BinarySearch(r.planned, id)
+	return found
+}

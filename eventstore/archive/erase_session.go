@@ -1,0 +1,201 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/erasure"
+	"leat/eventstore/wire"
+)
+
+// session is the work of some erasures on an archive. All its steps share the files that it has downloaded, and their indexes.
+type session struct {
+	from   Source
+	dir    storage.Cache
+	reader *Reader
+	m      *Manifest // set once the archive is locked
+}
+
+func newSession(from Source, dir storage.Store) *session {
+	cache := storage.NewCache(dir)
+	return &session{from: from, dir: cache, reader: &Reader{dir: cache, slots: make(chan struct{}, 1), erasing: true}}
+}
+
+// session begins one for a caller that holds the lock.
+func (m *Manifest) session(from Source, dir storage.Store) *session {
+	w := newSession(from, dir)
+	w.m = m
+	return w
+}
+
+func (w *session) close() { w.dir.Close() }
+
+// read is Reader.Read under the manifest of the writer.
+func (w *session) read(ctx context.Context, use func(*Snapshot) error) error {
+	s := w.reader.view(ctx, w.m)
+	defer s.closeCursor()
+	return use(s)
+}
+
+// keep notes that an erasure will need the file of a position again.
+func (s *Snapshot) keep(p eventstore.Position) {
+	if cache, ok := s.dir.Store.(storage.Cache); ok {
+		cache.Keep(s.files[s.fileAt(p)].Name)
+	}
+}
+
+// Erase applies the erasures of the log to an archive, as Write does. Among the events that the log has dropped, it also
+// erases what a selection matches outside of messages: traces of the routing key, and former schedules.
+func Erase(ctx context.Context, from Source, dir string, r Selection) (left Leftovers, err error) {
+	err = edit(ctx, dir, func(dir storage.Store, m *Manifest) error {
+		left, err = m.eraseSelected(ctx, from, dir, m.last(), r.erasure())
+		return err
+	})
+	return left, err
+}
+
+// erase applies the erasures of the log to the files of the archive. since is the last position of the
+// archive before this run.
+func (m *Manifest) erase(ctx context.Context, from Source, dir storage.Store, since eventstore.Position) error {
+	_, err := m.eraseSelected(ctx, from, dir, since, erasure.Selection{})
+	return err
+}
+
+func (m *Manifest) eraseSelected(ctx context.Context, from Source, dir storage.Store, since eventstore.Position, selection erasure.Selection) (left Leftovers, err error) {
+	w := m.session(from, dir)
+	defer w.close()
+	events, last, err := w.pending(ctx, since)
+	if err != nil {
+		return left, err
+	}
+	x, err := erasuresOf(events)
+	if err != nil {
+		return left, err
+	}
+	if len(events) > 0 || selection.RoutingKey != nil || selection.Headers != nil {
+		dropped, err := lastDropped(ctx, from)
+		if err != nil {
+			return left, err
+		}
+		if left, err = w.planDropped(ctx, dropped, x, x.ids(), selection); err != nil {
+			return left, err
+		}
+		if err := w.rewriteAll(ctx, from, x, last, dropped); err != nil {
+			return left, err
+		}
+	}
+	return left, w.advance(last)
+}
+
+// advance notes that the erasures up to a position are applied.
+func (w *session) advance(last eventstore.Position) error {
+	if w.m.Erased == last {
+		return nil
+	}
+	w.m.Erased = last
+	return w.m.saveEnd(w.dir)
+}
+
+// pending returns the message.erased events that the files may lack, and the position up to which it has looked. The log has
+// those after since.
+func (w *session) pending(ctx context.Context, since eventstore.Position) (events []wire.Event, last eventstore.Position, err error) {
+	if last = max(w.m.last(), w.m.Erased); w.m.Erased < since && len(w.m.Files) > 0 { // an earlier run has ended before its erasures
+		err = w.read(ctx, func(s *Snapshot) error {
+			return s.each(search{low: w.m.Erased + 1, high: since, may: (*keys).mayErase}, func(e *wire.Event) (bool, error) {
+				if e.Kind == string(eventstore.MessageErased) {
+					events = append(events, *e)
+				}
+				return true, nil
+			})
+		})
+		if err != nil {
+			return nil, 0, err
+		}
+	}
+	for e, err := range w.from.Events(ctx, eventstore.MessageErased, max(since, w.m.Erased)+1) {
+		if err != nil {
+			return nil, 0, fmt.Errorf("ask which messages were erased: %w", err)
+		}
+		events, last = append(events, e), max(last, e.Position)
+	}
+	return events, last, nil
+}
+
+// filesOf returns the numbers of the files that have some positions, which are in order.
+func (s *Snapshot) filesOf(positions []eventstore.Position) (numbers []int) {
+	for i, f := range s.files {
+		if n, _ := slices.BinarySearch(positions, f.From); n < len(positions) && positions[n] <= f.To {
+			numbers = append(numbers, i)
+		}
+	}
+	return numbers
+}
+
+// verify checks the files that have some positions, which are in order.
+func (w *session) verify(s *Snapshot, positions []eventstore.Position) error {
+	for _, i := range s.filesOf(positions) {
+		f := s.files[i]
+		err := f.verify(w.dir)
+		if w.dir.Keep(f.Name); err == nil {
+			_, err = sealed{s}.segments(i)
+		}
+		if err != nil {
+			return fmt.Errorf("erase messages in %s: %w", f.Name, s.failed(err))
+		}
+	}
+	return nil
+}
+
+// rewriteAll writes each file anew that erasures change. It changes none unless all are whole: once a message has lost its
+// routing key, nothing leads to the other traces of that key. For the same reason it goes backwards, in case it is interrupted.
+// The log has dropped the events up to a position.
+func (w *session) rewriteAll(ctx context.Context, to Source, x *erasures, last, dropped eventstore.Position) error {
+	var changed []int
+	err := w.read(ctx, func(s *Snapshot) error {
+		var changing []eventstore.Position
+		for _, p := range x.positions() {
+			e, err := s.Event(p)
+			if e == nil && err == nil {
+				continue
+			}
+			if err == nil {
+				var changes bool
+				if changes, err = x.changes(s, e); changes {
+					changing = append(changing, p)
+				}
+			}
+			if err != nil {
+				return fmt.Errorf("erase messages in %s: %w", s.files[s.fileAt(p)].Name, err)
+			}
+		}
+		changed = s.filesOf(changing)
+		return w.verify(s, changing)
+	})
+	for _, i := range slices.Backward(changed) {
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			break
+		}
+		name := w.m.Files[i].Name
+		err = w.m.redact(ctx, to, w.dir, i, last, dropped, func(e *wire.Event, limited bool) bool {
+			changed, _ := x.apply(e, limited) // it has just worked
+			return changed
+		})
+		if err != nil {
+			err = fmt.Errorf("erase messages in %s: %w", name, err)
+		}
+	}
+	return err
+}
+
+// changes reports whether the erasures change an event of a snapshot.
+func (x *erasures) changes(s *Snapshot, e *wire.Event) (bool, error) {
+	segments, err := sealed{s}.segments(s.fileAt(e.Position))
+	if err != nil {
+		return false, err
+	}
+	return x.apply(new(*e), segments.At(e.Position) == nil)
+}

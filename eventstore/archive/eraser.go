@@ -1,0 +1,199 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/wire"
+)
+
+// ErasingLog is the log of an Eraser.
+type ErasingLog interface {
+	ReceiptSource
+	ErasingSource
+	// Published visits the message.published events at some positions, which are in ascending order, and maybe others. It
+	// includes those that retention has kept, and returns the position from which the log is complete.
+	Published(ctx context.Context, positions []eventstore.Position, visit func(*wire.Event)) (begin eventstore.Position, err error)
+}
+
+// Eraser carries an erasure into an archive from outside of a broker, with the code that a Follower uses within one:
+//
+//	Check ─▶ Plan ─▶ erase in the log, with the messages of the plan ─▶ Apply
+//
+// A dry run needs only Plan. An Eraser is not safe for concurrent use.
+type Eraser struct {
+	log      ErasingLog
+	location string
+	session  *session
+	closed   bool
+}
+
+// NewEraser returns an Eraser for the archive at a location. It keeps what it downloads until Close.
+func NewEraser(ctx context.Context, log ErasingLog, location string) (*Eraser, error) {
+	dir, err := storage.At(ctx, location)
+	if err != nil {
+		return nil, err
+	}
+	e := &Eraser{log: log, location: location, session: newSession(log, dir)}
+	if err := e.session.reader.Pin(ctx); err != nil {
+		return nil, err
+	}
+	return e, nil
+}
+
+// Close deletes the downloaded files.
+func (e *Eraser) Close() { e.session.close() }
+
+// Check changes nothing, and returns an error unless the archive is writable and of this log. It reports whether the archive is
+// closed: the log cannot continue it, because retention has overtaken it, or the log was restored to an earlier point.
+func (e *Eraser) Check(ctx context.Context) (closed bool, err error) {
+	e.closed, err = e.session.check(ctx)
+	return e.closed, err
+}
+
+func (w *session) check(ctx context.Context) (closed bool, err error) {
+	unlock, err := w.dir.Lock()
+	if err != nil {
+		return false, err
+	}
+	defer func() { err = errors.Join(err, unlock()) }()
+	const probe = manifestName + ".probe.tmp"
+	if err := cmp.Or(w.dir.Write(probe, func(*os.File) error { return nil }), w.dir.Remove(probe)); err != nil {
+		return false, fmt.Errorf("write to the archive: %w", err)
+	}
+	if page, err := w.from.Verify(ctx, w.reader.manifest.end()); err == nil && len(page.Faults) == 0 {
+		return false, nil
+	}
+	declared := map[int64]bool{}
+	err = w.reader.Read(ctx, func(s *Snapshot) error {
+		return s.each(search{high: s.Last, may: func(k *keys) bool { return len(k.Settings) > 0 }}, func(e *wire.Event) (bool, error) {
+			for _, at := range declarationsOf(e) {
+				declared[at] = true
+			}
+			return true, nil
+		})
+	})
+	if err != nil {
+		return false, err
+	}
+	return true, shareChannel(ctx, w.from, w.dir, declared)
+}
+
+// Plan finds the messages of an erasure, and what has become of them in the log. It checks that their files are whole. With list, it
+// has the effects even if the selection leaves them alone.
+func (e *Eraser) Plan(ctx context.Context, selection Selection, list bool) (*ErasurePlan, error) {
+	plan, err := e.session.reader.planErasure(ctx, selection, list)
+	if err != nil {
+		return nil, err
+	}
+	if err := e.session.reader.Read(ctx, func(s *Snapshot) error { return e.session.verify(s, positionsOf(plan.erased())) }); err != nil {
+		return nil, err
+	}
+	return plan, plan.matchLog(ctx, e.log)
+}
+
+// Apply erases in the archive, after the log. end is the last position of the log when its erasure began; later messages stay.
+func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Position, reason string) (left Leftovers, err error) {
+	w, others := e.session, false
+	err = edit(ctx, e.location, func(dir storage.Store, m *Manifest) error {
+		if w.m, w.dir.Store = m, dir; e.closed {
+			if left, err = w.eraseClosed(ctx, e.log, plan.erased(), &plan.selection); err != nil {
+				return err
+			}
+			copies := slices.DeleteFunc(slices.Clone(left.Copies), func(id eventstore.MessageID) bool { return !plan.match.vacant(id) })
+			return e.log.Erase(ctx, "", reason, copies, left.Keys)
+		}
+		r := &request{Selection: plan.selection, Last: max(end, plan.searched), Reason: reason, Due: true, plan: plan}
+		done, err := w.carryOut(ctx, e.log, []*request{r})
+		if left, others = r.left, err != nil; len(done) > 0 { // leat archive reports why an earlier erasure fails
+			return nil
+		}
+		return err
+	})
+	if err == nil && !e.closed && !others {
+		_, _, err = Write(ctx, e.log, e.location, "", func(_, _ eventstore.Position) {}) // the archive records the erasure
+	}
+	return left, err
+}
+
+// Unerased returns how many messages of a plan the archive has now.
+func (e *Eraser) Unerased(ctx context.Context, plan *ErasurePlan) (n int, err error) {
+	if err := e.session.reader.Pin(ctx); err != nil {
+		return 0, err
+	}
+	err = e.session.reader.Read(ctx, func(s *Snapshot) error {
+		n = 0
+		for _, id := range plan.erased() {
+			switch event, err := s.Event(eventstore.Position(id)); {
+			case err != nil:
+				return err
+			case event != nil && !isErased(event):
+				n++
+			}
+		}
+		return nil
+	})
+	return n, err
+}
+
+func positionsOf(ids []eventstore.MessageID) []eventstore.Position {
+	positions := make([]eventstore.Position, len(ids))
+	for i, id := range ids {
+		positions[i] = eventstore.Position(id)
+	}
+	return positions
+}
+
+// logMatch says which ids are free in the log. After a restore that nobody has detected, the log gives the ids of archived
+// messages to others, which an erasure must spare.
+type logMatch struct {
+	dropped eventstore.Position      // before this, retention has dropped events, and no id is known to be reused
+	skipped [][2]eventstore.Position // restores have skipped the positions between these
+}
+
+// vacant reports whether an id without an event is free in the log. Otherwise a copy of another message may have it.
+func (m *logMatch) vacant(id eventstore.MessageID) bool {
+	p := eventstore.Position(id)
+	return p < m.dropped || slices.ContainsFunc(m.skipped, func(s [2]eventstore.Position) bool { return s[0] < p && p < s[1] })
+}
+
+// matchLog compares the messages with the log. An event is the same only if its time is.
+func (plan *ErasurePlan) matchLog(ctx context.Context, log ErasingLog) error {
+	lost, positions := map[eventstore.Position]*PlannedMessage{}, make([]eventstore.Position, len(plan.Messages))
+	for i := range plan.Messages {
+		positions[i] = eventstore.Position(plan.Messages[i].MessageID)
+		lost[positions[i]] = &plan.Messages[i]
+	}
+	var reused eventstore.Position
+	begin, err := log.Published(ctx, positions, func(e *wire.Event) {
+		if m := lost[e.Position]; m != nil && m.at.Equal(e.At) {
+			delete(lost, e.Position)
+		} else if m != nil {
+			reused = cmp.Or(reused, e.Position)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	plan.match.dropped = min(begin, cmp.Or(reused, begin))
+	for e, err := range log.Events(ctx, eventstore.LogRestored, 0) {
+		var data struct {
+			Last eventstore.Position `json:"lastPosition"`
+		}
+		if err = cmp.Or(err, json.Unmarshal(e.Data, &data)); err != nil {
+			return err
+		}
+		plan.match.skipped = append(plan.match.skipped, [2]eventstore.Position{data.Last, e.Position})
+	}
+	for _, m := range lost {
+		m.Lost, m.Foreign = true, !plan.match.vacant(m.MessageID)
+	}
+	return nil
+}

@@ -1,0 +1,114 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"slices"
+)
+
+// Bounds of a Cache. The files that were opened last stay in any case, because they may still be in use.
+const (
+	cachedBytes = 1 << 30
+	cachedFiles = 1000
+	inUse       = 4
+)
+
+// Cache is a Store that downloads each file of a bucket once, as a whole, for a caller that reads it several times. The copies are
+// temporary files without names. A Cache is not safe for concurrent use.
+type Cache struct {
+	Store
+	*copies
+}
+
+type copies struct {
+	list  []*download // the last one was opened last
+	bytes int64
+}
+
+type download struct {
+	name string
+	file *os.File
+	size int64
+	kept bool
+}
+
+// NewCache returns a Cache, which has to be closed.
+func NewCache(s Store) Cache { return Cache{s, &copies{}} }
+
+// With shares the copies.
+func (c Cache) With(ctx context.Context) Store { return Cache{c.Store.With(ctx), c.copies} }
+
+// Open returns a file with its true size.
+func (c Cache) Open(name string, size int64) (File, error) {
+	if !c.Leased() {
+		return c.Store.Open(name, size)
+	}
+	d := c.take(name)
+	if d == nil {
+		var err error
+		if d, err = c.download(name); err != nil {
+			return nil, err
+		}
+	}
+	c.list, c.bytes = append(c.list, d), c.bytes+d.size
+	for len(c.list) > inUse && (c.bytes > cachedBytes || len(c.list) > cachedFiles) {
+		spare := slices.IndexFunc(c.list[:len(c.list)-inUse], func(d *download) bool { return !d.kept })
+		c.drop(c.list[max(spare, 0)].name)
+	}
+	return localFile{io.NewSectionReader(d.file, 0, d.size), io.NopCloser(nil)}, nil
+}
+
+func (c Cache) download(name string) (*download, error) {
+	remote, err := c.Store.Open(name, UnknownSize)
+	if err != nil {
+		return nil, err
+	}
+	defer remote.Close()
+	file, err := newScratch()
+	if err != nil {
+		return nil, err
+	}
+	size, err := io.Copy(file, remote)
+	if err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return &download{name: name, file: file, size: size}, nil
+}
+
+// Keep makes the copy of a file outlast the others.
+func (c Cache) Keep(name string) {
+	for _, d := range c.list {
+		d.kept = d.kept || d.name == name
+	}
+}
+
+// Remove deletes the copy too.
+func (c Cache) Remove(name string) error {
+	c.drop(name)
+	return c.Store.Remove(name)
+}
+
+// Close deletes all copies.
+func (c Cache) Close() {
+	for len(c.list) > 0 {
+		c.drop(c.list[0].name)
+	}
+}
+
+func (c *copies) take(name string) *download {
+	i := slices.IndexFunc(c.list, func(d *download) bool { return d.name == name })
+	if i < 0 {
+		return nil
+	}
+	d := c.list[i]
+	c.list, c.bytes = slices.Delete(c.list, i, i+1), c.bytes-d.size
+	return d
+}
+
+func (c *copies) drop(name string) {
+	if d := c.take(name); d != nil {
+		_ = d.file.Close() // nothing needs its content
+	}
+}

@@ -1,0 +1,119 @@
+package erasure
+
+import (
+	"slices"
+
+	"leat/eventstore"
+	"leat/eventstore/wire"
+)
+
+// Traces describes what ties an event to an erasure, apart from the ids of messages. An index that has the Traces of its
+// events can find all that a Subject has to learn: those whose Traces share something with the Subject's.
+type Traces struct {
+	Keys    []string // routing keys
+	Streams []string // whose messages an event refers to by their offsets, or whose producer it has
+	Topics  uint     // a set of bits
+}
+
+// The bits of Traces.Topics. Archives store them.
+const (
+	topicChannels  = 1 << iota // ties the name of a channel to its id, or ends a channel
+	topicSchedules             // defines or ends a schedule
+	topicProducers             // a snapshot of producers
+	topicPoints                // the state of points that a failure has paused
+	topicReaders               // the failure of a projection or a log mirror, which may quote any event
+)
+
+// TracesOf returns the Traces of an event.
+func TracesOf(e *wire.Event) (t Traces) {
+	kind := eventstore.Kind(e.Kind)
+	if e.RoutingKey != nil {
+		t.addKey(*e.RoutingKey)
+	} else if kind == eventstore.MessageCopied {
+		for _, key := range KeysOf(e) {
+			t.addKey(key)
+		}
+	}
+	// kinds: personal - arrives - settles - message.delivered - circuit.opened - circuit.half_opened - circuit.closed + channel.declared + channel.deleted + schedule.deleted
+	switch kind {
+	case eventstore.ChannelDeclared, eventstore.ChannelDeleted:
+		t.Topics = topicChannels
+	case eventstore.ScheduleDeleted:
+		t.Topics = topicSchedules
+	case eventstore.ProjectionFailed, eventstore.ProjectionRetried, eventstore.ProjectionSkipped, eventstore.MirrorSkipped:
+		t.Topics = topicReaders
+	case eventstore.StreamIndexed, eventstore.PointAltered, eventstore.ProducerAdvanced:
+		t.Streams = []string{e.Channel}
+	case eventstore.ScheduleDeclared, eventstore.ConfigApplied, eventstore.CatalogSnapshot, eventstore.LogDropped:
+		new(Subject).traceState(&t, &event{kind: kind, data: decode(e.Data)})
+	default:
+	}
+	return t
+}
+
+func (t *Traces) addKey(key string) {
+	if key != "" {
+		t.Keys = append(t.Keys, key)
+	}
+}
+
+// traceState adds the Traces of an event that holds a part of the catalog, or the state that retention has left.
+func (s *Subject) traceState(t *Traces, e *event) {
+	s.eachKey(e, func(k Key, _ ...Edit) { t.addKey(k.Name) })
+	for _, d := range s.definitions(e) {
+		t.addKey(d.key)
+		t.Topics |= topicSchedules
+	}
+	_, configured := configurationOf(e) // it has the digests of earlier files too
+	paused := func(point any) bool { return stopped.MatchString(text(at(point, "paused"))) }
+	for topic, has := range map[uint]bool{
+		topicSchedules: configured || e.kind == eventstore.ScheduleDeclared,
+		topicChannels:  len(rowsOf(e, "channels")) > 0,
+		topicProducers: len(rowsOf(e, "stream_producers")) > 0,
+		topicPoints:    slices.ContainsFunc(list(at(e.data, "points")), paused),
+	} {
+		if has {
+			t.Topics |= topic
+		}
+	}
+}
+
+// Traces returns what leads to further events that the Subject may have to learn. It can grow with each event that it has learned.
+func (s *Subject) Traces() Traces {
+	t, keys, streams := Traces{Topics: topicReaders}, map[string]bool{}, map[string]bool{}
+	if key := s.selection.RoutingKey; key != nil && *key != "" {
+		keys[*key] = true
+	} else if key != nil || s.selection.Headers != nil { // no routing key leads to the schedules that it selects
+		t.Topics |= topicSchedules
+	}
+	for _, m := range s.messages {
+		if m.Key != "" && !s.held[Key{m.Channel, m.Key}] {
+			keys[m.Key] = true
+		}
+		if m.Offset >= 0 && !streams[m.Channel] {
+			streams[m.Channel], t.Streams, t.Topics = true, append(t.Streams, m.Channel), t.Topics|topicPoints
+		}
+	}
+	for key := range keys {
+		t.addKey(key)
+	}
+	if len(s.producers)+len(s.sequences) > 0 {
+		t.Topics |= topicProducers
+	}
+	if len(s.schedules.runs) > 0 || s.HasSchedules() {
+		t.Topics |= topicSchedules
+	}
+	for _, e := range s.events {
+		var own Traces
+		if e.channel == "" { // snapshots and log.dropped name channels by their ids
+			s.traceState(&own, e)
+		}
+		if own.Topics&t.Topics != 0 || slices.ContainsFunc(own.Keys, func(key string) bool { return keys[key] }) {
+			t.Topics |= topicChannels
+		}
+	}
+	if t.Topics&topicSchedules != 0 { // a schedule ends with its channel
+		t.Topics |= topicChannels
+	}
+	return t
+}
