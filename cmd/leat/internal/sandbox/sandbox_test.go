@@ -115,6 +115,17 @@ func TestKit_System(t *testing.T) {
 			assert.Zero(t, b.Drain("jobs", forward(b)))
 			assert.Equal(t, 1, b.SkipDelays())
 			assert.Equal(t, 2, b.Drain("jobs", forward(b)))
+
+			// A message that was rescheduled after a failure is not in backoff.
+			late := b.Publish("jobs", "joe", job{})
+			polled, err := b.Client.Poll(t.Context(), "jobs", api.PollRequest{})
+			assert.NoError(t, err)
+			_, err = b.Client.Nack(t.Context(), "jobs", api.NackRequest{Receipts: []string{polled[0].Receipt}})
+			assert.NoError(t, err)
+			_, err = b.Client.AlterMessage(t.Context(), "jobs", late, api.MessagePatch{Delay: new(api.Duration(time.Hour))})
+			assert.NoError(t, err)
+			assert.Zero(t, b.Drain("jobs", forward(b)))
+
 			b.RunSchedule("leap")
 			b.AssertPublished("results", job{2}, job{0}, job{1}, map[string]any{"n": 29})
 		}))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"leat/api"
@@ -15,8 +16,10 @@ import (
 // pollEvery is the pause between two checks of a queue. The broker has no notification for an idle one.
 const pollEvery = 20 * time.Millisecond
 
-// inBackoff tells a failed message from one that its publisher has delayed.
-func inBackoff(m *api.StoredMessage) bool { return m.State == "delayed" && m.Attempts > 0 }
+// backoff is the state that broker.messages gives to a message that is delayed because it has failed.
+const backoff = "backoff"
+
+func inBackoff(m *api.StoredMessage) bool { return m.State == backoff }
 
 // drain waits until a queue has only dead letters, and messages that are delayed on purpose. It skips backoffs: they are
 // random, so the number of attempts within a drain would otherwise depend on chance.
@@ -49,7 +52,7 @@ func unfinished(messages []api.StoredMessage, fifo bool) (open []api.StoredMessa
 	for i := range messages {
 		switch m := &messages[i]; {
 		case m.State == "dead":
-		case m.State == "delayed" && !inBackoff(m):
+		case m.State == "delayed":
 			blocked[m.RoutingKey] = fifo
 		case m.State == "inFlight" || !blocked[m.RoutingKey]:
 			open = append(open, *m)
@@ -125,9 +128,29 @@ func (b broker) messages(ctx context.Context, queue, state string) (all []api.St
 		if err != nil {
 			return nil, err
 		}
+		for i := range page.Messages {
+			if err := b.markBackoff(ctx, &page.Messages[i]); err != nil {
+				return nil, err
+			}
+		}
 		all = append(all, page.Messages...)
 		if filter.Cursor = page.NextCursor; filter.Cursor == "" {
 			return all, nil
 		}
 	}
+}
+
+// markBackoff tells a backoff from an intended delay. A message that has failed may have been snoozed or rescheduled since.
+func (b broker) markBackoff(ctx context.Context, m *api.StoredMessage) error {
+	if m.State != "delayed" || m.Attempts == 0 {
+		return nil
+	}
+	history, err := b.History(ctx, m.MessageID)
+	intended := slices.ContainsFunc(history, func(e api.Event) bool {
+		return e.Kind == "message.altered" && e.DueAt != nil && m.DueAt != nil && e.DueAt.Equal(*m.DueAt)
+	})
+	if !intended {
+		m.State = backoff
+	}
+	return err
 }
