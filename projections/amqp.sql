@@ -100,6 +100,14 @@ language sql stable as $$
     from string_to_table(name, null) with ordinality c (one, n)
 $$;
 
+-- Reports whether an entry of the header amqp-values can be another form of a header, as standsFor in package matching does.
+create function leat_core.stands_for(other jsonb, header jsonb) returns boolean
+language sql stable as $$
+    select jsonb_typeof(header) = 'string' and (jsonb_typeof(other) <> 'string'
+        or header #>> '{}' = replace(encode(convert_to(other #>> '{}', 'UTF8'), 'base64'), chr(10), '')
+        or header #>> '{}' ~ '\uFFFD|^-?[0-9.]+e[+-]')
+$$;
+
 -- Makes the brokers load the routes of an exchange again, because it now compares headers by RabbitMQ's rules.
 create function leat_core.outdate_header_routes(exchange integer) returns void
 language sql as $$

@@ -214,7 +214,8 @@ begin
                           when p.value = 'null' then h.headers ? p.key
                           -- RabbitMQ compares whole values. The header amqp-values has another form of some, such as bytes.
                           when (select c.amqp is not null from leat.channels c where c.id = h.channel)
-                              then p.value in (h.headers -> p.key, h.headers -> 'amqp-values' -> p.key) is true
+                              then (p.value = h.headers -> p.key
+                                  or p.value = h.headers -> 'amqp-values' -> p.key and leat_core.stands_for(p.value, h.headers -> p.key)) is true
                           else h.headers @> jsonb_build_object(p.key, p.value)
                           end)
                 offset 0

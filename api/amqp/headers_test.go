@@ -24,6 +24,8 @@ func TestHeadersExchangeComparesWholeValues(t *testing.T) {
 	for headers, copies := range map[string]int{
 		`{"a": ["eu"]}`: 1, `{"a": ["eu", "us"]}`: 0, `{"a": {"k": 1}}`: 1, `{"a": {"k": 1, "l": 2}}`: 0, `{"b": 1}`: 0,
 		`{"a": "acme", "b": 1}`: 1, `{"a": "YWNtZQ==", "b": 1, "amqp-values": {"a": "acme"}}`: 1, `{"a": "x", "b": 1, "amqp-values": ["a"]}`: 0,
+		`{"a": "corrected", "b": 1, "amqp-values": {"a": "acme"}}`: 0, `{"b": 1, "amqp-values": {"a": "acme"}}`: 0,
+		`{"a": "i\ufffd", "b": 1, "amqp-values": {"a": "acme"}}`: 1,
 	} {
 		_, err := b.Publish(t.Context(), "events.exchange", api.Message{Payload: []byte(`1`), Headers: []byte(headers)})
 		require.NoError(t, err)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-json-experiment/json/jsontext"
 
+	"leat/api"
 	"leat/api/amqp/internal/codec"
 	"leat/commands"
 )
@@ -58,7 +59,7 @@ const noContentType = "application/octet-stream"
 
 // messageOf makes a message of its properties. keys has its other routing keys.
 func messageOf(p *codec.Properties, keys []string) (m commands.Message, err error) {
-	m.ContentType, m.Priority = cmp.Or(p.ContentType, noContentType), int(p.Priority)
+	m.Priority = int(p.Priority)
 	if p.Expiration != "" {
 		ms, err := strconv.ParseInt(p.Expiration, 10, 64)
 		if err != nil || ms < 0 || ms > mostExpiration {
@@ -71,9 +72,7 @@ func messageOf(p *codec.Properties, keys []string) (m commands.Message, err erro
 		return m, err
 	}
 	var o object
-	if storable(m.ContentType) != m.ContentType {
-		m.ContentType, o.lossy = noContentType, true
-	}
+	m.ContentType, o.lossy = contentTypeOf(p)
 	o.addHeaders(p.Headers, keys)
 	o.addProperties(p)
 	if o.lossy {
@@ -85,6 +84,14 @@ func messageOf(p *codec.Properties, keys []string) (m commands.Message, err erro
 	}
 	m.Headers, err = o.end()
 	return m, err
+}
+
+// contentTypeOf returns the content type to store, and whether it loses the real one.
+func contentTypeOf(p *codec.Properties) (contentType string, lossy bool) {
+	if storable(p.ContentType) != p.ContentType {
+		return noContentType, true
+	}
+	return cmp.Or(p.ContentType, noContentType), false
 }
 
 // addHeaders leaves out repeated and reserved names, which only rawHeader can hold.
@@ -190,22 +197,12 @@ func storedHeaders(text []byte) (codec.Table, error) {
 
 // encodeProperties returns the properties of a message that a consumer gets.
 func (c *connection) encodeProperties(m *outgoing) ([]byte, error) {
-	p := codec.Properties{ContentType: m.contentType, DeliveryMode: persistent, Priority: uint8(m.priority)}
 	table, err := storedHeaders(m.headers)
 	if err != nil {
 		return nil, err
 	}
-	if raw, ok := table.Get(rawHeader).(string); ok {
-		list, err := base64.StdEncoding.DecodeString(raw)
-		if err != nil {
-			return nil, err
-		}
-		if p, err = codec.ReadProperties(list); err != nil {
-			return nil, err
-		}
-	} else {
-		takeHeaders(&p, table)
-	}
+	p := decodeProperties(m, table)
+	p.Headers.Delete(api.CausedByHeader) // an ordinary header must not pass for recorded causes
 	c.addDeaths(&p, table, m)
 	if m.quorum {
 		addDeliveryCount(&p, table, m)
@@ -216,15 +213,16 @@ func (c *connection) encodeProperties(m *outgoing) ([]byte, error) {
 	return p.Append(make([]byte, 0, len(m.headers)+len(m.contentType)+16))
 }
 
-// takeHeaders puts JSON headers into the properties to which they belong.
-func takeHeaders(p *codec.Properties, table codec.Table) {
+// shownProperties puts JSON headers into the properties to which they belong.
+func shownProperties(contentType string, priority uint8, table codec.Table) codec.Properties {
+	p := codec.Properties{ContentType: contentType, DeliveryMode: persistent, Priority: priority}
 	var present uint16
 	for _, f := range table {
 		text, isText := f.Value.(string)
 		n, isNumber := f.Value.(int32)
 		switch i := slices.Index(textHeaders[:], f.Name); {
 		case i >= 0 && isText && len(text) <= math.MaxUint8:
-			*textProperties(p)[i] = text
+			*textProperties(&p)[i] = text
 		case f.Name == timestampHeader:
 			p.Timestamp = secondsOf(f.Value)
 		case f.Name == priorityHeader && isNumber:
@@ -239,12 +237,13 @@ func takeHeaders(p *codec.Properties, table codec.Table) {
 			if present&codec.HasDeliveryMode == 0 {
 				p.DeliveryMode = 0
 			}
-		case f.Name == keysHeader || f.Name == deathsHeader || len(f.Name) > math.MaxUint8:
+		case f.Name == rawHeader || f.Name == valuesHeader || f.Name == keysHeader || f.Name == deathsHeader || len(f.Name) > math.MaxUint8:
 		default:
 			p.Headers = append(p.Headers, f)
 		}
 	}
 	p.Empty = present &^ p.Flags()
+	return p
 }
 
 func secondsOf(value any) uint64 {

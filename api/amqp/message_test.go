@@ -1,7 +1,9 @@
 package amqp
 
 import (
+	"encoding/json"
 	"math"
+	"slices"
 	"testing"
 
 	"github.com/go-json-experiment/json/jsontext"
@@ -55,4 +57,39 @@ func BenchmarkProperties(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+}
+
+// Whatever was changed outside AMQP reaches the consumer, and the rest keeps its exact type.
+func TestChangedHeaders(t *testing.T) {
+	t.Parallel()
+	kept := codec.Table{
+		{Name: "placed", Value: codec.Timestamp(7)}, {Name: "rate", Value: 2.0}, {Name: "id", Value: int64(1700000000123456789)},
+		{Name: "nested", Value: codec.Table{{Name: "bb", Value: int8(1)}, {Name: "a", Value: []any{[]byte("x")}}}},
+	}
+	p := codec.Properties{ContentType: "text/plain", CorrelationID: "old", AppID: "shop", Type: "order", Headers: append(codec.Table{
+		{Name: "country", Value: []byte("XX")}, {Name: "secret", Value: nil}, {Name: "serial", Value: int64(1700000000123456789)},
+	}, kept...)}
+	m, err := messageOf(&p, nil)
+	require.NoError(t, err)
+	var headers map[string]any // numbers become doubles, as in JavaScript
+	require.NoError(t, json.Unmarshal(m.Headers, &headers))
+	headers["country"], headers["serial"], headers["tenant"], headers["amqp-correlation-id"] = "DE", 1700000000123456790, nil, "new"
+	headers["leat-caused-by"] = "17"
+	delete(headers, "secret")
+	delete(headers, "amqp-type")
+	deliver := func() codec.Properties {
+		text, err := json.Marshal(headers)
+		require.NoError(t, err)
+		list, err := new(connection).encodeProperties(&outgoing{contentType: "text/csv", headers: text})
+		require.NoError(t, err)
+		got, err := codec.ReadProperties(list)
+		require.NoError(t, err)
+		return got
+	}
+	require.Equal(t, codec.Properties{ContentType: "text/csv", CorrelationID: "new", AppID: "shop", Headers: slices.Concat(kept, codec.Table{
+		{Name: "country", Value: "DE"}, {Name: "serial", Value: int64(1700000000123456790)}, {Name: "tenant", Value: nil},
+	})}, deliver())
+
+	headers[rawHeader] = "damaged"
+	require.Equal(t, int32(7), deliver().Headers.Get("placed"))
 }

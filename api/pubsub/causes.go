@@ -30,6 +30,7 @@ func causesOf(metadata message.Metadata) ([]domain.MessageID, error) {
 }
 
 func showCauses(metadata message.Metadata, causes []domain.MessageID) {
+	delete(metadata, CausedByHeader) // an ordinary header must not pass for recorded causes
 	if len(causes) > 0 {
 		text := api.FormatCauses(causes)
 		metadata[CausedByHeader], metadata[receivedCauses] = text, text

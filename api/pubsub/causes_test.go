@@ -57,3 +57,12 @@ func TestCauses(t *testing.T) {
 		require.NoError(t, publisher.Close())
 	}
 }
+
+func TestOrdinaryHeaderIsNoCause(t *testing.T) {
+	t.Parallel()
+	var received pubsub.Received
+	received.Headers = []byte(`{"leat-caused-by": "17", "tenant": "shop"}`)
+	msg, err := pubsub.DefaultMarshaler{}.Unmarshal(received)
+	require.NoError(t, err)
+	require.Equal(t, message.Metadata{"tenant": "shop"}, msg.Metadata)
+}

@@ -5,9 +5,11 @@ package matching
 
 import (
 	"bytes"
+	"encoding/base64"
 	"encoding/json"
 	"math/big"
 	"reflect"
+	"regexp"
 	"slices"
 )
 
@@ -81,7 +83,18 @@ func (r Rule) has(h Headers, p pair) bool {
 		return ok && contains(value, p.value)
 	}
 	others, _ := h.values[valuesHeader].(map[string]any)
-	return reflect.DeepEqual(value, p.value) || reflect.DeepEqual(others[p.name], p.value)
+	return reflect.DeepEqual(value, p.value) || reflect.DeepEqual(others[p.name], p.value) && standsFor(others[p.name], value)
+}
+
+// inexact matches the JSON form of a string that is not UTF-8, or of a very large or small float.
+var inexact = regexp.MustCompile(`\x{FFFD}|^-?[0-9.]+e[+-]`)
+
+// standsFor reports whether an entry of valuesHeader can be another form of a header. It is outdated if a correction, or a
+// client that passes the message on, has changed only the header.
+func standsFor(other, header any) bool {
+	shown, isText := header.(string)
+	text, ofBytes := other.(string)
+	return isText && (!ofBytes || shown == base64.StdEncoding.EncodeToString([]byte(text)) || inexact.MatchString(shown))
 }
 
 // appendStrings unwraps as many levels of arrays as the lax JSON path in leat_core.routes_of does.

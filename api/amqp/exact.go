@@ -1,0 +1,114 @@
+package amqp
+
+import (
+	"encoding/base64"
+	"slices"
+	"strconv"
+
+	"leat/api/amqp/internal/codec"
+)
+
+// decodeProperties returns the properties of a stored message. Its JSON headers and content type are authoritative, because
+// a correction or a client of another protocol may have changed them and kept rawHeader. That header only supplies the exact
+// form of what is still as it was published.
+func decodeProperties(m *outgoing, table codec.Table) codec.Properties {
+	exact, original, ok := readRaw(table)
+	if !ok {
+		return shownProperties(m.contentType, uint8(m.priority), table)
+	}
+	for _, name := range []string{flagsHeader, modeHeader} { // release 1.0.0 did not store these
+		if value := original.Get(name); value != nil && table.Get(name) == nil {
+			table = append(slices.Clip(table), codec.Field{Name: name, Value: value})
+		}
+	}
+	contentType, _ := contentTypeOf(&exact)
+	then, now := shownProperties(contentType, exact.Priority, original), shownProperties(m.contentType, uint8(m.priority), table)
+	follow(&exact.ContentType, then.ContentType, now.ContentType)
+	follow(&exact.DeliveryMode, then.DeliveryMode, now.DeliveryMode)
+	follow(&exact.Priority, then.Priority, now.Priority)
+	follow(&exact.Timestamp, then.Timestamp, now.Timestamp)
+	was, is := textProperties(&then), textProperties(&now)
+	for i, text := range textProperties(&exact) {
+		follow(text, *was[i], *is[i])
+	}
+	exact.Headers = followHeaders(exact.Headers, then.Headers, now.Headers)
+	return exact
+}
+
+// readRaw returns the properties in rawHeader, and the JSON headers with which they were published. ok is false if that header
+// is absent or invalid.
+func readRaw(table codec.Table) (p codec.Properties, original codec.Table, ok bool) {
+	raw, ok := table.Get(rawHeader).(string)
+	if !ok {
+		return p, nil, false
+	}
+	list, err := base64.StdEncoding.DecodeString(raw)
+	if err == nil {
+		p, err = codec.ReadProperties(list)
+	}
+	if err != nil {
+		return p, nil, false
+	}
+	var o object
+	o.addHeaders(p.Headers, nil)
+	o.addProperties(&p)
+	text, err := o.end()
+	if err == nil {
+		original, err = storedHeaders(text)
+	}
+	return p, original, err == nil
+}
+
+// follow overwrites an exact value if its JSON form has changed.
+func follow[T comparable](exact *T, then, now T) {
+	if now != then {
+		*exact = now
+	}
+}
+
+// followHeaders applies the difference between two JSON forms to the exact headers.
+func followHeaders(exact, then, now codec.Table) codec.Table {
+	outdated := byName(then)
+	var changed codec.Table
+	for _, f := range now {
+		if was, known := outdated[f.Name]; known && sameJSON(was, f.Value) {
+			delete(outdated, f.Name)
+		} else {
+			outdated[f.Name], changed = nil, append(changed, f)
+		}
+	}
+	return append(slices.DeleteFunc(exact, func(f codec.Field) bool { _, found := outdated[f.Name]; return found }), changed...)
+}
+
+func byName(table codec.Table) map[string]any {
+	values := make(map[string]any, len(table))
+	for _, f := range table {
+		values[f.Name] = f.Value
+	}
+	return values
+}
+
+// sameJSON compares results of fromJSON. It ignores what a round trip through jsonb or a JSON library changes: the order of
+// fields, 1.0 becoming 1, and an integer being rounded to a double.
+func sameJSON(then, now any) bool {
+	switch was := then.(type) {
+	case codec.Table:
+		is, ok := now.(codec.Table)
+		values := byName(was)
+		return ok && len(is) == len(was) && !slices.ContainsFunc(is, func(f codec.Field) bool {
+			value, known := values[f.Name]
+			return !known || !sameJSON(value, f.Value)
+		})
+	case []any:
+		is, ok := now.([]any)
+		return ok && slices.EqualFunc(was, is, sameJSON)
+	case int32:
+		return now == then || now == float64(was)
+	case int64:
+		return now == then || sameJSON(float64(was), now)
+	case float64:
+		return now == then || now == numberOf(strconv.FormatFloat(was, 'f', -1, 64))
+	default:
+		return now == then
+	}
+}
