@@ -6,6 +6,10 @@ import (
 
 	rabbit "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/api/client"
+	"leat/eventstore"
 )
 
 func TestCauses(t *testing.T) {
@@ -56,4 +60,33 @@ func TestCauses(t *testing.T) {
 		require.NoError(t, ch.Publish("", "out", false, false, rabbit.Publishing{Headers: rabbit.Table{"leat-caused-by": value}}))
 		require.Equal(t, rabbit.PreconditionFailed, (<-closed).Code, value)
 	}
+}
+
+// Retry handlers republish a delivery with its properties. The worker may not name the cause that the broker has put there.
+func TestLimitedWorkerRepublishes(t *testing.T) {
+	t.Parallel()
+	u := administer(t, start(t))
+	u.apply(`{channels: {orders: {}, invoices: {}, errors: {}},
+users: {worker: {permissions: [{channels: invoices, rights: [consume]}, {channels: errors, rights: [publish]}]}}}`, client.ConfigurationOptions{})
+	send := func(channel, headers string, causes ...eventstore.MessageID) eventstore.MessageID {
+		result, err := u.Publish(t.Context(), channel, api.Message{Payload: []byte(`1`), Headers: []byte(headers), CausedBy: causes})
+		require.NoError(t, err)
+		return result.MessageID
+	}
+	own := send("invoices", `{"leat-caused-by": "the order"}`)
+	foreign := send("orders", `{}`)
+	send("invoices", `{}`, foreign)
+	send("invoices", `{}`, 1, own, foreign) // the first event of the log is no message
+
+	worker, admin := u.as("worker").in("/"), u.in("/")
+	invoices, errors := consume(t, worker, "invoices"), consume(t, admin, "errors")
+	for _, want := range [][2]any{{nil, nil}, {fmt.Sprint(foreign), nil}, {fmt.Sprint("1,", own, ",", foreign), fmt.Sprint(own)}} {
+		d := next(t, invoices)
+		require.Equal(t, want[0], d.Headers["leat-caused-by"])
+		publish(t, worker, "", "errors", rabbit.Publishing{Headers: d.Headers})
+		require.Equal(t, want[1], next(t, errors).Headers["leat-caused-by"])
+	}
+
+	publish(t, worker, "", "errors", rabbit.Publishing{Headers: rabbit.Table{"leat-caused-by": fmt.Sprint(own, ",", int64(1)<<50)}})
+	require.Equal(t, fmt.Sprint(own), next(t, errors).Headers["leat-caused-by"], "a missing message does not hide older causes")
 }

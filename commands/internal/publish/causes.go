@@ -35,39 +35,70 @@ func (c *publishColumns) addCauses(n, i int, ids []eventstore.MessageID) {
 	set(&c.extras, n, i, stmt.Text(string(append(data, "]}"...))))
 }
 
-// causeChannelsSQL answers 0 for a message that the log does not have.
+// causeChannelsSQL ends with the first message that the log does not have, whose channel is 0.
 const causeChannelsSQL = `-- commands.causeChannels
-select array_agg(distinct coalesce(c.channel_id, 0)) from leat_core.channels_of($1, true) c`
+select array_agg(coalesce(c.channel_id, 0) order by c.n)
+from leat_core.channels_of($1, true) with ordinality c (message_id, channel_id, n)`
 
-// allowCauses asks allow about the channels of the causes that the pending messages name.
+// mostMissingCauses bounds the work of an AMQP request, because the search for a missing message is slow. Causes that
+// have not been looked up by then are omitted.
+const mostMissingCauses = 8
+
+// allowCauses asks allow about the channels of the causes that the pending messages name. An AMQP request is not refused, but
+// loses these causes: its client may only be repeating a header that the broker has added to a delivery.
 func (pub *Publisher) allowCauses(ctx context.Context, db stmt.Querier, p *submission, allow func(channel string) error) error {
-	var (
-		ids      []eventstore.MessageID
-		channels []eventstore.ChannelID
-	)
+	var ids []eventstore.MessageID
 	for _, i := range p.pending {
 		ids = append(ids, p.messages[i].CausedBy...)
 	}
-	if ids == nil {
-		return nil
-	}
-	if err := stmt.QueryRow(ctx, db, causeChannelsSQL, []any{ordered(ids)}, &channels); err != nil {
-		return err
-	}
-	for _, id := range channels {
-		var (
-			name string
-			err  error
-		)
-		if id != 0 {
-			name, err = pub.env.Channels.NameOf(ctx, db, id)
-		}
-		if err != nil {
+	ids = ordered(ids)
+	slices.Reverse(ids) // those that retention has dropped come last
+	refused, verdicts := map[eventstore.MessageID]bool{}, map[eventstore.ChannelID]error{}
+	for missing := 0; len(ids) > 0 && missing < mostMissingCauses; missing++ {
+		var channels []eventstore.ChannelID
+		if err := stmt.QueryRow(ctx, db, causeChannelsSQL, []any{ids}, &channels); err != nil {
 			return err
 		}
-		if err := allow(name); err != nil {
-			return err
+		for i, channel := range channels {
+			if _, asked := verdicts[channel]; !asked {
+				name, err := pub.causeChannel(ctx, db, channel)
+				if err != nil {
+					return err
+				}
+				verdicts[channel] = allow(name)
+			}
+			if err := verdicts[channel]; err != nil && !p.amqp {
+				return err
+			} else if err != nil {
+				refused[ids[i]] = true
+			}
 		}
+		ids = ids[len(channels):]
+	}
+	if p.amqp {
+		for _, id := range ids {
+			refused[id] = true
+		}
+		p.omitCauses(refused)
 	}
 	return nil
+}
+
+func (pub *Publisher) causeChannel(ctx context.Context, db stmt.Querier, id eventstore.ChannelID) (string, error) {
+	if id == 0 {
+		return "", nil
+	}
+	return pub.env.Channels.NameOf(ctx, db, id)
+}
+
+// omitCauses removes causes from the pending messages, without changing the caller's slices.
+func (p *submission) omitCauses(ids map[eventstore.MessageID]bool) {
+	if len(ids) == 0 {
+		return
+	}
+	p.messages = slices.Clone(p.messages)
+	for _, i := range p.pending {
+		m := &p.messages[i]
+		m.CausedBy = slices.DeleteFunc(slices.Clone(m.CausedBy), func(id eventstore.MessageID) bool { return ids[id] })
+	}
 }

@@ -35,7 +35,7 @@ type PublishRequest struct {
 	// Impatient waits only a moment for other transactions, so that a locked key does not delay the response for the others.
 	Impatient bool
 	// AllowCause gets the channel of each message that is named in CausedBy, or "" if the log does not have the message.
-	// Its error refuses the whole request. nil allows all causes.
+	// Its error refuses the whole request; with AMQP, it only omits that cause. nil allows all causes.
 	AllowCause func(channel string) error
 }
 
