@@ -67,6 +67,9 @@ type connection struct {
 	held    atomic.Int64 // when the leases of deliveries were extended
 	closing sync.Once
 
+	evicted   atomic.Bool // an operator has closed the connection
+	declaring sync.Mutex  // held while it creates a queue or an exchange
+
 	mu        sync.Mutex
 	blocked   int                       // how much work waits for the database
 	exclusive map[string]exclusiveQueue // queues that end with the connection
@@ -138,7 +141,7 @@ func (c *connection) read() error {
 		if err != nil {
 			return err
 		}
-		if frame.Type == codec.FrameHeartbeat {
+		if frame.Type == codec.FrameHeartbeat || frame.Channel != 0 && c.evicted.Load() {
 			continue
 		}
 		if frame.Channel == 0 {
@@ -288,6 +291,19 @@ func (c *connection) close(f *fault) {
 		time.AfterFunc(workWithin, c.endWork)
 		c.reply(0, &codec.ConnectionClose{ReplyCode: f.code, ReplyText: f.Error(), ClassID: f.method.Class, MethodID: f.method.Method})
 	})
+}
+
+// errEvicted is the fault of a connection that an operator has closed.
+var errEvicted = refuse(connectionForced, "an operator has closed the connection")
+
+// evict closes the connection, and stops serving it at once. A shutdown, in contrast, still takes the acks and publishes that
+// are on their way. When evict returns, the connection creates no more queues or exchanges.
+func (c *connection) evict() {
+	c.evicted.Store(true)
+	c.end(errEvicted)
+	c.close(errEvicted)
+	c.declaring.Lock()
+	defer c.declaring.Unlock()
 }
 
 // awaitClose reads until the client has closed the connection.

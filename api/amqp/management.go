@@ -43,7 +43,7 @@ func (s *Server) connected() (list []management.Connection) {
 		one := management.Connection{
 			Name: c.name, VHost: c.vhost, User: c.user().User, Channels: len(channels), State: state,
 			Heartbeat: int(c.beat.Seconds()), FrameMax: c.frameMax, Since: c.since.UnixMilli(),
-			Close: func() { c.close(refuse(connectionForced, "an operator has closed the connection")) },
+			Close: c.evict,
 		}
 		one.Host, one.Port = management.SplitAddress(c.conn.LocalAddr().String())
 		one.PeerHost, one.PeerPort = management.SplitAddress(c.conn.RemoteAddr().String())

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
+	"leat/api/amqp/internal/codec"
 	"leat/api/client"
 )
 
@@ -89,4 +90,31 @@ func TestConnectedConsumers(t *testing.T) {
 	for _, gone := range list.Consumers {
 		require.Empty(t, gone.Connections)
 	}
+}
+
+// A client that ignores connection.close is not served any more, and so cannot bring its deleted virtual host back.
+func TestClosedConnectionIsNotServed(t *testing.T) {
+	t.Parallel()
+	u := tenant{broker: start(t), t: t}
+	data := []byte("AMQP\x00\x00\x09\x01")
+	for _, m := range []codec.Method{
+		&codec.ConnectionStartOK{Mechanism: "PLAIN", Response: "\x00guest\x00guest"}, &codec.ConnectionTuneOK{}, &codec.ConnectionOpen{VirtualHost: "shop"},
+	} {
+		data = must(codec.AppendMethod(data, 0, m))
+	}
+	declaration := must(codec.AppendMethod(nil, 1, &codec.QueueDeclare{Queue: "orders", Durable: true}))
+	conn := raw(t, u.broker, append(must(codec.AppendMethod(data, 1, &codec.ChannelOpen{})), declaration...))
+	require.NoError(t, conn.SetDeadline(time.Now().Add(patience)))
+	reader := codec.Reader{Source: conn, FrameMax: 128 << 10}
+	await := func(want codec.Method) {
+		for codec.IDOf(must(codec.Read(must(reader.Next()).Payload, nil))) != codec.IDOf(want) {
+		}
+	}
+	await(&codec.QueueDeclareOK{})
+	u.expect(204, "DELETE /api/vhosts/shop", "")
+	await(&codec.ConnectionClose{})
+	must(conn.Write(must(codec.AppendMethod(declaration, 0, &codec.ConnectionCloseOK{}))))
+	_, err := reader.Next()
+	require.Error(t, err, "the declaration has no response")
+	require.JSONEq(t, `[]`, u.expect(200, "GET /api/queues", ""))
 }

@@ -3,9 +3,11 @@ package management
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 	"time"
 
 	"leat/api/internal/strict"
@@ -87,12 +89,19 @@ func (c *call) deleteVHost() (any, error) {
 	if err := c.Commands.DeleteVHost(c.r.Context(), c.how(), c.vhost); err != nil {
 		return nil, err
 	}
+	var closing sync.WaitGroup
 	for _, k := range c.Connections() {
 		if k.VHost == c.vhost {
-			k.Close()
+			closing.Go(k.Close)
 		}
 	}
-	return nil, nil
+	closing.Wait()
+	// A refused deletion must not close the connections, so they have been served meanwhile, and may have declared something.
+	err := c.Commands.DeleteVHost(c.r.Context(), c.how(), c.vhost)
+	if errors.Is(err, &eventstore.Error{Code: eventstore.NotFound}) {
+		err = nil
+	}
+	return nil, err
 }
 
 func (c *call) putVHost() (any, error) {
