@@ -133,6 +133,7 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 			go c.channel.timeOut(opened.ProcessingTimeout())
 		}
 	})
+	opened.OnTimeoutChange(func() { _ = opened.Hold(c.connection.work) }) // after an error, connection.hold tries again and logs it
 	if opened.Independent() {
 		c.linger = prefetch / 4
 	}

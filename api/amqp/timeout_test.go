@@ -23,6 +23,23 @@ func TestHungConsumers(t *testing.T) {
 	t.Run("without a limit", func(t *testing.T) { testHungConsumers(t, b, 0) })
 	t.Run("at the limit of the channel", func(t *testing.T) { testHungConsumers(t, b, 1) })
 
+	t.Run("a raised timeout reaches a message in flight", func(t *testing.T) {
+		ch := b.channel(t)
+		limit := func(ms int) {
+			tenant{broker: b, t: t}.expect(204, "PUT /api/policies/%2F/raised", fmt.Sprintf(`{"pattern": "^raised$", "definition": {"consumer-timeout": %d}}`, ms))
+		}
+		limit(9000) // less than the interval of regular extensions
+		declare(t, ch, "raised", nil)
+		publish(t, ch, "", "raised", texts("1")...)
+		next(t, consume(t, ch, "raised"))
+		limit(3_600_000)
+		const outcome = `select coalesce(min(e.kind::text), '') from leat.events e
+			where e.channel_id = (leat_core.live_channel('raised')).id and e.kind in ('message.extended', 'message.lease_expired')`
+		var kind string
+		require.Eventually(t, func() bool { return pool.QueryRow(t.Context(), outcome).Scan(&kind) == nil && kind != "" }, patience, 20*time.Millisecond)
+		require.Equal(t, "message.extended", kind)
+	})
+
 	t.Run("a relieved consumer claims nothing while its window is full", func(t *testing.T) {
 		ch := b.channel(t)
 		require.NoError(t, ch.Qos(2, 0, false))

@@ -51,6 +51,7 @@ type Consumer struct {
 	changed   chan struct{}         // holds one signal that the room has changed
 	lost      atomic.Pointer[error] // why the consumer has to end
 	timeout   atomic.Int64          // the queue's processing timeout, as a time.Duration; watchUses updates it
+	onTimeout atomic.Pointer[func()]
 	paused    atomic.Bool
 	releasing atomic.Int32 // calls of Release that are running
 

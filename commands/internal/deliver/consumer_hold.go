@@ -2,6 +2,7 @@ package deliver
 
 import (
 	"context"
+	"time"
 
 	"leat/eventstore"
 )
@@ -25,4 +26,15 @@ func (c *Consumer) Free(receipt eventstore.Receipt) { c.drop([]eventstore.Receip
 func (c *Consumer) AckReceipts(ctx context.Context, receipts []eventstore.Receipt) error {
 	_, err := c.ack(ctx, settlement{channel: c.channel, actor: c.request.Consumer, receipts: receipts})
 	return err
+}
+
+// OnTimeoutChange sets a function that runs in a goroutine of its own when ProcessingTimeout changes. Leases still end at
+// the old timeout until they are extended, so a caller that uses Hold has to call it then.
+func (c *Consumer) OnTimeoutChange(changed func()) { c.onTimeout.Store(&changed) }
+
+func (c *Consumer) setTimeout(timeout time.Duration) {
+	old := time.Duration(c.timeout.Swap(int64(timeout)))
+	if changed := c.onTimeout.Load(); changed != nil && old != timeout {
+		go (*changed)()
+	}
 }

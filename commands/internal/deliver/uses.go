@@ -359,7 +359,7 @@ func (u *uses) compare(rows []ownUse) (wrong []*queueUse) {
 		row, since := known[id], q.since()
 		for _, c := range q.consumers {
 			if row.Queue != 0 {
-				c.timeout.Store(int64(row.Timeout))
+				c.setTimeout(row.Timeout)
 			}
 		}
 		same := row.Since == since || row.Since != nil && since != nil && row.Since.Equal(*since)
