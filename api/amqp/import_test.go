@@ -57,3 +57,35 @@ func TestImportedQueueEqualsDeclared(t *testing.T) {
 	_, err = ch.QueueDeclare("quorum", true, false, false, false, nil)
 	require.ErrorContains(t, err, "inequivalent arg 'x-queue-type'")
 }
+
+// The link to an alternate exchange follows from the file, whether an argument or a policy names that exchange.
+func TestAlternateLinksAreManaged(t *testing.T) {
+	t.Parallel()
+	u := tenant{broker: start(t), t: t}
+	imported, _, err := definitions.Convert([]byte(`{"queues": [{"name": "unrouted"}],
+		"exchanges": [{"name": "a", "type": "topic", "arguments": {"alternate-exchange": "strays"}}, {"name": "b", "type": "topic"}, {"name": "strays", "type": "fanout"}],
+		"policies": [{"name": "p", "pattern": "^b$", "definition": {"alternate-exchange": "strays"}}],
+		"bindings": [{"source": "strays", "destination": "unrouted", "destination_type": "queue"}]}`))
+	require.NoError(t, err)
+	file, err := json.Marshal(imported)
+	require.NoError(t, err)
+	u.apply(string(file), client.ConfigurationOptions{})
+	plan, err := u.PlanConfiguration(t.Context(), file, client.ConfigurationOptions{})
+	require.NoError(t, err)
+	require.Empty(t, plan.UnmanagedLinks)
+
+	var list struct{ Links []struct{ ID json.Number } }
+	require.NoError(t, json.Unmarshal([]byte(u.expect(200, "GET /v1/links?target=strays.exchange", "")), &list))
+	require.Len(t, list.Links, 2)
+	for _, link := range list.Links {
+		u.expect(204, "DELETE /v1/links/"+link.ID.String(), "")
+	}
+	plan, err = u.PlanConfiguration(t.Context(), file, client.ConfigurationOptions{})
+	require.NoError(t, err)
+	require.Len(t, plan.Changes, 2)
+	u.apply(string(file), client.ConfigurationOptions{Prune: true})
+	ch := u.in("/")
+	publish(t, ch, "a", "unknown", texts("1")...)
+	publish(t, ch, "b", "unknown", texts("2")...)
+	require.Equal(t, []string{"1", "2"}, bodiesOf(t, ch, "unrouted"))
+}

@@ -133,8 +133,8 @@ func (d declared) plan(before applied, c spec.Configuration, prune bool) (change
 	return changes, governed
 }
 
-// unmanagedLinks returns the links between the channels of c that no configuration has declared. They send messages
-// where c does not. governed is c with the effects of its policies.
+// unmanagedLinks returns the links between the channels of c that neither a configuration nor Leat itself has declared.
+// They send messages where c does not. governed is c with the effects of its policies.
 func (d declared) unmanagedLinks(before applied, c, governed spec.Configuration) (names []string) {
 	managed := map[item]bool{}
 	for _, it := range before.Unlisted {
@@ -143,6 +143,11 @@ func (d declared) unmanagedLinks(before applied, c, governed spec.Configuration)
 	for _, declaring := range []spec.Configuration{before.Configuration, governed} {
 		for _, s := range declaring.Links {
 			managed[item{aLink, d.linkName(declaring, s)}] = true
+		}
+	}
+	for name := range c.Channels {
+		if link, ok := d.alternateLink(name); ok {
+			managed[item{aLink, link.Name()}] = true
 		}
 	}
 	for _, s := range d.Configuration.Links {

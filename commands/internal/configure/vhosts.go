@@ -39,7 +39,8 @@ func compile(vhosts map[string]spec.VHostSpec) map[string]rabbitmq.VHost {
 
 func vhostOf(s spec.ChannelSpec) string { return cmp.Or(s.AMQP, &spec.AMQPSpec{}).VHost }
 
-// governed returns the configuration with the effects of its policies, including the unlisted channels that they change.
+// governed returns the configuration with the effects of its policies, including the unlisted channels that they change, and
+// with the links to its alternate exchanges.
 func (d declared) governed(before applied, c spec.Configuration, prune bool) spec.Configuration {
 	g := d.governor()
 	maps.Copy(g.next, compile(c.VHosts))
@@ -68,7 +69,37 @@ func (d declared) governed(before applied, c spec.Configuration, prune bool) spe
 		}
 	}
 	c.Channels = channels
+	c.Links = slices.Concat(c.Links, g.alternateLinks(c))
 	return c
+}
+
+// alternateLinks returns the links that lead from the existing exchanges of c to their alternate exchanges, unless c lists them.
+// A new exchange, or one whose alternate exchange changes, gets its link from leat_core.connect_fallbacks.
+func (g governor) alternateLinks(c spec.Configuration) (links []spec.LinkSpec) {
+	listed := map[string]bool{}
+	for _, s := range c.Links {
+		listed[g.linkName(c, s)] = true
+	}
+	for name, s := range c.Channels {
+		link, ok := g.alternateLink(name)
+		if !ok || listed[link.Name()] || vhostOf(s) != "" && s.AMQP.Fallback != link.Target {
+			continue
+		}
+		from, to := vhostOf(g.Channels[name]), g.holders[link.Target]
+		if to.Live && (from == "" || to.VHost == "" || to.VHost == from) {
+			links = append(links, link)
+		}
+	}
+	return links
+}
+
+// alternateLink returns the link that Leat makes for an existing channel, if that is an exchange with an alternate exchange.
+func (d declared) alternateLink(name string) (link spec.LinkSpec, ok bool) {
+	s := d.Channels[name]
+	if s.Kind != catalog.Exchange || s.AMQP == nil || s.AMQP.Fallback == "" {
+		return link, false
+	}
+	return spec.LinkSpec{Source: name, Target: s.AMQP.Fallback, Match: spec.Match{Type: catalog.MatchUnmatched}}, true
 }
 
 // listed returns a channel of the file under its policy, which overrides the settings that it changes.
