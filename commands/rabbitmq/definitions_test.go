@@ -35,3 +35,25 @@ func TestConvert(t *testing.T) {
 		require.Error(t, err)
 	}
 }
+
+// The export of one virtual host names it only at the top, or not at all. Its policies must not reach the queues of / unnoticed.
+func TestImportOfOneVHost(t *testing.T) {
+	t.Parallel()
+	const objects = `"policies": [{"name": "bounded", "pattern": ".*", "definition": {"max-length": 1000}}], "queues": [{"name": "orders"}],
+		"bindings": [{"source": "amq.direct", "destination": "orders", "destination_type": "queue"}]}`
+	const named = `{"original_vhost_name": "shop", "metadata": {"default_queue_type": "quorum"}, ` + objects
+	for into, vhost := range map[string]string{"": "shop", "store": "store"} {
+		made, notes, err := rabbitmq.Import([]byte(named), into, api.Configuration{})
+		require.NoError(t, err)
+		require.Empty(t, notes)
+		require.Len(t, made.VHosts, 1)
+		require.Contains(t, made.VHosts[vhost].Policies, "bounded")
+		require.Equal(t, "quorum", made.VHosts[vhost].DefaultQueueType)
+		require.JSONEq(t, `{"x-queue-type": "quorum"}`, string(made.Channels[vhost+".orders"].AMQP.Arguments))
+		require.Equal(t, vhost+".orders", made.Links[0].Target)
+	}
+	_, notes, err := rabbitmq.Convert([]byte("{" + objects))
+	require.NoError(t, err)
+	require.Len(t, notes, 1)
+	require.Contains(t, notes[0], "without a virtual host: go into /")
+}

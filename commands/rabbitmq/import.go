@@ -18,9 +18,20 @@ import (
 // file has the definitions, and the sections that an import only reports.
 type file struct {
 	Definitions
+	single
 	TopicPermissions []struct{ User, VHost, Exchange, Write, Read string } `json:"topic_permissions"`
 	Parameters       []struct{ Component, Name string }                    `json:"parameters"`
 	GlobalParameters []struct{ Name string }                               `json:"global_parameters"`
+}
+
+// single is how the export of one virtual host describes it. Its other objects name no virtual host, and before RabbitMQ 4
+// it has none of these fields.
+type single struct {
+	VHostName     string `json:"original_vhost_name"`
+	VHostMetadata struct {
+		DefaultQueueType string `json:"default_queue_type"`
+	} `json:"metadata"`
+	VHostLimits any `json:"limits"`
 }
 
 type converter struct {
@@ -45,12 +56,13 @@ func Convert(data []byte) (spec.Configuration, []string, error) {
 }
 
 // Import returns what definitions add to the current configuration. Existing channels keep their settings, and existing
-// users their roles. With a vhost, all goes into that virtual host, except users and permissions.
+// users their roles. With a vhost, all goes into that virtual host, except users and permissions. Without one, the export of
+// a single virtual host goes into the one that it names.
 func Import(data []byte, vhost string, current spec.Configuration) (spec.Configuration, []string, error) {
 	c := converter{into: vhost, current: current, holders: Holders{}, links: map[string]bool{}, notes: map[string][]string{}}
 	if err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\uFEFF")), &c.file); err != nil {
 		if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-			err = fmt.Errorf("%s must not be a JSON %s", cmp.Or(strings.TrimPrefix(wrong.Field, "Definitions."), "the file"), wrong.Value)
+			err = fmt.Errorf("%s must not be a JSON %s", cmp.Or(strings.TrimPrefix(strings.TrimPrefix(wrong.Field, "Definitions."), "single."), "the file"), wrong.Value)
 		}
 		return c.made, nil, fmt.Errorf("read the definitions: %w", err)
 	}
@@ -62,6 +74,7 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 	for _, l := range current.Links {
 		c.links[l.Name()] = true
 	}
+	c.singleVHost()
 	if vhost == "" {
 		c.vhosts()
 		c.users()
@@ -103,8 +116,11 @@ func (c *converter) told() (lines []string) {
 }
 
 func (c *converter) address(vhost, name string, exchange bool) Address {
-	return Address{cmp.Or(c.into, vhost, "/"), name, exchange}
+	return Address{c.home(vhost), name, exchange}
 }
+
+// home returns the virtual host of an object that names this one, or none.
+func (c *converter) home(vhost string) string { return cmp.Or(c.into, vhost, c.VHostName, "/") }
 
 // label names something in notes.
 func label(noun, name, vhost string) string {

@@ -22,16 +22,35 @@ func (c *converter) vhost(name string) spec.VHostSpec {
 
 func (c *converter) vhosts() {
 	for _, v := range c.VHosts {
-		made := c.vhost(v.Name)
-		switch kind := cmp.Or(v.Metadata.DefaultQueueType, v.DefaultQueueType); kind {
-		case quorum, stream:
-			made.DefaultQueueType = kind
-		case classic:
-			made.DefaultQueueType = ""
-		}
-		c.made.VHosts[v.Name] = made
+		c.defaultQueueType(v.Name, cmp.Or(v.Metadata.DefaultQueueType, v.DefaultQueueType))
 		c.limits(v.Limits, "vhost "+v.Name)
 	}
+}
+
+// singleVHost takes what the export of one virtual host says about it. One that is declared already keeps its default queue type.
+func (c *converter) singleVHost() {
+	name, kind := c.home(""), c.VHostMetadata.DefaultQueueType
+	if _, declared := c.current.VHosts[name]; !declared && (kind == quorum || kind == stream) {
+		c.defaultQueueType(name, kind)
+	}
+	c.limits(c.VHostLimits, "vhost "+name)
+	homeless := slices.ContainsFunc(slices.Concat(c.Queues, c.Exchanges), func(r Resource) bool { return r.VHost == "" }) ||
+		slices.ContainsFunc(c.Policies, func(p PolicyDefinition) bool { return p.VHost == "" })
+	if homeless && c.into == "" && c.VHostName == "" {
+		c.note("go into /, where their policies apply to all queues; choose another with --vhost, or in the path of the request",
+			"definitions without a virtual host")
+	}
+}
+
+func (c *converter) defaultQueueType(vhost, kind string) {
+	made := c.vhost(vhost)
+	switch kind {
+	case quorum, stream:
+		made.DefaultQueueType = kind
+	case classic:
+		made.DefaultQueueType = ""
+	}
+	c.made.VHosts[vhost] = made
 }
 
 func (c *converter) limits(limits any, about string) {
@@ -55,7 +74,7 @@ func (c *converter) policies() {
 		if _, invalid := newPolicy(p.Name, made); invalid != nil {
 			c.note("was left out: "+invalid.Error(), about)
 		} else {
-			c.vhost(cmp.Or(c.into, p.VHost, "/")).Policies[p.Name] = made
+			c.vhost(c.home(p.VHost)).Policies[p.Name] = made
 		}
 	}
 }
@@ -98,7 +117,7 @@ func (c *converter) permission(p PermissionDefinition) {
 			patterns[op] = ""
 		}
 	}
-	c.vhost(cmp.Or(p.VHost, "/")).Permissions[p.User] = spec.VHostPermission{Configure: patterns[Configure], Write: patterns[Write], Read: patterns[Read]}
+	c.vhost(c.home(p.VHost)).Permissions[p.User] = spec.VHostPermission{Configure: patterns[Configure], Write: patterns[Write], Read: patterns[Read]}
 }
 
 // withoutTopics excludes the exchanges on which a topic permission restricts the user: ignoring it would widen the right.

@@ -19,6 +19,7 @@ import (
 	httpapi "leat/api/http"
 	"leat/cmd/leat/internal/sintropy"
 	"leat/commands/rabbitmq"
+	"leat/eventstore"
 	"leat/eventstore/literal"
 )
 
@@ -231,30 +232,47 @@ func plainStyle(n *yaml.Node) {
 }
 
 func configImportCommand(c *cli) *cobra.Command {
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "import <definitions.json>",
 		Short: "Convert the definitions of RabbitMQ, or the init.json of Sintropy Engine, into a configuration",
 		Long: "Convert the definitions that RabbitMQ exports, or the init.json of Sintropy Engine, and print the configuration.\n" +
 			"What has no equivalent is reported on standard error. The broker is not asked, and nothing changes.",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			data, err := readInput(cmd, args[0])
-			if err != nil {
-				return err
-			}
-			convert := rabbitmq.Convert
-			if sintropy.Is(data) {
-				convert = sintropy.Convert
-			}
-			made, notes, err := convert(data)
-			if err != nil {
-				return jsonFault(data, err)
-			}
-			for _, note := range notes {
-				fmt.Fprintln(cmd.ErrOrStderr(), note)
-			}
-			return c.printer(cmd).configuration(made)
-		},
 	}
+	vhost := cmd.Flags().String("vhost", "", "put all queues, exchanges and policies into this virtual host, and leave out users")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		data, err := readInput(cmd, args[0])
+		if err != nil {
+			return err
+		}
+		convert := rabbitmq.Convert
+		switch {
+		case *vhost != "" && sintropy.Is(data):
+			return wrongUsage(cmd, "--vhost is only for the definitions of RabbitMQ")
+		case cmd.Flags().Changed("vhost") && !eventstore.IsName(*vhost):
+			return wrongUsage(cmd, "--vhost: %q is not a valid name", *vhost)
+		case *vhost != "":
+			convert = func(data []byte) (api.Configuration, []string, error) { return importInto(*vhost, data) }
+		case sintropy.Is(data):
+			convert = sintropy.Convert
+		}
+		made, notes, err := convert(data)
+		if err != nil {
+			return jsonFault(data, err)
+		}
+		for _, note := range notes {
+			fmt.Fprintln(cmd.ErrOrStderr(), note)
+		}
+		return c.printer(cmd).configuration(made)
+	}
+	return cmd
+}
+
+func importInto(vhost string, definitions []byte) (api.Configuration, []string, error) {
+	made, notes, err := rabbitmq.Import(definitions, vhost, api.Configuration{})
+	if v := made.VHosts[vhost]; v.DefaultQueueType == "" && len(v.Policies) == 0 {
+		made.VHosts = nil // the section would only make the file need an administrator
+	}
+	return made, notes, err
 }
 
 func configSchemaCommand() *cobra.Command {
