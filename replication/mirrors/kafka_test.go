@@ -2,12 +2,15 @@ package mirrors
 
 import (
 	"context"
+	"crypto/rand"
+	"os"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
@@ -21,6 +24,41 @@ func fakeKafka(t *testing.T, options ...kfake.Opt) (*kfake.Cluster, Address) {
 	require.NoError(t, err)
 	t.Cleanup(kafka.Close)
 	return kafka, Address{Kafka: true, Hosts: kafka.ListenAddrs(), Name: "rates"}
+}
+
+// newTopic creates a topic at the brokers in LEAT_TEST_KAFKA, or else in a simulated cluster, which it returns.
+func newTopic(t *testing.T, settings map[string]string) (fake *kfake.Cluster, address Address) {
+	t.Helper()
+	if hosts := os.Getenv("LEAT_TEST_KAFKA"); hosts != "" {
+		address = Address{Kafka: true, Hosts: strings.Split(hosts, ",")}
+	} else {
+		fake, address = fakeKafka(t)
+	}
+	address.Name = "leat-test-" + rand.Text()
+	client, err := kgo.NewClient(kgo.SeedBrokers(address.Hosts...))
+	require.NoError(t, err)
+	t.Cleanup(client.Close)
+	create := kmsg.NewPtrCreateTopicsRequest()
+	create.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: address.Name, NumPartitions: 1, ReplicationFactor: -1}}
+	for name, value := range settings {
+		create.Topics[0].Configs = append(create.Topics[0].Configs, kmsg.CreateTopicsRequestTopicConfig{Name: name, Value: &value})
+	}
+	created, err := create.RequestWith(t.Context(), client)
+	require.NoError(t, err)
+	require.NoError(t, kerr.ErrorForCode(created.Topics[0].ErrorCode))
+	t.Cleanup(func() {
+		remove := kmsg.NewPtrDeleteTopicsRequest()
+		remove.TopicNames, remove.Topics = []string{address.Name}, []kmsg.DeleteTopicsRequestTopic{{Topic: &address.Name}}
+		_, err := remove.RequestWith(context.WithoutCancel(t.Context()), client)
+		require.NoError(t, err)
+	})
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		topic := &kafkaTarget{client: client, topic: address.Name}
+		require.NoError(c, topic.describe(t.Context()))
+		_, err := topic.ends(t.Context())
+		require.NoError(c, err)
+	}, time.Minute, 50*time.Millisecond, "a real cluster elects the leader afterwards")
+	return fake, address
 }
 
 // copyTo connects as a worker does, writes a message for each time, and returns the last record of the topic.
@@ -125,7 +163,6 @@ func TestKafkaTransactionVersions(t *testing.T) {
 // A backfill that is older than the topic's retention does not expire on arrival.
 func TestKafkaRetention(t *testing.T) {
 	t.Parallel()
-	kafka, address := fakeKafka(t)
 	for topic, c := range map[string]struct {
 		settings map[string]string
 		age      time.Duration
@@ -137,16 +174,27 @@ func TestKafkaRetention(t *testing.T) {
 		"longest":   {map[string]string{"retention.ms": "9223372036854775807"}, 1000 * time.Hour, false},
 		"compacted": {map[string]string{"cleanup.policy": "compact"}, kafkaRetention - time.Hour, false},
 	} {
-		require.NoError(t, kafka.CreateTopic(topic, 1, c.settings))
-		address.Name = topic
+		fake, address := newTopic(t, c.settings)
 		published := time.Now().Add(-c.age).Truncate(time.Millisecond)
 		last, err := copyTo(t.Context(), address, published)
 		require.NoError(t, err)
-		kafka.ApplyRetention()
-		require.Zero(t, kafka.PartitionInfo(topic, 0).LogStartOffset, topic)
+		if fake != nil { // a real cluster cannot be told when to apply its retention
+			fake.ApplyRetention()
+			require.Zero(t, fake.PartitionInfo(address.Name, 0).LogStartOffset, topic)
+		}
 		require.Equal(t, c.moved, !last.Timestamp.Equal(published), topic)
 		if c.moved {
 			require.Contains(t, last.Headers, kgo.RecordHeader{Key: "Leat-Published-At", Value: []byte(published.UTC().Format(time.RFC3339Nano))})
 		}
 	}
+}
+
+// The mirror creates a missing topic if the cluster allows it.
+func TestKafkaCreatesTopic(t *testing.T) {
+	t.Parallel()
+	_, address := fakeKafka(t, kfake.AllowAutoTopicCreation(), kfake.DefaultNumPartitions(1))
+	address.Name = "new"
+	last, err := copyTo(t.Context(), address, time.Now())
+	require.NoError(t, err)
+	require.Equal(t, "1", string(last.Value))
 }

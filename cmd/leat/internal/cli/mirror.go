@@ -11,6 +11,7 @@ func mirrorCommand(c *cli) *cobra.Command {
 		Use:   "mirror",
 		Short: "Copy streams, or the log, to NATS JetStream or Kafka",
 		Long: "Copy streams, or the log, to NATS JetStream or Kafka, each message exactly once. The running brokers do this.\n" +
+			"Mirrors have not been tried against a real Kafka, only against a simulator.\n" +
 			"These commands declare and control the mirrors.",
 	}
 	cmd.AddCommand(mirrorDeclareCommand(c), mirrorListCommand(c), mirrorShowCommand(c), mirrorSkipCommand(c), mirrorStopCommand(c))
@@ -30,7 +31,7 @@ func mirrorDeclareCommand(c *cli) *cobra.Command {
 	flags.BoolVar(&spec.Log, "log", false, "copy all events of the log, instead of a stream")
 	flags.StringVar(&spec.Target, "to", "", "where the copies go: nats://host:4222/STREAM or kafka://host:9092/topic, with TLS nats+tls:// or kafka+tls://; "+
 		"instead of a password, it has the name of a variable in the environment of the broker: nats://user:LEAT_MIRROR_PASSWORD@host:4222/STREAM; "+
-		"for Kafka, ?sasl=scram-sha-256, scram-sha-512 or plain chooses the login")
+		"for Kafka, ?sasl=scram-sha-256, scram-sha-512 or plain chooses the login. Not tried against a real Kafka")
 	flags.StringVar(&spec.From, "from", "", "earliest, which also refills an emptied target, or latest, which leaves out what exists already (default: after the last copy, or earliest)")
 	cmd.RunE = c.remote(func(c *call) error {
 		if spec.Log == (spec.Stream != "") || spec.Target == "" {

@@ -24,7 +24,6 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"leat/api"
@@ -143,15 +142,13 @@ func TestMirrorsKilled(t *testing.T) {
 	for i := range 3 {
 		cluster.start(i)
 	}
-	kafka, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.AllowAutoTopicCreation(), kfake.DefaultNumPartitions(4))
-	require.NoError(t, err)
-	defer kafka.Close()
+	kafka := newKafkaTopic(t, 4)
 	pool, database := dbtest.NewURL(t)
 	serve := func() *process { return serveProcess(t, "--database-url", database, "--projections=false") }
 	broker := serve()
 	broker.Leat("channel", "declare", "prices", "--kind", "stream", "--retention-messages", "1")
 	broker.Leat("mirror", "declare", "nats", "--stream", "prices", "--to", "nats://"+cluster.hosts()+"/PRICES")
-	broker.Leat("mirror", "declare", "kafka", "--stream", "prices", "--to", "kafka://"+strings.Join(kafka.ListenAddrs(), ",")+"/prices")
+	broker.Leat("mirror", "declare", "kafka", "--stream", "prices", "--to", kafka.url())
 	broker.Leat("mirror", "declare", "log", "--log", "--to", "nats://"+cluster.hosts()+"/LOG")
 
 	written, enough := publishNumbers(t, pool)
@@ -185,11 +182,11 @@ func TestMirrorsKilled(t *testing.T) {
 	}
 	require.True(t, strings.HasSuffix(copies[7].Headers().Get(jetstream.MsgIDHeader), ":7"))
 	require.Equal(t, "prices", copies[7].Headers().Get("Leat-Stream"))
-	checkKafka(t, kafka.ListenAddrs(), total)
+	checkKafka(t, kafka.records(), total)
 	checkLog(t, pool, cluster.messages("LOG"))
 
 	// Neither target takes so large a message. The next one waits until it is skipped.
-	_, err = pool.Exec(t.Context(), `select leat.publish('prices', repeat('x', 1048576)), leat.publish('prices', 'last')`)
+	_, err := pool.Exec(t.Context(), `select leat.publish('prices', repeat('x', 1048576)), leat.publish('prices', 'last')`)
 	require.NoError(t, err)
 	for _, name := range []string{"nats", "kafka"} {
 		require.Eventually(t, func() bool {
@@ -227,22 +224,13 @@ func publishNumbers(t *testing.T, pool *pgxpool.Pool) (written func() int64, eno
 	return func() int64 { writer.Wait(); return n.Load() }, enough
 }
 
-func checkKafka(t *testing.T, hosts []string, total int64) {
+func checkKafka(t *testing.T, records []*kgo.Record, total int64) {
 	t.Helper()
-	client, err := kgo.NewClient(kgo.SeedBrokers(hosts...), kgo.ConsumeTopics("prices"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
-	require.NoError(t, err)
-	defer client.Close()
+	require.Len(t, records, int(total))
 	next := map[string]int{"k.0": 0, "k.1": 1, "k.2": 2, "k.3": 3, "k.4": 4}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	for count := int64(0); count < total; {
-		fetched := client.PollFetches(ctx)
-		require.NoError(t, fetched.Err())
-		for _, r := range fetched.Records() {
-			require.Equal(t, strconv.Itoa(next[string(r.Key)]), string(r.Value))
-			next[string(r.Key)] += 5
-			count++
-		}
+	for _, r := range records {
+		require.Equal(t, strconv.Itoa(next[string(r.Key)]), string(r.Value))
+		next[string(r.Key)] += 5
 	}
 }
 

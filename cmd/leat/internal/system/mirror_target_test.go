@@ -3,7 +3,6 @@
 package system
 
 import (
-	"context"
 	"crypto/rand"
 	"fmt"
 	"os"
@@ -19,8 +18,6 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kfake"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"leat/api"
@@ -236,35 +233,18 @@ func TestNATSWritesMarkers(t *testing.T) {
 	require.Len(t, server.messages("COPY"), 5)
 }
 
-func startKafka(t *testing.T, partitions int32) (*kfake.Cluster, *mirroring) {
+func startKafka(t *testing.T, partitions int32) (*kafkaTopic, *mirroring) {
 	t.Helper()
-	kafka, err := kfake.NewCluster(kfake.NumBrokers(2), kfake.SeedTopics(partitions, "copy"))
-	require.NoError(t, err)
-	t.Cleanup(kafka.Close)
-	return kafka, newMirroring(t, "kafka://"+strings.Join(kafka.ListenAddrs(), ",")+"/copy")
+	kafka := newKafkaTopic(t, partitions)
+	return kafka, newMirroring(t, kafka.url())
 }
 
-// records reads all partitions to their ends.
-func (m *mirroring) records(kafka *kfake.Cluster) (list []string) {
+// records returns the keys in the topic, once the mirror has caught up.
+func (m *mirroring) records(kafka *kafkaTopic) (list []string) {
 	m.T.Helper()
 	m.caughtUp()
-	client, err := kgo.NewClient(kgo.SeedBrokers(kafka.ListenAddrs()...), kgo.ConsumeTopics("copy"),
-		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
-	require.NoError(m.T, err)
-	defer client.Close()
-	ctx, cancel := context.WithTimeout(m.T.Context(), patience)
-	defer cancel()
-	next := map[int32]int64{}
-	for _, p := range kafka.PartitionInfos("copy") {
-		for max(next[p.Partition], p.LogStartOffset) < p.HighWatermark {
-			fetched := client.PollFetches(ctx)
-			require.NoError(m.T, fetched.Err())
-			for _, r := range fetched.Records() {
-				if next[r.Partition] = r.Offset + 1; !r.Attrs.IsControl() {
-					list = append(list, string(r.Key))
-				}
-			}
-		}
+	for _, r := range kafka.records() {
+		list = append(list, string(r.Key))
 	}
 	return list
 }
@@ -278,10 +258,7 @@ func TestKafkaTargetLosesMessages(t *testing.T) {
 
 	m.suspend()
 	m.sql(`delete from leat.mirror_checkpoints`)
-	client, err := kgo.NewClient(kgo.SeedBrokers(kafka.ListenAddrs()...))
-	require.NoError(t, err)
-	defer client.Close()
-	deleted, err := (&kmsg.DeleteGroupsRequest{Groups: []string{"leat-mirror-copy"}}).RequestWith(t.Context(), client)
+	deleted, err := (&kmsg.DeleteGroupsRequest{Groups: []string{"leat-mirror-" + kafka.name}}).RequestWith(t.Context(), kafka.client)
 	require.NoError(t, err)
 	require.Zero(t, deleted.Groups[0].ErrorCode)
 	m.publish(2)
@@ -293,9 +270,7 @@ func TestKafkaTargetLosesMessages(t *testing.T) {
 		first int
 	}{{nil, 12}, {[]string{"--from", "earliest"}, 0}} {
 		m.suspend()
-		for _, p := range kafka.PartitionInfos("copy") {
-			require.NoError(t, kafka.DeleteRecords("copy", p.Partition, p.HighWatermark))
-		}
+		kafka.purge()
 		m.publish(1)
 		m.declare(c.flags...)
 		require.ElementsMatch(t, numbers(c.first, int(m.end)), m.records(kafka), "purged, and declared with %v", c.flags)
@@ -305,15 +280,17 @@ func TestKafkaTargetLosesMessages(t *testing.T) {
 	m.sql(`update leat.mirror_checkpoints set ends[2] = ends[2] + 5`) // as if that partition had been truncated
 	m.Process = serveProcess(t, "--database-url", m.database)
 	m.fails("lost confirmed messages")
-	require.NoError(t, kafka.DeleteTopic("copy"))
-	require.NoError(t, kafka.CreateTopic("copy", 1, nil))
+	kafka.remove()
+	kafka.create(1)
 	m.publish(1)
 	require.Equal(t, numbers(0, int(m.end)), m.records(kafka), "a new topic is refilled")
 }
 
 func TestKafkaLimitsBatches(t *testing.T) {
 	t.Parallel()
-	kafka, m := startKafka(t, 1)
+	kafka := fakeKafka(t)
+	copies := kafkaTopicAt(t, kafka.ListenAddrs(), 1)
+	m := newMirroring(t, copies.url())
 	var rejected atomic.Bool
 	kafka.ControlKey(int16(kmsg.Produce), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		kafka.KeepControl()
@@ -330,7 +307,7 @@ func TestKafkaLimitsBatches(t *testing.T) {
 	})
 	m.publish(60)
 	m.declare()
-	require.Equal(t, numbers(0, 60), m.records(kafka))
+	require.Equal(t, numbers(0, 60), m.records(copies))
 	require.True(t, rejected.Load())
 }
 

@@ -12,7 +12,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kfake"
 
 	"leat/api"
 	"leat/api/client"
@@ -102,10 +101,8 @@ func TestRecoveryUnderRunningBroker(t *testing.T) {
 			*list = append(*list, s)
 		}
 	}
-	kafka, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "copy"))
-	require.NoError(t, err)
-	defer kafka.Close()
-	p.Leat("mirror", "declare", "copy", "--stream", "flow", "--to", "kafka://"+kafka.ListenAddrs()[0]+"/copy")
+	kafka := newKafkaTopic(t, 1)
+	p.Leat("mirror", "declare", "copy", "--stream", "flow", "--to", kafka.url())
 	mirror := mirroring{Process: p, end: 2}
 	setBack := snapshot(t, server)
 	publish("flow", "2")
