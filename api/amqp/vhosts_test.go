@@ -7,6 +7,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	rabbit "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
@@ -279,6 +280,12 @@ func TestManagementReadsAndDefinitions(t *testing.T) {
 		require.JSONEq(t, want, u.expect(200, "GET /api/"+path, ""), path)
 	}
 	require.Contains(t, u.expect(200, "GET /api/overview", ""), `"messages_ready":5`)
+	require.NoError(t, d.Ack(false))
+	require.Eventually(t, func() bool {
+		return strings.Contains(u.expect(200, "GET /api/queues/%2F/orders?columns=message_stats", ""), `"ack":1,`)
+	}, patience, 50*time.Millisecond)
+	require.Regexp(t, `"deliver_get":1,.*"publish":3,`, u.expect(200, "GET /api/queues/%2F/orders?columns=message_stats", ""))
+	require.Regexp(t, `"ack":1,.*"publish":6,`, u.expect(200, "GET /api/overview", ""))
 	u.expect(503, "GET /api/health/checks/protocol-listener/mqtt", "")
 	u.expect(400, "GET /api/queues?page=0", "")
 	u.expect(400, "POST /api/definitions", "{")

@@ -244,6 +244,12 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	read(r, backlogGauges, []string{"queue"}, func() ([]queries.Backlog, error) { return s.Queries.Backlogs(ctx, alerts.NewDeadLetter) },
 		func(b *queries.Backlog) []string { return []string{b.Queue} })
 	read(r, streamGauges, []string{"stream"}, of(commands.Stream), name)
+	if err == nil {
+		totals, err := s.Queries.Totals(ctx, "")
+		if r.succeeded(err) {
+			r.metrics = append(r.metrics, s.measured.counters.metrics(channels, totals)...)
+		}
+	}
 	read(r, pointGauges(now), []string{"stream", "point"}, func() ([]eventstore.Point, error) { return s.Queries.AllPoints(ctx) },
 		func(p *eventstore.Point) []string { return []string{p.Stream, p.Name} })
 	read(r, relayGauges, []string{"relay"}, func() ([]queries.Relay, error) { return s.Queries.Relays(ctx) },
@@ -272,14 +278,19 @@ type reading struct {
 	metrics []prometheus.Metric
 }
 
+// succeeded logs the error of a query, unless it is expected.
+func (r *reading) succeeded(err error) bool {
+	if err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
+		r.logger.Warn("read metrics from the database", "error", err)
+	}
+	return err == nil
+}
+
 // read adds the gauges of some items. The items beyond mostLabels get common samples: the greatest age
 // or ratio, or the sum of other values.
 func read[T any](r *reading, gauges []gauge[T], labels []string, items func() ([]T, error), label func(*T) []string) {
 	list, err := items()
-	if err != nil {
-		if !errors.Is(err, &eventstore.Error{Code: eventstore.ViewsRebuilding}) {
-			r.logger.Warn("read metrics from the database", "error", err)
-		}
+	if !r.succeeded(err) {
 		return
 	}
 	for _, g := range gauges {

@@ -21,6 +21,7 @@ var metricsDoc = operation{
 // metrics has what the server measures itself, and the handler for all metrics.
 type metrics struct {
 	requests *prometheus.HistogramVec
+	counters *counters
 	handler  http.Handler
 	vhosts   atomic.Pointer[map[string]string] // that the channels record, as of the last reading of the gauges
 }
@@ -35,7 +36,7 @@ func (s *server) newMetrics() *metrics {
 	}, []string{"method", "route", "status"})
 	s.Metrics.MustRegister(requests, &gauges{read: s.readGauges},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return &metrics{requests: requests, handler: promhttp.HandlerFor(s.Metrics, promhttp.HandlerOpts{
+	return &metrics{requests: requests, counters: newCounters(), handler: promhttp.HandlerFor(s.Metrics, promhttp.HandlerOpts{
 		ErrorLog: slog.NewLogLogger(s.Logger.Handler(), slog.LevelWarn), ErrorHandling: promhttp.ContinueOnError,
 	})}
 }

@@ -48,33 +48,47 @@ func TestMetrics(t *testing.T) {
 	s.must(404, http.MethodGet, "/nowhere", "")
 	s.must(404, http.MethodGet, "/v1/channels/nope", "")
 
+	s.declare("x", `{"kind":"exchange","type":"fanout"}`)
+	last := s.publish("x", `{"payload":1}`)
+	s.must(200, http.MethodGet, "/v1/stats?minPosition="+last.String(), "")
+
 	got := s.samples()
+	require.Contains(t, got, `leat_queue_dead_lettered_total{queue="q",reason="expired"}`, "a counter exists before it first counts")
 	for name, want := range map[string]float64{
-		`leat_queue_messages_ready{queue="q"}`:                                      1,
-		`leat_queue_messages_delayed{queue="q"}`:                                    1,
-		`leat_queue_messages_unacked{queue="q"}`:                                    1,
-		`leat_queue_messages_dead_lettered{queue="q"}`:                              1,
-		`leat_queue_open_circuits{queue="q"}`:                                       1,
-		`leat_stream_messages{stream="s"}`:                                          2,
-		`leat_stream_bytes{stream="s"}`:                                             2,
-		`leat_stream_point_lag_messages{point="p",stream="s"}`:                      2,
-		`leat_projection_failed{projection="statistics"}`:                           0,
-		`leat_database_up`:                                                          1,
-		`leat_queue_views_complete`:                                                 1,
-		`leat_log_settled_held_seconds`:                                             0,
-		`leat_messages_received_total`:                                              7,
-		`leat_messages_delivered_total`:                                             4,
-		`leat_messages_redelivered_total`:                                           1,
-		`leat_messages_acknowledged_total`:                                          1,
-		`leat_messages_nacked_total{action="deadLetter"}`:                           1,
-		`leat_messages_nacked_total{action="retry"}`:                                1,
-		`leat_http_request_duration_seconds_count{method="",route="",status="404"}`: 1,
+		`leat_queue_messages_ready{queue="q"}`:                                                            1,
+		`leat_queue_messages_delayed{queue="q"}`:                                                          1,
+		`leat_queue_messages_unacked{queue="q"}`:                                                          1,
+		`leat_queue_messages_dead_lettered{queue="q"}`:                                                    1,
+		`leat_queue_open_circuits{queue="q"}`:                                                             1,
+		`leat_stream_messages{stream="s"}`:                                                                2,
+		`leat_stream_bytes{stream="s"}`:                                                                   2,
+		`leat_stream_point_lag_messages{point="p",stream="s"}`:                                            2,
+		`leat_projection_failed{projection="statistics"}`:                                                 0,
+		`leat_database_up`:                                                                                1,
+		`leat_queue_views_complete`:                                                                       1,
+		`leat_log_settled_held_seconds`:                                                                   0,
+		`leat_messages_received_total`:                                                                    8,
+		`leat_queue_published_total{queue="q"}`:                                                           5,
+		`leat_queue_delivered_total{queue="q"}`:                                                           4,
+		`leat_queue_acked_total{queue="q"}`:                                                               1,
+		`leat_queue_dead_lettered_total{queue="q",reason="rejected"}`:                                     1,
+		`leat_queue_processing_duration_seconds_count{queue="q"}`:                                         1,
+		`leat_queue_processing_duration_seconds_bucket{queue="q",le="2500"}`:                              1,
+		`leat_stream_published_total{stream="s"}`:                                                         2,
+		`leat_exchange_published_total{exchange="x"}`:                                                     1,
+		`leat_messages_delivered_total`:                                                                   4,
+		`leat_messages_redelivered_total`:                                                                 1,
+		`leat_messages_acknowledged_total`:                                                                1,
+		`leat_messages_nacked_total{action="deadLetter"}`:                                                 1,
+		`leat_messages_nacked_total{action="retry"}`:                                                      1,
+		`leat_http_request_duration_seconds_count{method="",route="",status="404"}`:                       1,
 		`leat_http_request_duration_seconds_count{method="GET",route="/v1/channels/{name}",status="404"}`: 1,
 	} {
 		require.InDelta(t, want, got[name], 0, name)
 	}
 	for _, name := range []string{
 		`leat_queue_oldest_ready_seconds{queue="q"}`, `leat_queue_oldest_unacked_seconds{queue="q"}`, `leat_stream_point_lag_seconds{point="p",stream="s"}`,
+		`leat_queue_processing_duration_seconds_sum{queue="q"}`,
 		`leat_log_last_position`, `leat_log_settled_position`, `go_goroutines`, `process_cpu_seconds_total`,
 		`leat_commit_duration_seconds_count{work="publish"}`, `leat_commit_duration_seconds_count{work="consume"}`,
 	} {

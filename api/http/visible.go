@@ -47,7 +47,7 @@ func (s *server) visibleEvents(c *call, events []queries.Event) []queries.Event 
 }
 
 // neutralLabels are the labels of metrics whose values no user has chosen. A point is covered by the label of its stream.
-var neutralLabels = []string{"action", "method", "point", "projection", "route", "state", "status", "task", "version", "work"}
+var neutralLabels = []string{"action", "method", "point", "projection", "reason", "route", "state", "status", "task", "version", "work"}
 
 // vhostsOf returns the virtual host that each channel records, or "".
 func vhostsOf(channels []queries.ChannelStatus) map[string]string {
@@ -66,7 +66,7 @@ func (s *server) visibleMetrics(c *call, families []*dto.MetricFamily) []*dto.Me
 	vhosts := *cmp.Or(s.measured.vhosts.Load(), new(map[string]string))
 	foreign := func(label *dto.LabelPair) bool {
 		switch label.GetName() {
-		case "queue", "stream", "channel":
+		case "queue", "stream", "exchange", "channel":
 			if vhost, known := vhosts[label.GetValue()]; known {
 				return !s.Access.Sees(c.identity, vhost, label.GetValue())
 			}

@@ -36,7 +36,7 @@ func BenchmarkCatchUp(b *testing.B) {
 	taken, began := 0, time.Now()
 	for b.Loop() {
 		do(b, by, `delete from leat.projections`)
-		do(b, by, `truncate leat.channel_minutes, leat.pending_messages, leat.consumer_activity, leat.failing_keys`)
+		do(b, by, `truncate leat.channel_minutes, leat.channel_totals, leat.pending_messages, leat.consumer_activity, leat.failing_keys`)
 		before := measure(b, pool)
 		_, stop := run(b, async.Config{Pool: pool, Look: 10 * time.Millisecond})
 		caughtUp(b, pool)

@@ -68,7 +68,8 @@
 // latencies: from the publish, or the due time, to the first delivery, and to the ack. For
 // these, and to know how many messages a queue had at any minute, it keeps the messages of
 // queues in leat.pending_messages, with two or three bytes for each. A message that is
-// recovered after it had expired counts without a latency.
+// recovered after it had expired counts without a latency. For metrics, it adds the same events
+// to the totals of their channel, with a histogram of the times from delivery to ack.
 //
 // Consumers stores when each consumer was last seen in a channel, and what it did. Failures
 // stores which keys fail, and why. Causes stores which messages name a message as their cause,
@@ -99,5 +100,5 @@
 //
 // projection.go, service.go, runner.go, adapters.go, tx.go, backoff.go,
 // poison.go, control.go; log.go, statistics.go, statistics_fold.go, pending.go, sketch.go,
-// statistics_rows.go, consumers.go, failures.go, causes.go.
+// statistics_rows.go, statistics_totals.go, consumers.go, failures.go, causes.go.
 package async

@@ -36,6 +36,7 @@ func Statements() []string {
 		comparableSQL, verifyStatisticsSQL, verifyConsumersSQL, verifyFailuresSQL,
 		publishedSQL, happenedSQL, loadMinutesSQL, loadPendingSQL, loadSpanSQL, saveMinutesSQL, savePendingSQL, emptyPendingSQL,
 		deleteChannelSQL, dropMinutesSQL, dropDepthsSQL, dropPendingSQL, saveDepthsSQL, consumersSQL, dropConsumersSQL, failuresSQL, dropFailuresSQL,
+		saveTotalsSQL, dropTotalsSQL,
 		causesSQL, dropCausesSQL, dropFlowsSQL, verifyCausesSQL,
 		holdFailuresSQL, countedSQL, forgetFailuresSQL, othersSQL, affectedSQL, addFailuresSQL,
 	}

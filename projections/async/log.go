@@ -47,7 +47,7 @@ type happened struct {
 	Kind     eventstore.Kind
 	Channel  eventstore.ChannelID
 	Actor    string
-	Reason   string // of a dead letter
+	Reason   string // of a dead letter, or of a purge
 	Queue    bool   // false for a stream
 	Leaves   bool   // the messages leave their queue
 	Named    int    // number of messages in the list of the event

@@ -1,8 +1,10 @@
 package async_test
 
 import (
+	"maps"
 	"math"
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -288,6 +290,7 @@ func requireEqual(t testing.TB, pool *pgxpool.Pool) {
 	requireActivities(t, pool, m)
 	requireFailures(t, pool, m)
 	requireDepths(t, pool)
+	requireTotals(t, pool)
 }
 
 // requireSketch compares percentiles: each value has the right rank, with an error of 1 %.
@@ -359,4 +362,53 @@ func requireDepths(t testing.TB, pool *pgxpool.Pool) {
 		from leat.pending_messages m
 		join leat.projections p on p.name = 'statistics' and p.state = 'live' and p.generation = m.generation
 		where not exists (select from leat.queue_depths d where d.generation = p.generation and d.channel_id = m.channel_id and d.waiting + d.dead > 0)`))
+}
+
+// requireTotals compares the totals of the channels that exist with the log. The time of an ack counts from the last delivery.
+func requireTotals(t testing.TB, pool *pgxpool.Pool) {
+	t.Helper()
+	want, got, delivered := map[[2]any]int64{}, map[[2]any]int64{}, map[int64]time.Time{}
+	for _, e := range all[logged](t, pool, loggedSQL) {
+		counter := map[string]string{
+			"published": "published", "copied": "published", "delivered": "delivered", "acked": "acked", "expired": "expired", "dead_lettered": e.Reason + " dead",
+		}[columns[e.Kind]]
+		if e.Reason == "retention" {
+			counter = "outlived"
+		}
+		if e.Kind == "channel.deleted" {
+			maps.DeleteFunc(want, func(key [2]any, _ int64) bool { return key[0] == e.Channel })
+		}
+		for _, id := range e.IDs {
+			switch counter {
+			case "":
+				continue
+			case "delivered":
+				delivered[id] = e.At
+			case "acked":
+				bound := time.Millisecond
+				for step := 0; bound < e.At.Sub(delivered[id]); step++ {
+					bound = bound * []time.Duration{5, 4, 4}[step%3] / 2
+				}
+				want[[2]any{e.Channel, strconv.FormatInt(int64(bound), 10)}]++
+			}
+			want[[2]any{e.Channel, counter}]++
+		}
+	}
+	for _, row := range all[struct {
+		Channel int32
+		Key     string
+		Count   int64
+	}](t, pool, `
+		select t.channel_id as channel, c.key, c.value::bigint as count
+		from leat.channel_totals t
+		join leat.projections p on p.name = 'statistics' and p.generation = t.generation and p.state = 'live'
+		cross join lateral (
+			select * from jsonb_each(to_jsonb(t) - '{generation,channel_id,dead_lettered,processed,processing_seconds}'::text[] || t.processed)
+			union all
+			select d.key || ' dead', d.value from jsonb_each(t.dead_lettered) d
+		) c
+		where c.value <> '0'`) {
+		got[[2]any{row.Channel, row.Key}] = row.Count
+	}
+	require.Equal(t, want, got)
 }

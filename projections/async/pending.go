@@ -16,6 +16,7 @@ const blockSize = 4096
 // entry is a message in a queue.
 type entry struct {
 	start     int64 // microseconds since 1970; 0: the message has no latencies, because it had expired
+	leased    int64 // time of the last delivery, like start; 0: not known
 	delivered bool  // at least one delivery was counted
 	dead      bool
 }
@@ -59,7 +60,7 @@ func (p pending) put(m *minute, channel eventstore.ChannelID, id int64, e entry)
 // turn makes a message dead, or alive again. The message is not known if it had expired.
 func (p pending) turn(m *minute, channel eventstore.ChannelID, id int64, dead bool) {
 	e := p[keyOf(channel, id)].entries[id]
-	e.dead = dead
+	e.dead, e.leased = dead, 0
 	p.put(m, channel, id, e)
 }
 
@@ -78,22 +79,23 @@ func (p pending) alter(channel eventstore.ChannelID, id, due, now int64) {
 	b.changed = true
 }
 
-// deliver marks a message as delivered. For the first delivery, it answers since when the
+// deliver notes the delivery of a message. For the first one, it returns since when the
 // message has waited.
-func (p pending) deliver(channel eventstore.ChannelID, id int64) (start int64, first bool) {
+func (p pending) deliver(channel eventstore.ChannelID, id, now int64) (start int64, first bool) {
 	b := p[keyOf(channel, id)]
 	e, ok := b.entries[id]
-	if !ok || e.delivered {
+	if !ok {
 		return 0, false
 	}
-	e.delivered = true
+	first = !e.delivered && e.start > 0
+	e.delivered, e.leased = true, now
 	b.entries[id] = e
 	b.changed = true
-	return e.start, e.start > 0
+	return e.start, first
 }
 
-// remove removes a message, and answers since when it has waited.
-func (p pending) remove(m *minute, channel eventstore.ChannelID, id int64) (start int64, ok bool) {
+// remove removes a message, and returns what was known of it.
+func (p pending) remove(m *minute, channel eventstore.ChannelID, id int64) entry {
 	b := p[keyOf(channel, id)]
 	e, ok := b.entries[id]
 	if ok {
@@ -101,7 +103,7 @@ func (p pending) remove(m *minute, channel eventstore.ChannelID, id int64) (star
 		delete(b.entries, id)
 		b.changed = true
 	}
-	return e.start, e.start > 0
+	return e
 }
 
 // removeRange removes the messages from low to high. There may be millions of them.
@@ -133,12 +135,16 @@ func (p pending) removeChannel(channel eventstore.ChannelID) {
 	}
 }
 
+// hasLeased marks an entry that has a time of delivery. No distance reaches this bit, so the blocks of releases before 1.4.0
+// are still valid.
+const hasLeased = blockSize << 2
+
 // encode writes the entries of a block in the order of ids. For each entry it writes the
-// difference to the last id, whether it was delivered and is dead, and the difference to the last time.
-// Most neighbours were published at the same time, so a message takes two or three bytes.
+// difference to the last id, whether it was delivered and is dead, and the differences to the last times.
+// Most neighbours were published at the same time, so a waiting message takes two or three bytes.
 func (b *block) encode(number int64) []byte {
 	data := make([]byte, 0, 3*len(b.entries)+16)
-	id, at := number*blockSize, int64(0)
+	id, at, leased := number*blockSize, int64(0), int64(0)
 	for _, next := range slices.Sorted(maps.Keys(b.entries)) {
 		e := b.entries[next]
 		distance := uint64(next-id) << 2
@@ -148,8 +154,14 @@ func (b *block) encode(number int64) []byte {
 		if e.dead {
 			distance |= 2
 		}
+		if e.leased != 0 {
+			distance |= hasLeased
+		}
 		data = binary.AppendUvarint(data, distance)
 		data = binary.AppendVarint(data, e.start-at)
+		if e.leased != 0 {
+			data, leased = binary.AppendVarint(data, e.leased-leased), e.leased
+		}
 		id, at = next, e.start
 	}
 	return data
@@ -159,24 +171,30 @@ var errBlock = errors.New("a row of leat.pending_messages is damaged: rebuild th
 
 // decode parses the result of encode.
 func (b *block) decode(number int64, data []byte) error {
-	id, at := number*blockSize, int64(0)
+	id, at, leased := number*blockSize, int64(0), int64(0)
+	advance := func(moment *int64) bool {
+		since, n := binary.Varint(data)
+		data, *moment = data[max(n, 0):], *moment+since
+		return n > 0
+	}
 	for len(data) > 0 {
 		distance, n := binary.Uvarint(data)
-		if n <= 0 || distance>>2 >= blockSize {
+		if n <= 0 || distance >= 2*hasLeased {
 			return errBlock
 		}
 		data = data[n:]
-		since, n := binary.Varint(data)
-		if n <= 0 {
+		id += int64((distance &^ hasLeased) >> 2)
+		if !advance(&at) || id/blockSize != number {
 			return errBlock
 		}
-		data = data[n:]
-		id += int64(distance >> 2)
-		at += since
-		if id/blockSize != number {
-			return errBlock
+		e := entry{start: at, delivered: distance&1 != 0, dead: distance&2 != 0}
+		if distance&hasLeased != 0 {
+			if !advance(&leased) {
+				return errBlock
+			}
+			e.leased = leased
 		}
-		b.entries[id] = entry{start: at, delivered: distance&1 != 0, dead: distance&2 != 0}
+		b.entries[id] = e
 	}
 	return nil
 }

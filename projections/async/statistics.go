@@ -7,7 +7,7 @@ import (
 )
 
 // Statistics counts the events of each channel in each minute, and the messages that queues
-// have at its end. It also stores sketches of the latencies of messages.
+// have at its end. It also stores sketches of the latencies of messages, and the totals of each channel.
 type Statistics struct{}
 
 // Name is "statistics".
@@ -51,6 +51,13 @@ where d.ctid = any (array(
     from leat.queue_depths x
     where x.generation = $1
     limit 10000))`
+	dropTotalsSQL = `-- async.dropTotals
+delete from leat.channel_totals t
+where t.ctid = any (array(
+    select x.ctid
+    from leat.channel_totals x
+    where x.generation = $1
+    limit 10000))`
 	dropPendingSQL = `-- async.dropPending
 delete from leat.pending_messages m
 where m.ctid = any (array(
@@ -62,7 +69,7 @@ where m.ctid = any (array(
 
 // Drop removes rows of a generation.
 func (Statistics) Drop(ctx context.Context, tx pgx.Tx, generation int) (removed int64, err error) {
-	return dropFrom(ctx, tx, generation, dropMinutesSQL, dropDepthsSQL, dropPendingSQL)
+	return dropFrom(ctx, tx, generation, dropMinutesSQL, dropDepthsSQL, dropTotalsSQL, dropPendingSQL)
 }
 
 func dropFrom(ctx context.Context, tx pgx.Tx, generation int, statements ...string) (removed int64, err error) {

@@ -75,6 +75,7 @@ type span struct {
 // fold is a batch with the rows that it changes.
 type fold struct {
 	minutes map[minuteKey]*minute
+	totals  totals
 	pending pending
 	spans   []span                 // ranges of blocks to load, if their rows exist
 	deleted []eventstore.ChannelID // channels whose rows are deleted
@@ -82,7 +83,7 @@ type fold struct {
 
 // newFold finds the rows that a batch changes.
 func newFold(first []published, then []happened) *fold {
-	f := &fold{minutes: map[minuteKey]*minute{}, pending: pending{}}
+	f := &fold{minutes: map[minuteKey]*minute{}, totals: totals{}, pending: pending{}}
 	for i := range first {
 		p := &first[i]
 		f.touch(p.Channel, p.At)
@@ -144,6 +145,7 @@ func (f *fold) fold(first []published, then []happened) error {
 		p := &first[i]
 		m := f.touch(p.Channel, p.At)
 		m.counts[countPublished] += p.Count
+		f.totals.of(p.Channel).Published += p.Count
 		for _, id := range p.IDs {
 			f.pending.put(m, p.Channel, id, entry{start: p.Start.UnixMicro()})
 		}
@@ -176,6 +178,7 @@ func (f *fold) one(h *happened) error {
 	}
 	m := f.touch(h.Channel, h.At)
 	m.counts[counter] += h.count()
+	f.totals.count(counter, h)
 	if !f.follows(h) {
 		return nil
 	}
@@ -198,12 +201,16 @@ func (f *fold) move(m *minute, h *happened, id int64) error {
 	case eventstore.MessageCopied:
 		f.pending.put(m, h.Channel, id, entry{start: h.Start.UnixMicro()})
 	case eventstore.MessageDelivered:
-		if start, first := f.pending.deliver(h.Channel, id); first {
+		if start, first := f.pending.deliver(h.Channel, id, h.At.UnixMicro()); first {
 			return m.firstDelivery.add(h.At.UnixMicro() - start)
 		}
 	case eventstore.MessageAcked:
-		if start, ok := f.pending.remove(m, h.Channel, id); ok {
-			return m.ack.add(h.At.UnixMicro() - start)
+		e := f.pending.remove(m, h.Channel, id)
+		if e.leased > 0 {
+			f.totals.of(h.Channel).process(h.At.Sub(time.UnixMicro(e.leased)))
+		}
+		if e.start > 0 {
+			return m.ack.add(h.At.UnixMicro() - e.start)
 		}
 	case eventstore.MessageDeadLettered, eventstore.MessageRecovered:
 		f.pending.turn(m, h.Channel, id, h.Kind == eventstore.MessageDeadLettered)

@@ -146,6 +146,10 @@ with depths as (
     delete from leat.queue_depths d
     where d.generation = $1
       and d.channel_id = any ($2::integer[])
+), totals as (
+    delete from leat.channel_totals t
+    where t.generation = $1
+      and t.channel_id = any ($2::integer[])
 )
 delete from leat.pending_messages m
 where m.generation = $1
@@ -156,6 +160,7 @@ where m.generation = $1
 func (f *fold) save(ctx context.Context, tx pgx.Tx, generation int) error {
 	queries := &pgx.Batch{}
 	f.saveMinutes(queries, generation)
+	f.totals.save(queries, generation)
 	f.savePending(queries, generation)
 	if len(f.deleted) > 0 {
 		queries.Queue(deleteChannelSQL, generation, f.deleted)

@@ -119,7 +119,7 @@ func (c *call) overview() (any, error) {
 	return object{
 		"product_name": "Leat", "product_version": c.Version, "rabbitmq_version": c.Compatible, "management_version": c.Compatible,
 		"exchange_types": exchangeTypes(), "listeners": c.listeners(), "disable_stats": false,
-		"cluster_name": clusterName, "node": c.Node, "rates_mode": "basic", "message_stats": sum.rates(), "queue_totals": sum.into(object{}),
+		"cluster_name": clusterName, "node": c.Node, "rates_mode": "basic", "message_stats": sum.stats(), "queue_totals": sum.into(object{}),
 		"object_totals": object{
 			"queues": len(queues), "exchanges": len(allExchanges(d)), "consumers": sum.consumers, "connections": len(connections), "channels": channels,
 		},

@@ -17,11 +17,19 @@ import (
 // counts are the figures of one or more queues.
 type counts struct {
 	ready, unacked, consumers int64
-	publish, deliver, ack     float64 // per second
+	publish, deliver, ack     flow
 }
 
+// flow is a count of messages, and its recent rate per second.
+type flow struct {
+	total int64
+	rate  float64
+}
+
+func (f flow) plus(g flow) flow { return flow{f.total + g.total, f.rate + g.rate} }
+
 func (n *counts) add(m counts) {
-	*n = counts{n.ready + m.ready, n.unacked + m.unacked, n.consumers + m.consumers, n.publish + m.publish, n.deliver + m.deliver, n.ack + m.ack}
+	*n = counts{n.ready + m.ready, n.unacked + m.unacked, n.consumers + m.consumers, n.publish.plus(m.publish), n.deliver.plus(m.deliver), n.ack.plus(m.ack)}
 }
 
 func (n *counts) into(o object) object {
@@ -29,8 +37,12 @@ func (n *counts) into(o object) object {
 	return o
 }
 
-func (n *counts) rates() object {
-	return object{"publish_details": object{"rate": n.publish}, "deliver_get_details": object{"rate": n.deliver}, "ack_details": object{"rate": n.ack}}
+func (n *counts) stats() object {
+	o := object{}
+	for name, f := range map[string]flow{"publish": n.publish, "deliver_get": n.deliver, "ack": n.ack} {
+		o[name], o[name+"_details"] = f.total, object{"rate": f.rate}
+	}
+	return o
 }
 
 type queue struct {
@@ -62,7 +74,7 @@ func (c *call) queues() (any, error) {
 	}
 	var items []object
 	for _, q := range list {
-		item := q.counts.into(object{"node": c.Node, "state": "running", "consumers": q.counts.consumers, "message_stats": q.counts.rates()})
+		item := q.counts.into(object{"node": c.Node, "state": "running", "consumers": q.counts.consumers, "message_stats": q.counts.stats()})
 		if c.name != "" {
 			item["consumer_details"] = c.consumersOf(q.channel)
 		}
@@ -74,6 +86,10 @@ func (c *call) queues() (any, error) {
 // readQueues returns the queues and streams that the user sees, or only the one with this name.
 func (c *call) readQueues(name string) (list []queue, err error) {
 	channels, only, err := c.readChannels(name)
+	if err != nil {
+		return nil, err
+	}
+	totals, err := c.Queries.Totals(c.r.Context(), only)
 	if err != nil {
 		return nil, err
 	}
@@ -97,6 +113,8 @@ func (c *call) readQueues(name string) (list []queue, err error) {
 		q.Limit = deliveryLimit(ch, q.Type)
 		maps.Copy(q.Definition, rules.Definition(declared))
 		q.counts.add(counts{ready: ch.Ready + int64(ch.Stream.End-ch.Stream.First), unacked: ch.InFlight, consumers: *cmp.Or(ch.Consumers, new(int64))})
+		t := totals[ch.ID]
+		q.counts.publish.total, q.counts.deliver.total, q.counts.ack.total = t.Published, t.Delivered, t.Acked
 		list = append(list, q)
 	}
 	return list, err
@@ -124,8 +142,9 @@ func (c *call) readRates(channel string) (map[string]counts, error) {
 	now := time.Now()
 	list, span, err := c.Queries.Statistics(c.r.Context(), queries.StatisticsFilter{Channel: channel, From: now.Add(-time.Minute), To: now})
 	rates, seconds := map[string]counts{}, now.Sub(span.From).Seconds()
+	rate := func(n int64) flow { return flow{rate: float64(n) / seconds} }
 	for _, s := range list {
-		rates[s.Channel] = counts{publish: float64(s.Published+s.Copied) / seconds, deliver: float64(s.Delivered) / seconds, ack: float64(s.Acked) / seconds}
+		rates[s.Channel] = counts{publish: rate(s.Published + s.Copied), deliver: rate(s.Delivered), ack: rate(s.Acked)}
 	}
 	return rates, err
 }

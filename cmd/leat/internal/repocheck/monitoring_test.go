@@ -46,6 +46,7 @@ func brokerWithAll(t *testing.T, flags ...string) *clitest.Process {
 	require.NoError(t, err)
 	broker.Leat("channel", "declare", "q", "--limit-messages", "1000")
 	broker.Leat("channel", "declare", "s", "--kind", "stream")
+	broker.Leat("channel", "declare", "x", "--kind", "exchange", "--type", "fanout")
 	broker.Leat("point", "create", "s", "p")
 	broker.Leat("relay", "declare", "r", "--topic", "t", "--to", "q")
 	noNATS := httptest.NewUnstartedServer(nil)

@@ -1,0 +1,149 @@
+package httpapi
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"leat/commands"
+	"leat/eventstore"
+	"leat/queries"
+)
+
+// deathReasons are the reasons of dead letters. Each has a series from the start, because rate() misses the first sample.
+var deathReasons = [...]string{"rejected", "non_retryable", "retries_exhausted", "expired", "queue_full", "circuit_open"}
+
+// processingBuckets are in seconds. Each has to be one of the upper bounds of queries.Totals.
+var processingBuckets = [...]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 25, 100, 500, 2500}
+
+// The places in a tally.
+const (
+	tallyPublished = iota
+	tallyDelivered
+	tallyAcked
+	tallyExpired
+	tallyRemoved
+	tallyProcessed
+	tallySeconds
+	tallyDeaths                                    // one for each of deathReasons
+	tallyBuckets = tallyDeaths + len(deathReasons) // one for each of processingBuckets
+)
+
+// tally has the values of all series of a channel.
+type tally [tallyBuckets + len(processingBuckets)]float64
+
+func tallyOf(c *queries.ChannelStatus, t queries.Totals) tally {
+	n := tally{
+		tallyPublished: float64(t.Published), tallyDelivered: float64(t.Delivered), tallyAcked: float64(t.Acked), tallyExpired: float64(t.Expired),
+		tallyRemoved: float64(t.Outlived) + float64(c.Stream.First), tallySeconds: t.ProcessingSeconds,
+	}
+	for i, reason := range deathReasons {
+		n[tallyDeaths+i] = float64(t.DeadLettered[reason])
+	}
+	for bound, count := range t.Processed {
+		n[tallyProcessed] += float64(count)
+		for i, bucket := range processingBuckets {
+			if bound.Milliseconds() <= int64(bucket*1000) {
+				n[tallyBuckets+i] += float64(count)
+			}
+		}
+	}
+	return n
+}
+
+// addGrowth adds the difference between two readings, unless a rebuild of the statistics has lowered a value.
+func (n *tally) addGrowth(before, now *tally) {
+	sum := *n
+	for i := range sum {
+		if now[i] < before[i] {
+			return
+		}
+		sum[i] += now[i] - before[i]
+	}
+	*n = sum
+}
+
+// counter is a series that each channel of a kind has. Its label is the name of that kind.
+type counter struct {
+	desc  *prometheus.Desc
+	place int
+}
+
+func newCounter(kind, name, help string, place int) counter {
+	return counter{prometheus.NewDesc("leat_"+kind+"_"+name+"_total", help, []string{kind}, nil), place}
+}
+
+var (
+	countersOf = map[string][]counter{
+		commands.Queue: {
+			newCounter(commands.Queue, "published", "Messages that were published or routed to the queue.", tallyPublished),
+			newCounter(commands.Queue, "delivered", "Deliveries from the queue, including redeliveries.", tallyDelivered),
+			newCounter(commands.Queue, "acked", "Messages of the queue that were acked.", tallyAcked),
+			newCounter(commands.Queue, "expired", "Messages whose TTL expired, including those that then became dead letters.", tallyExpired),
+			newCounter(commands.Queue, "retention_removed", "Dead letters that deadLetterRetention has removed.", tallyRemoved),
+		},
+		commands.Stream: {
+			newCounter(commands.Stream, "published", "Messages that were published or routed to the stream.", tallyPublished),
+			newCounter(commands.Stream, "retention_removed", "Messages that retention has removed from the stream.", tallyRemoved),
+		},
+		commands.Exchange: {newCounter(commands.Exchange, "published", "Messages that were published to the exchange.", tallyPublished)},
+	}
+	deathsDesc     = prometheus.NewDesc("leat_queue_dead_lettered_total", "Messages that became dead letters.", []string{commands.Queue, "reason"}, nil)
+	processingDesc = prometheus.NewDesc("leat_queue_processing_duration_seconds",
+		"Time from a delivery to its ack, including the wait in the consumer's prefetch buffer.", []string{commands.Queue}, nil)
+)
+
+// counters turns the totals of channels into metrics. It has one caller at a time.
+//
+// A plain sum of the channels beyond mostLabels would fall when one of them is deleted or gets its own label, and Prometheus
+// would take that for a reset. So their common series adds up how much each has grown since the broker started.
+type counters struct {
+	started time.Time
+	before  map[eventstore.ChannelID]tally // the last reading of the channels beyond mostLabels
+	others  map[string]*tally              // by kind
+}
+
+func newCounters() *counters {
+	return &counters{started: time.Now(), others: map[string]*tally{commands.Queue: {}, commands.Stream: {}, commands.Exchange: {}}}
+}
+
+// metrics returns the series of channels, which are in the order of their ids.
+func (k *counters) metrics(channels []queries.ChannelStatus, totals map[eventstore.ChannelID]queries.Totals) (list []prometheus.Metric) {
+	count, beyond := map[string]int{}, map[eventstore.ChannelID]tally{}
+	for i := range channels {
+		c := &channels[i]
+		now := tallyOf(c, totals[c.ID])
+		if count[c.Kind]++; count[c.Kind] <= mostLabels {
+			list = now.appendMetrics(list, c.Kind, c.Name)
+			continue
+		}
+		if before, known := k.before[c.ID]; known || c.DeclaredAt.After(k.started) {
+			k.others[c.Kind].addGrowth(&before, &now)
+		}
+		beyond[c.ID] = now
+	}
+	k.before = beyond
+	for kind, rest := range k.others {
+		if count[kind] > mostLabels {
+			list = rest.appendMetrics(list, kind, others)
+		}
+	}
+	return list
+}
+
+func (n *tally) appendMetrics(list []prometheus.Metric, kind, name string) []prometheus.Metric {
+	for _, c := range countersOf[kind] {
+		list = append(list, prometheus.MustNewConstMetric(c.desc, prometheus.CounterValue, n[c.place], name))
+	}
+	if kind != commands.Queue {
+		return list
+	}
+	for i, reason := range deathReasons {
+		list = append(list, prometheus.MustNewConstMetric(deathsDesc, prometheus.CounterValue, n[tallyDeaths+i], name, reason))
+	}
+	buckets := make(map[float64]uint64, len(processingBuckets))
+	for i, bucket := range processingBuckets {
+		buckets[bucket] = uint64(n[tallyBuckets+i])
+	}
+	return append(list, prometheus.MustNewConstHistogram(processingDesc, uint64(n[tallyProcessed]), n[tallySeconds], buckets, name))
+}

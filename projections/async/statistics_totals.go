@@ -1,0 +1,96 @@
+package async
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// total is what a batch adds to a row of leat.channel_totals.
+type total struct {
+	Channel           eventstore.ChannelID    `json:"channel_id"`
+	Published         int64                   `json:"published"`
+	Delivered         int64                   `json:"delivered"`
+	Acked             int64                   `json:"acked"`
+	Expired           int64                   `json:"expired"`
+	Outlived          int64                   `json:"outlived"`
+	DeadLettered      map[string]int64        `json:"dead_lettered"`
+	Processed         map[time.Duration]int64 `json:"processed"`
+	ProcessingSeconds float64                 `json:"processing_seconds"`
+}
+
+// totals are those of the channels in a batch.
+type totals map[eventstore.ChannelID]*total
+
+func (all totals) of(channel eventstore.ChannelID) *total {
+	if all[channel] == nil {
+		all[channel] = &total{Channel: channel, DeadLettered: map[string]int64{}, Processed: map[time.Duration]int64{}}
+	}
+	return all[channel]
+}
+
+// count adds an event of a counter of the minutes.
+func (all totals) count(c counter, h *happened) {
+	switch n := h.count(); {
+	case c == countCopied:
+		all.of(h.Channel).Published += n
+	case c == countDelivered:
+		all.of(h.Channel).Delivered += n
+	case c == countAcked:
+		all.of(h.Channel).Acked += n
+	case c == countExpired:
+		all.of(h.Channel).Expired += n
+	case c == countDeadLettered:
+		all.of(h.Channel).DeadLettered[h.Reason] += n
+	case c == countPurged && h.Reason == "retention":
+		all.of(h.Channel).Outlived += n
+	}
+}
+
+// process counts the time from a delivery to its ack. A clock may go back a little, so a negative time counts as 0.
+func (t *total) process(took time.Duration) {
+	t.Processed[upperBound(took)]++
+	t.ProcessingSeconds += max(took, 0).Seconds()
+}
+
+// upperBound rounds up to 1, 2.5 or 5 times a power of ten, from 1 ms on. Readers can use any of these as buckets.
+func upperBound(d time.Duration) time.Duration {
+	power := time.Millisecond
+	for ; power < time.Second*1e8; power *= 10 {
+		for _, bound := range [...]time.Duration{power, power * 5 / 2, power * 5} {
+			if d <= bound {
+				return bound
+			}
+		}
+	}
+	return power
+}
+
+const saveTotalsSQL = `-- async.saveTotals
+insert into leat.channel_totals as t (generation, channel_id, published, delivered, acked, expired, outlived, processing_seconds,
+    dead_lettered, processed)
+select $1, u.channel_id, u.published, u.delivered, u.acked, u.expired, u.outlived, u.processing_seconds, u.dead_lettered, u.processed
+from jsonb_populate_recordset(null::leat.channel_totals, $2) u
+on conflict (generation, channel_id) do update
+set published = t.published + excluded.published,
+    delivered = t.delivered + excluded.delivered,
+    acked = t.acked + excluded.acked,
+    expired = t.expired + excluded.expired,
+    outlived = t.outlived + excluded.outlived,
+    processing_seconds = t.processing_seconds + excluded.processing_seconds,
+    dead_lettered = t.dead_lettered || (
+        select coalesce(jsonb_object_agg(e.key, e.value::bigint + coalesce((t.dead_lettered -> e.key)::bigint, 0)), '{}')
+        from jsonb_each(excluded.dead_lettered) e),
+    processed = t.processed || (
+        select coalesce(jsonb_object_agg(e.key, e.value::bigint + coalesce((t.processed -> e.key)::bigint, 0)), '{}')
+        from jsonb_each(excluded.processed) e)`
+
+func (all totals) save(queries *pgx.Batch, generation int) {
+	if len(all) > 0 {
+		queries.Queue(saveTotalsSQL, generation, slices.Collect(maps.Values(all)))
+	}
+}

@@ -1,0 +1,46 @@
+package queries
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// Totals count the messages of a channel since its declaration, or since the upgrade to release 1.4.0. They are part of the
+// projection statistics, but the retention of the log does not lower them.
+type Totals struct {
+	Published    int64 // with copies
+	Delivered    int64
+	Acked        int64
+	Expired      int64
+	Outlived     int64            // dead letters that deadLetterRetention has removed
+	DeadLettered map[string]int64 // by reason
+	// Processed counts the times from a delivery to its ack by their upper bound, which is 1, 2.5 or 5 times a power of ten.
+	Processed         map[time.Duration]int64
+	ProcessingSeconds float64 // the sum of these times
+}
+
+const totalsSQL = `-- queries.Totals
+select t.channel_id, t.published, t.delivered, t.acked, t.expired, t.outlived, t.dead_lettered, t.processed, t.processing_seconds
+from leat.channel_totals t
+where t.generation = (select p.generation from leat.projections p where p.name = 'statistics' and p.state = 'live')
+  and t.channel_id between coalesce($1::integer, 0) and coalesce($1, 2147483647)`
+
+// Totals returns those of a channel, or of all for "". Channels without messages are left out.
+func (q *Queries) Totals(ctx context.Context, channel string) (map[eventstore.ChannelID]Totals, error) {
+	id, err := q.linked(ctx, channel)
+	if err != nil {
+		return nil, wrap(err, "read totals")
+	}
+	all := map[eventstore.ChannelID]Totals{}
+	_, err = collect(ctx, q.pool, func(row pgx.CollectableRow) (of eventstore.ChannelID, err error) {
+		var t Totals
+		err = row.Scan(&of, &t.Published, &t.Delivered, &t.Acked, &t.Expired, &t.Outlived, &t.DeadLettered, &t.Processed, &t.ProcessingSeconds)
+		all[of] = t
+		return of, err
+	}, totalsSQL, id)
+	return all, wrap(err, "read totals")
+}
