@@ -2,10 +2,14 @@ package queries
 
 import (
 	"context"
+	"encoding/json"
+	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/streamlog"
 )
 
 // StreamFilter selects messages of a stream.
@@ -43,28 +47,6 @@ type stream struct {
 	next  eventstore.Offset
 }
 
-// streamMessagesSQL ends a page that becomes too large, but always reads its first message.
-const streamMessagesSQL = `-- queries.StreamMessages
-select m.stream_offset,
-       m.message_id,
-       m.origin_id,
-       m.routing_key,
-       m.payload,
-       coalesce(m.content_type, 'application/json'),
-       coalesce(m.own_headers, '{}') || coalesce(m.headers, '{}'),
-       m.at,
-       coalesce(case when (select c.versioned from leat.channels c where c.id = $1) then (
-           select k.version from leat.stream_keys k where k.channel_id = $1 and k.stream_offset = m.stream_offset) end, 0),
-       m.causes
-from (
-    select m.*,
-           sum(octet_length(m.payload) + coalesce(pg_column_size(m.own_headers), 0))
-               over (order by m.stream_offset rows between unbounded preceding and 1 preceding) as before
-    from leat_core.stream_contents($1, $2, $3) m
-) m
-where coalesce(m.before, 0) < $4
-order by m.stream_offset`
-
 // StreamMessages reads a page of a stream. If it cannot begin at Start, the error is
 // epoch_changed, offset_gone or offset_ahead, and says where to continue.
 func (q *Queries) StreamMessages(ctx context.Context, name string, f StreamFilter) (page StreamPage, err error) {
@@ -72,22 +54,47 @@ func (q *Queries) StreamMessages(ctx context.Context, name string, f StreamFilte
 	if err != nil {
 		return page, err
 	}
-	look := limit
-	if !f.Pattern.IsZero() {
-		look = MaxLimit
-	}
-	options := pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}
-	err = pgx.BeginTxFunc(ctx, q.pool, options, func(tx pgx.Tx) error {
-		s, err := findStream(ctx, tx, name, f.Start)
+	// One connection, so that the messages are of the epoch that was found even across a failover.
+	err = q.pool.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
+		s, err := findStream(ctx, conn, name, f.Start)
 		if err != nil {
 			return err
 		}
 		page = StreamPage{Epoch: s.epoch, First: s.first, End: s.end, Next: s.next}
-		messages, err := planned(ctx, tx, scanStreamMessage, streamMessagesSQL, s.id, s.next, min(int64(look), int64(s.end-s.next)), pageBytes)
-		page.take(messages, f.Pattern, limit)
-		return err
+		if err := page.fill(ctx, conn.Conn(), s, f.Pattern, limit); err != nil || page.Next > s.next || s.next == s.end {
+			return err
+		}
+		// Retention has removed the message meanwhile, which is offset_gone, or the log lacks it.
+		if _, err := findStream(ctx, conn, name, eventstore.Start{Kind: eventstore.StartOffset, Offset: s.next, Epoch: s.epoch}); err != nil {
+			return err
+		}
+		e := eventstore.NewError(eventstore.Busy, "The message at offset %d of stream %q cannot be read now; try again soon.", s.next, name)
+		e.RetryAfter = time.Second
+		return e
 	})
 	return page, wrap(err, "read stream %q", name)
+}
+
+// fill reads until the page is full. With a pattern, it searches MaxLimit messages.
+func (p *StreamPage) fill(ctx context.Context, conn *pgx.Conn, s stream, pattern eventstore.Pattern, limit int) error {
+	look := limit
+	if !pattern.IsZero() {
+		look = MaxLimit
+	}
+	cursor, below := streamlog.Cursor{Channel: s.id, Next: s.next}, min(s.end, s.next+eventstore.Offset(look))
+	for room := pageBytes; cursor.Next < below && room > 0 && len(p.Messages) < limit; {
+		read, err := cursor.Read(ctx, conn, below, room)
+		if err != nil || len(read.Messages) == 0 {
+			return err
+		}
+		for _, m := range read.Messages {
+			if room -= len(m.Payload) + len(m.Headers); m.Headers == nil {
+				m.Headers = json.RawMessage("{}")
+			}
+		}
+		p.take(read.Messages, pattern, limit)
+	}
+	return nil
 }
 
 // take adds messages that match the pattern, up to the limit.
@@ -123,11 +130,4 @@ func findStream(ctx context.Context, tx querier, name string, start eventstore.S
 		err = row.Scan(&s.id, &s.epoch, &s.first, &s.end, &s.next)
 		return s, err
 	})
-}
-
-func scanStreamMessage(row pgx.CollectableRow) (*eventstore.StreamMessage, error) {
-	m := &eventstore.StreamMessage{}
-	err := row.Scan(&m.Offset, &m.MessageID, &m.OriginMessageID, &m.RoutingKey, &m.Payload, &m.ContentType, &m.Headers, &m.PublishedAt, &m.Version,
-		&m.CausedBy)
-	return m, err
 }

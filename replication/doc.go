@@ -49,9 +49,7 @@
 //
 // Each ring has a bound, and so have all rings together. Pages get smaller as subscriptions
 // hold more of them, and four subscriptions read the table at a time. A subscription has a
-// goroutine only while it reads a page. Pages find their rows by (channel_id, stream_offset).
-// They also bound the position, so that PostgreSQL skips the other partitions of the log. This
-// is possible because a stream's append lock gives positions in the order of the offsets.
+// goroutine only while it reads a page. Package streamlog reads the pages.
 //
 // # Replication points
 //
@@ -124,7 +122,7 @@
 // # Reading order
 //
 // tail.go, session.go, slot.go, publication.go; decoder.go, pgoutput.go, wal2json.go; state.go,
-// wanted.go; sink.go, hub.go, ring.go, fill.go, lost.go, mark.go, reader.go, content.go,
+// wanted.go; sink.go, hub.go, ring.go, fill.go, lost.go, mark.go,
 // subscription.go, next.go, fetch.go, share.go, filter.go, ahead.go; points.sql, points.go, commits.go,
 // members.sql, membership.go, group.go, auto_commit.go.
 package replication

@@ -6,33 +6,26 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/streamlog"
 )
 
 // Statements returns all SQL statements of the package.
 func Statements() []string {
-	return append(pointStatements(), announceWaitSQL, waitsSQL, publicationStateSQL, makePublicationSQL, holdsUpSQL, awaitsStandbySQL, contentSQL, denseSQL, findStartSQL, locateSQL, pageSQL, publishingSQL, streamStatesSQL, erasedSQL)
+	return append(pointStatements(), announceWaitSQL, waitsSQL, publicationStateSQL, makePublicationSQL, holdsUpSQL, awaitsStandbySQL, findStartSQL, publishingSQL, streamStatesSQL, erasedSQL)
 }
-
-// Statements whose plans the tests check.
-const (
-	ContentSQL = contentSQL
-	DenseSQL   = denseSQL
-	LocateSQL  = locateSQL
-	PageSQL    = pageSQL
-)
 
 // ReadPages reads a stream from the table, and returns the number of pages.
 func ReadPages(
 	ctx context.Context, pool *pgxpool.Pool, channel eventstore.ChannelID, from, below eventstore.Offset, span int64, bytes int,
 ) (messages []*eventstore.StreamMessage, pages int, err error) {
-	c := cursor{channel: channel, next: from, span: span}
-	for c.next < below {
+	c := streamlog.Cursor{Channel: channel, Next: from, Span: span}
+	for c.Next < below {
 		p, err := readPage(ctx, pool, &c, below, bytes)
-		if err != nil || len(p.messages) == 0 {
+		if err != nil || len(p.Messages) == 0 {
 			return messages, pages, err
 		}
 		pages++
-		messages = append(messages, p.messages...)
+		messages = append(messages, p.Messages...)
 	}
 	return messages, pages, nil
 }

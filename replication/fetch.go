@@ -6,18 +6,23 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
+
 	"leat/eventstore"
+	"leat/eventstore/streamlog"
 	"leat/eventstore/supervise"
 )
 
-// leastPage is the size that a subscription's page may always have.
-const leastPage = 64 << 10
+const (
+	pageBytes = 4 << 20
+	leastPage = 64 << 10 // the size that a subscription's page may always have
+)
 
 // fetched is the result of reading a page.
 type fetched struct {
-	page       page
-	cursor     cursor // after the page
-	generation int    // of the tail, before the read
+	page       streamlog.Page
+	cursor     streamlog.Cursor // after the page
+	generation int              // of the tail, before the read
 	err        error
 }
 
@@ -49,13 +54,13 @@ func (s *Subscription) turnPage() error {
 	if result.err != nil {
 		return result.err
 	}
-	s.page, s.size, s.cursor = result.page.messages, result.page.bytes, result.cursor
+	s.page, s.size, s.cursor = result.page.Messages, result.page.Bytes, result.cursor
 	if s.page[0].Offset != next { // the subscription has moved since the read began
-		s.page, s.cursor = nil, cursor{channel: s.stream.channel, next: next}
+		s.page, s.cursor = nil, streamlog.Cursor{Channel: s.stream.channel, Next: next}
 		return nil
 	}
-	s.ring.apply(func() { s.ring.note(result.page.mark(), result.generation) })
-	if base := s.ring.span().base; s.cursor.next < base && s.hub.pageLimit() == pageBytes {
+	s.ring.apply(func() { s.ring.note(markOfPage(result.page), result.generation) })
+	if base := s.ring.span().base; s.cursor.Next < base && s.hub.pageLimit() == pageBytes {
 		s.read(base)
 	}
 	return nil
@@ -78,7 +83,7 @@ func (h *Hub) pageLimit() int {
 }
 
 // fetch reads a page. It tries again until the database answers and shows the rows.
-func (s *Subscription) fetch(ctx context.Context, c cursor, below eventstore.Offset) {
+func (s *Subscription) fetch(ctx context.Context, c streamlog.Cursor, below eventstore.Offset) {
 	defer s.hub.reads.end()
 	var pause time.Duration
 	for ctx.Err() == nil {
@@ -88,7 +93,7 @@ func (s *Subscription) fetch(ctx context.Context, c cursor, below eventstore.Off
 			return
 		}
 		switch {
-		case err == nil && len(p.messages) > 0:
+		case err == nil && len(p.Messages) > 0:
 			s.arrive(&fetched{page: p, cursor: c, generation: generation})
 			return
 		case err == nil:
@@ -111,32 +116,42 @@ func transient(err error) bool {
 }
 
 // readPage reads once. It returns no messages if they are not visible yet.
-func (s *Subscription) readPage(ctx context.Context, c *cursor, below eventstore.Offset) (page, error) {
+func (s *Subscription) readPage(ctx context.Context, c *streamlog.Cursor, below eventstore.Offset) (streamlog.Page, error) {
 	select {
 	case <-ctx.Done():
-		return page{}, ctx.Err()
+		return streamlog.Page{}, ctx.Err()
 	case s.hub.readers <- struct{}{}:
 	}
 	defer func() { <-s.hub.readers }()
 	ctx, cancel := context.WithTimeout(ctx, readWithin)
 	defer cancel()
-	from := c.next
+	from := c.Next
 	p, err := readPage(ctx, s.hub.config.Pool, c, below, s.hub.pageLimit())
 	if err != nil {
 		return p, err
 	}
-	first := p.first
+	first := p.First
 	if first == nil { // There are no rows, or there is no stream.
 		state, err := streamByID(ctx, s.hub.config.Pool, s.stream.name, s.stream.channel, mark{})
 		if err != nil {
-			return page{}, err
+			return streamlog.Page{}, err
 		}
 		first = &state.first
 	}
 	if *first > from {
-		return page{}, offsetGone(s.stream.name, from, s.at(*first))
+		return streamlog.Page{}, offsetGone(s.stream.name, from, s.at(*first))
 	}
 	return p, nil
+}
+
+// readPage reads a page on any connection.
+func readPage(ctx context.Context, pool *pgxpool.Pool, c *streamlog.Cursor, below eventstore.Offset, bytes int) (streamlog.Page, error) {
+	conn, err := pool.Acquire(ctx)
+	if err != nil {
+		return streamlog.Page{}, err
+	}
+	defer conn.Release()
+	return c.Read(ctx, conn.Conn(), below, bytes)
 }
 
 // arrive gives a result to Next.
@@ -144,8 +159,8 @@ func (s *Subscription) arrive(result *fetched) {
 	s.mu.Lock()
 	if !s.over {
 		s.result = result
-		s.held += result.page.bytes
-		s.hub.pagesBytes.Add(int64(result.page.bytes))
+		s.held += result.page.Bytes
+		s.hub.pagesBytes.Add(int64(result.page.Bytes))
 	}
 	s.mu.Unlock()
 	signal(s.arrived)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/streamlog"
 	"leat/eventstore/supervise"
 )
 
@@ -325,8 +326,8 @@ func (h *Hub) fill(ctx context.Context, r *ring) (pause time.Duration) {
 	if from == to {
 		return 0
 	}
-	c := cursor{channel: r.channel, next: from}
-	c.after(before)
+	c := streamlog.Cursor{Channel: r.channel, Next: from}
+	c.After(before)
 	reading, cancel := context.WithTimeout(ctx, readWithin)
 	defer cancel()
 	generation, _ := h.now()
@@ -341,13 +342,13 @@ func (h *Hub) fill(ctx context.Context, r *ring) (pause time.Duration) {
 			h.config.Logger.Warn("read the messages that a stream's subscribers wait for", "channel", r.channel, "error", err)
 		}
 		r.backoff = retryBackoff.Next(r.backoff)
-	case len(p.messages) == 0:
+	case len(p.Messages) == 0:
 		r.backoff = unseenBackoff.Next(r.backoff)
 	default:
 		r.backoff = 0
 		r.apply(func() {
-			r.put(p.messages)
-			r.note(p.mark(), generation)
+			r.put(p.Messages)
+			r.note(markOfPage(p), generation)
 		})
 	}
 	return r.backoff

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/streamlog"
 )
 
 // mark is a row of the log of which subscribers have received a message. If the log has
@@ -19,13 +20,6 @@ type mark struct {
 	at       time.Time
 }
 
-// batchRow is a row of copies.
-type batchRow struct {
-	offset   eventstore.Offset
-	position eventstore.Position
-	at       time.Time
-}
-
 // markOf returns the mark of a message that has its own row. For a copy, it returns no
 // mark.
 func markOf(m *eventstore.StreamMessage) mark {
@@ -35,15 +29,15 @@ func markOf(m *eventstore.StreamMessage) mark {
 	return mark{m.Offset, m.Offset, eventstore.Position(m.MessageID), m.PublishedAt}
 }
 
-// mark returns the mark of the page's last message.
-func (p *page) mark() mark {
-	if len(p.messages) == 0 {
+// markOfPage returns the mark of a page's last message.
+func markOfPage(p streamlog.Page) mark {
+	if len(p.Messages) == 0 {
 		return mark{}
 	}
-	last := p.messages[len(p.messages)-1]
-	for _, b := range slices.Backward(p.batches) {
-		if last.MessageID != last.OriginMessageID && b.offset <= last.Offset {
-			return mark{last.Offset, b.offset, b.position, b.at}
+	last := p.Messages[len(p.Messages)-1]
+	for _, b := range slices.Backward(p.Batches) {
+		if last.MessageID != last.OriginMessageID && b.Offset <= last.Offset {
+			return mark{last.Offset, b.Offset, b.Position, b.At}
 		}
 	}
 	return markOf(last)
@@ -93,14 +87,14 @@ func (h *Hub) firstReplaced(ctx context.Context, r *ring, s streamState, m mark)
 	if len(held) == 0 {
 		return m.tip
 	}
-	c := cursor{channel: r.channel, next: max(held[0].Offset, s.first)}
+	c := streamlog.Cursor{Channel: r.channel, Next: max(held[0].Offset, s.first)}
 	below := min(held[len(held)-1].Offset+1, s.end)
-	for c.next < below {
+	for c.Next < below {
 		p, err := readPage(ctx, h.config.Pool, &c, below, pageBytes)
-		if err != nil || len(p.messages) == 0 {
-			return min(c.next, m.tip)
+		if err != nil || len(p.Messages) == 0 {
+			return min(c.Next, m.tip)
 		}
-		for _, now := range p.messages {
+		for _, now := range p.Messages {
 			was := held[now.Offset-held[0].Offset]
 			if now.MessageID != was.MessageID || !now.PublishedAt.Equal(was.PublishedAt) {
 				return now.Offset

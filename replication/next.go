@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/streamlog"
 )
 
 // skippedWithin is how soon a subscriber learns that its position has moved over messages
@@ -191,8 +192,8 @@ func (s *Subscription) skip(next eventstore.Offset) {
 	if len(s.page) > 0 && s.page[0].Offset > next {
 		s.page = nil
 	}
-	if len(s.page) == 0 && s.cursor.next != next && !s.reading {
-		s.cursor = cursor{channel: s.stream.channel, next: next}
+	if len(s.page) == 0 && s.cursor.Next != next && !s.reading {
+		s.cursor = streamlog.Cursor{Channel: s.stream.channel, Next: next}
 	}
 }
 
@@ -221,9 +222,9 @@ func (s *Subscription) at(n eventstore.Offset) eventstore.StreamPosition {
 // subscriber gets. For a member of a group, it also returns the lease of each message.
 func (s *Subscription) deliver(messages []*eventstore.StreamMessage) ([]*eventstore.StreamMessage, []eventstore.Lease) {
 	last := messages[len(messages)-1]
-	if s.cursor.next <= last.Offset { // the messages came from the ring
-		s.cursor = cursor{channel: s.stream.channel, next: last.Offset + 1}
-		s.cursor.after(last)
+	if s.cursor.Next <= last.Offset { // the messages came from the ring
+		s.cursor = streamlog.Cursor{Channel: s.stream.channel, Next: last.Offset + 1}
+		s.cursor.After(last)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

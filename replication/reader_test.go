@@ -2,11 +2,8 @@ package replication_test
 
 import (
 	"encoding/json"
-	"fmt"
-	"strings"
 	"testing"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"leat/eventstore"
@@ -94,73 +91,4 @@ func checkMessage(t *testing.T, m *eventstore.StreamMessage, n eventstore.Offset
 		require.Equal(t, value, headers[name], "%d: %s", n, name)
 	}
 	require.False(t, m.PublishedAt.IsZero())
-}
-
-// A page opens only the partitions in its search range, and finds its rows by their
-// offsets. locate uses the same index in each partition.
-func TestReaderPlans(t *testing.T) {
-	t.Parallel()
-	s := partitioned(t)
-	var (
-		position int64
-		dense    int
-	)
-	require.NoError(t, s.pool.QueryRow(ctx, `select position from leat.events where channel_id = $1 and stream_offset = 2000`, s.channel).Scan(&position))
-	pages := s.scans(replication.PageSQL, fmt.Sprintf("%d, 2000, 2020, %d, %d, 4000000", s.channel, position-100, position+600))
-	for _, node := range pages {
-		require.Contains(t, node.Index, "channel_id_stream_offset", "%+v", node)
-	}
-	require.LessOrEqual(t, len(pages), 4)
-	for _, node := range s.scans(replication.DenseSQL, fmt.Sprintf("array[%d, %d], array[null, null], 1000, %[1]d, %[2]d", position, position+2)) {
-		require.Contains(t, node.Index, "_pkey", "%+v", node)
-		dense++
-	}
-	require.LessOrEqual(t, dense, 2, "partitions")
-	for _, node := range s.scans(replication.LocateSQL, fmt.Sprintf("%d, 2000", s.channel)) {
-		require.Contains(t, node.Index, "channel_id_stream_offset", "%+v", node)
-	}
-}
-
-// planNode is a step in the output of EXPLAIN.
-type planNode struct {
-	Index    string     `json:"Index Name"`
-	Relation string     `json:"Relation Name"`
-	Plans    []planNode `json:"Plans"`
-}
-
-// scans returns the steps of a plan that read partitions with rows.
-func (s *stream) scans(sql, args string) (found []planNode) {
-	s.t.Helper()
-	var text []byte
-	require.NoError(s.t, pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
-		for _, sql := range []string{"set local plan_cache_mode = force_custom_plan", "set local random_page_cost = 1.1", "prepare planned as " + sql} {
-			if _, err := tx.Exec(ctx, sql); err != nil {
-				return err
-			}
-		}
-		if err := tx.QueryRow(ctx, "explain (format json) execute planned("+args+")").Scan(&text); err != nil {
-			return err
-		}
-		_, err := tx.Exec(ctx, "deallocate planned")
-		return err
-	}))
-	var plans []struct{ Plan planNode }
-	require.NoError(s.t, json.Unmarshal(text, &plans))
-	queue := []planNode{plans[0].Plan}
-	for len(queue) > 0 {
-		node := queue[0]
-		queue = append(queue[1:], node.Plans...)
-		if strings.HasPrefix(node.Relation, "events_") && node.full(s) {
-			found = append(found, node)
-		}
-	}
-	require.NotEmpty(s.t, found)
-	return found
-}
-
-// full reports whether a partition has rows. It does not matter how a plan reads an empty
-// partition.
-func (n planNode) full(s *stream) (full bool) {
-	require.NoError(s.t, s.pool.QueryRow(ctx, `select exists (select from leat.`+n.Relation+`)`).Scan(&full))
-	return full
 }

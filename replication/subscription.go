@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"leat/eventstore"
+	"leat/eventstore/streamlog"
 )
 
 // batchMessages and batchBytes bound a batch. A single message may be larger.
@@ -30,14 +31,14 @@ type Subscription struct {
 	member     *membership // nil without a replication point
 	pattern    eventstore.Pattern
 	subscribed eventstore.Subscribed
-	start      func(c cursor, below eventstore.Offset) // starts the read of a page
-	cancel     context.CancelFunc                      // ends this read
+	start      func(c streamlog.Cursor, below eventstore.Offset) // starts the read of a page
+	cancel     context.CancelFunc                                // ends this read
 	closed     chan struct{}
 	acked      chan struct{} // tells Next that the window has room
 	arrived    chan struct{} // tells Next that a page has arrived
 
 	// Only Next uses these fields.
-	cursor  cursor // the next read of the table begins here
+	cursor  streamlog.Cursor // the next read of the table begins here
 	page    []*eventstore.StreamMessage
 	size    int // of the page in bytes, as the hub counts it
 	reading bool
@@ -85,7 +86,7 @@ func (h *Hub) subscribe(ctx context.Context, request eventstore.SubscribeRequest
 	}
 	reading, cancel := h.derive()
 	s.cancel = cancel
-	s.start = func(c cursor, below eventstore.Offset) {
+	s.start = func(c streamlog.Cursor, below eventstore.Offset) {
 		if h.reads.begin() {
 			go s.fetch(reading, c, below)
 		}
@@ -137,7 +138,7 @@ func (s *Subscription) find(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	s.cursor = cursor{channel: s.stream.channel, next: s.next}
+	s.cursor = streamlog.Cursor{Channel: s.stream.channel, Next: s.next}
 	s.subscribed.Stream, s.subscribed.Next = s.stream.name, s.at(s.next)
 	s.subscribed.First, s.subscribed.End = s.stream.first, max(s.stream.end, s.next)
 	return nil

@@ -1,4 +1,10 @@
-package replication
+// Package streamlog reads the messages of a stream from the log, page by page. Subscriptions that catch up, and requests for a
+// page, both use it.
+//
+// A page finds its rows by (channel_id, stream_offset), and has their content without a second lookup, except that of copies. It
+// also bounds the position, so that PostgreSQL skips the other partitions of the log. This is possible because a stream's append
+// lock gives positions in the order of the offsets.
+package streamlog
 
 import (
 	"context"
@@ -7,14 +13,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
 )
 
 const (
 	pageMessages = 1000
-	pageBytes    = 4 << 20
 
 	// pageSpan is the number of positions that a page searches at first. A partition of the
 	// log has at least as many, so a page opens at most two partitions.
@@ -26,56 +30,58 @@ const (
 	slabMessages = 64
 )
 
-// cursor is a reading position in a stream.
-type cursor struct {
-	channel eventstore.ChannelID
-	next    eventstore.Offset
-	// row and position are lower bounds for the row that contains next. Position 0 means
+// Cursor is a reading position in a stream. Only Read may move it.
+type Cursor struct {
+	Channel eventstore.ChannelID
+	Next    eventstore.Offset
+	Span    int64 // number of positions that the next page searches, which Read adapts; 0 is a default
+
+	// row and position are lower bounds for the row that contains Next. Position 0 means
 	// that the position is not known.
 	row      eventstore.Offset
 	position eventstore.Position
-	span     int64 // number of positions that a page searches; 0: pageSpan
 }
 
-// after takes the message before the cursor to set its bounds: positions follow the order
+// After takes the message before the cursor, which saves Read the search for its row: positions follow the order
 // of the offsets. After a copy, the same row may contain more messages.
-func (c *cursor) after(m *eventstore.StreamMessage) {
-	if m != nil && m.Offset == c.next-1 && m.MessageID == m.OriginMessageID {
-		c.row, c.position = c.next, eventstore.Position(m.MessageID)+1
+func (c *Cursor) After(m *eventstore.StreamMessage) {
+	if m != nil && m.Offset == c.Next-1 && m.MessageID == m.OriginMessageID {
+		c.row, c.position = c.Next, eventstore.Position(m.MessageID)+1
 	}
 }
 
-// page is the result of one read.
-type page struct {
-	messages []*eventstore.StreamMessage // from the cursor on, without gaps
-	first    *eventstore.Offset          // the stream's first offset; nil if there are no rows or no stream
-	rows     bool
-	bytes    int
-	batches  []batchRow // rows of copies that the messages belong to, in order
+// Page is the result of one read.
+type Page struct {
+	Messages []*eventstore.StreamMessage // from the cursor on, without gaps
+	First    *eventstore.Offset          // the stream's first offset; nil if there are no rows or no stream
+	Bytes    int                         // the sum of the messages' Size
+	Batches  []Batch                     // the rows of the copies among the messages, in order
 }
 
-// readPage reads messages from the cursor up to an offset, and moves the cursor. It returns
-// no messages if the row is not visible yet. It reads a row of copies as a whole if the
-// size allows, to read the row's lists only once.
-func readPage(ctx context.Context, pool *pgxpool.Pool, c *cursor, below eventstore.Offset, bytes int) (p page, err error) {
-	conn, err := pool.Acquire(ctx)
-	if err != nil {
-		return page{}, err
-	}
-	defer conn.Release()
+// Batch is a row of copies.
+type Batch struct {
+	Offset   eventstore.Offset // of its first message
+	Position eventstore.Position
+	At       time.Time
+}
+
+// Read reads messages from the cursor up to an offset, and moves the cursor. The page ends once it has about so many bytes of
+// payloads and headers, and may end earlier. It has no messages if the row is not visible yet. Read reads a row of copies
+// as a whole if the size allows, to read the row's lists only once.
+func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below eventstore.Offset, bytes int) (p Page, err error) {
 	if c.position != 0 {
-		p, err = readRows(ctx, conn.Conn(), c, below, bytes)
-		if err != nil || len(p.messages) > 0 {
+		p, err = readRows(ctx, conn, c, below, bytes)
+		if err != nil || len(p.Messages) > 0 {
 			return p, err
 		}
 	}
 	// The row lies beyond the span, or its position is not known.
-	found, err := locate(ctx, conn.Conn(), c.channel, c.next)
+	found, err := locate(ctx, conn, c.Channel, c.Next)
 	if err != nil || !found.ok {
-		return page{}, err
+		return Page{}, err
 	}
 	c.row, c.position = found.offset, found.position
-	return readRows(ctx, conn.Conn(), c, below, bytes)
+	return readRows(ctx, conn, c, below, bytes)
 }
 
 // located is the row of a stream that contains an offset, or the last row before it.
@@ -93,7 +99,7 @@ type located struct {
 //	      ->  Index Scan Backward using events_1_channel_id_stream_offset_idx on events_1
 //	            Index Cond: ((channel_id = $1) AND (stream_offset <= $2))
 //	      ->  ... of each active partition
-const locateSQL = `-- replication.locate
+const locateSQL = `-- streamlog.locate
 select e.stream_offset,
        e.position,
        e.at
@@ -125,7 +131,7 @@ func locate(ctx context.Context, conn *pgx.Conn, channel eventstore.ChannelID, n
 // The index finds the rows by their offsets, and the positions exclude partitions.
 // PostgreSQL plans the statement each time, which takes less than a millisecond. A generic
 // plan would use the positions to find rows, and read all rows in their range.
-const pageSQL = `-- replication.page
+const pageSQL = `-- streamlog.page
 select p.stream_offset,
        p.position,
        p.at,
@@ -152,7 +158,8 @@ from (
            e.message_ids,
            e.origin_ids,
            e.data,
-           sum(octet_length(e.payload)) over (order by e.stream_offset rows between unbounded preceding and 1 preceding) as before
+           sum(octet_length(e.payload) + coalesce(pg_column_size(e.headers), 0))
+               over (order by e.stream_offset rows between unbounded preceding and 1 preceding) as before
     from leat.events e
     where e.channel_id = $1
       and e.stream_offset >= $2
@@ -188,14 +195,14 @@ func (r *streamRow) targets() []any {
 }
 
 // readRows reads the rows of a page, and the content of its copies.
-func readRows(ctx context.Context, conn *pgx.Conn, c *cursor, below eventstore.Offset, bytes int) (page, error) {
-	if c.span == 0 {
-		c.span = pageSpan
+func readRows(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore.Offset, bytes int) (Page, error) {
+	if c.Span == 0 {
+		c.Span = pageSpan
 	}
 	rows, err := conn.Query(ctx, pageSQL, pgx.QueryExecModeCacheDescribe,
-		c.channel, c.row, min(below, c.next+pageMessages), c.position, int64(c.position)+c.span, bytes)
+		c.Channel, c.row, min(below, c.Next+pageMessages), c.position, int64(c.position)+c.Span, bytes)
 	if err != nil {
-		return page{}, err
+		return Page{}, err
 	}
 	b := builder{cursor: *c, below: below, bytes: bytes}
 	_, err = pgx.ForEachRow(rows, b.row.targets(), b.take)
@@ -203,31 +210,31 @@ func readRows(ctx context.Context, conn *pgx.Conn, c *cursor, below eventstore.O
 		err = b.fetchContent(ctx, conn)
 	}
 	if err != nil {
-		return page{}, err
+		return Page{}, err
 	}
-	if n := len(b.page.messages); n > 0 {
+	if n := len(b.page.Messages); n > 0 {
 		*c = b.cursor
-		c.adapt(c.next < below && n < pageMessages && b.page.bytes < bytes/2)
+		c.adapt(c.Next < below && n < pageMessages && b.page.Bytes < bytes/2)
 	}
 	return b.page, nil
 }
 
 // adapt makes the next page search more positions while messages of the stream are rare.
-func (c *cursor) adapt(rare bool) {
+func (c *Cursor) adapt(rare bool) {
 	if rare {
-		c.span = min(4*c.span, mostSpan)
+		c.Span = min(4*c.Span, mostSpan)
 	} else {
-		c.span = max(c.span/4, pageSpan)
+		c.Span = max(c.Span/4, pageSpan)
 	}
 }
 
 // builder makes messages from rows.
 type builder struct {
-	cursor cursor // after the last message taken
+	cursor Cursor // after the last message taken
 	below  eventstore.Offset
-	bytes  int // bound for the payloads
+	bytes  int // bound for the payloads and headers
 	row    streamRow
-	page   page
+	page   Page
 	slab   []eventstore.StreamMessage
 	copies []copied // messages of the page without their content
 	texts  texts
@@ -242,11 +249,11 @@ type copied struct {
 // take handles one row.
 func (b *builder) take() error {
 	r := &b.row
-	b.page.rows, b.page.first = true, r.first
+	b.page.First = r.first
 	switch {
 	case r.ids != nil:
 		return b.takeBatch()
-	case r.offset == b.cursor.next && r.offset < b.below:
+	case r.offset == b.cursor.Next && r.offset < b.below:
 		m := b.message(r.offset, eventstore.MessageID(r.position))
 		m.OriginMessageID = m.MessageID
 		m.RoutingKey = b.texts.key(r.key)
@@ -254,8 +261,8 @@ func (b *builder) take() error {
 		m.Headers = r.headers
 		m.CausedBy, r.causes = r.causes, nil
 		m.Payload = append(make([]byte, 0, len(r.payload)), r.payload...)
-		b.page.bytes += m.Size()
-		b.cursor.row, b.cursor.position = b.cursor.next, r.position+1
+		b.page.Bytes += m.Size()
+		b.cursor.row, b.cursor.position = b.cursor.Next, r.position+1
 	}
 	return nil // The row lies before the cursor, or after a gap that has to be filled first.
 }
@@ -274,13 +281,13 @@ func (b *builder) takeBatch() error {
 		}
 	}
 	end := r.offset + eventstore.Offset(len(r.ids))
-	if r.offset > b.cursor.next || end <= b.cursor.next {
+	if r.offset > b.cursor.Next || end <= b.cursor.Next {
 		return nil
 	}
-	b.page.batches = append(b.page.batches, batchRow{r.offset, r.position, r.at})
-	for b.cursor.next < min(end, b.below) {
-		i := int(b.cursor.next - r.offset)
-		m := b.message(b.cursor.next, eventstore.MessageID(r.ids[i]))
+	b.page.Batches = append(b.page.Batches, Batch{r.offset, r.position, r.at})
+	for b.cursor.Next < min(end, b.below) {
+		i := int(b.cursor.Next - r.offset)
+		m := b.message(b.cursor.Next, eventstore.MessageID(r.ids[i]))
 		m.OriginMessageID = m.MessageID
 		if i < len(r.origins) {
 			m.OriginMessageID = eventstore.MessageID(r.origins[i])
@@ -288,7 +295,7 @@ func (b *builder) takeBatch() error {
 		if m.RoutingKey = b.texts.key(r.key); i < len(keys) {
 			m.RoutingKey = keys[i]
 		}
-		b.copies = append(b.copies, copied{index: len(b.page.messages) - 1, overlay: overlay})
+		b.copies = append(b.copies, copied{index: len(b.page.Messages) - 1, overlay: overlay})
 		b.cursor.row, b.cursor.position = r.offset, r.position
 	}
 	return nil
@@ -305,18 +312,18 @@ func (b *builder) message(offset eventstore.Offset, id eventstore.MessageID) *ev
 	if b.row.versions != nil {
 		m.Version = b.row.versions[offset-b.row.offset]
 	}
-	b.page.messages = append(b.page.messages, m)
-	b.cursor.next = offset + 1
+	b.page.Messages = append(b.page.Messages, m)
+	b.cursor.Next = offset + 1
 	return m
 }
 
 // cutAt ends the page before the message at an index.
 func (b *builder) cutAt(index int) {
-	cut := b.page.messages[index]
-	b.page.messages = b.page.messages[:index:index]
-	b.cursor.next, b.cursor.position = cut.Offset, 0
+	cut := b.page.Messages[index]
+	b.page.Messages = b.page.Messages[:index:index]
+	b.cursor.Next, b.cursor.position = cut.Offset, 0
 	if index > 0 {
-		b.cursor.after(b.page.messages[index-1])
+		b.cursor.After(b.page.Messages[index-1])
 	}
 }
 

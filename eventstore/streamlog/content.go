@@ -1,4 +1,4 @@
-package replication
+package streamlog
 
 import (
 	"context"
@@ -30,7 +30,8 @@ from (
            case when u.overlay is null then e.headers else coalesce(e.headers, '{}') || u.overlay::jsonb end as headers,
            e.payload,
            e.causes,
-           sum(octet_length(e.payload)) over (order by u.n rows between unbounded preceding and 1 preceding) as before`
+           sum(octet_length(e.payload) + coalesce(pg_column_size(e.headers), 0))
+               over (order by u.n rows between unbounded preceding and 1 preceding) as before`
 	contentTail = `
 ) q
 where coalesce(q.before, 0) < $3
@@ -38,7 +39,7 @@ order by q.n`
 )
 
 // contentSQL finds each original message by the primary key.
-const contentSQL = `-- replication.content` + contentHead + `
+const contentSQL = `-- streamlog.content` + contentHead + `
     from rows from (unnest($2::text[]), leat_core.contents_at($1::bigint[])) with ordinality u (overlay, at, channel_id, content_type, headers, payload, causes, n)
     cross join lateral (select u.*) e
     where u.at is not null` + contentTail
@@ -57,7 +58,7 @@ const contentSQL = `-- replication.content` + contentHead + `
 // PostgreSQL plans the statement each time, because the positions exclude the other
 // partitions. The statement casts each header separately: the planner would evaluate a cast
 // of the whole array, which took a second for 10,000 headers.
-const denseSQL = `-- replication.dense` + contentHead + `
+const denseSQL = `-- streamlog.dense` + contentHead + `
     from unnest($1::bigint[], $2::text[]) with ordinality u (origin, overlay, n)
     join (select *, data -> 'causedBy' as causes from leat.events) e on e.position = u.origin
     where e.position >= $4
@@ -69,7 +70,7 @@ func (b *builder) fetchContent(ctx context.Context, conn *pgx.Conn) error {
 	origins := make([]int64, len(b.copies))
 	overlays := make([]*string, len(b.copies))
 	for i, c := range b.copies {
-		origins[i], overlays[i] = int64(b.page.messages[c.index].OriginMessageID), c.overlay
+		origins[i], overlays[i] = int64(b.page.Messages[c.index].OriginMessageID), c.overlay
 	}
 	sql, args := contentSQL, []any{origins, overlays, b.bytes}
 	if low, high := slices.Min(origins), slices.Max(origins); high-low < denseFactor*int64(len(origins)) {
@@ -90,12 +91,12 @@ func (b *builder) fetchContent(ctx context.Context, conn *pgx.Conn) error {
 		if n != done+1 {
 			return nil // the copy before has no content, so the page ends there
 		}
-		m := b.page.messages[b.copies[done].index]
+		m := b.page.Messages[b.copies[done].index]
 		m.ContentType = b.texts.contentType(contentType)
 		m.Headers = headers
 		m.CausedBy, causes = causes, nil
 		m.Payload = append(make([]byte, 0, len(payload)), payload...)
-		b.page.bytes += m.Size()
+		b.page.Bytes += m.Size()
 		done++
 		return nil
 	})
