@@ -242,7 +242,7 @@ func (m *membership) due(move bool) (commits []*commit) {
 		if move && m.passed != nil {
 			// The subscriber may have committed on another connection. If no look will follow, the database decides.
 			if from, to := m.passed(partition, l.id); from <= l.next || m.left {
-				renewal.floor, renewal.last = from, to-1
+				renewal.floor, renewal.last, renewal.epoch = from, to-1, m.epoch
 			}
 		}
 		if renewal.last >= l.next || time.Until(l.until) < leaseMargin {
