@@ -162,3 +162,29 @@ func TestScrapesShareReadings(t *testing.T) {
 		require.Equal(t, 3, after(2*time.Second))
 	})
 }
+
+// What leaves a channel without a consumer is counted too.
+func TestMetricsOfExpiryAndRetention(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	s.declare("q", `{"policy":{"deadLetterExpired":true,"deadLetterRetention":"1s"}}`)
+	s.declare("s", `{"kind":"stream","policy":{"retention":{"messages":1}}}`)
+	s.publish("s", `{"payload":1},{"payload":2},{"payload":3},{"payload":4}`)
+	s.publish("q", `{"payload":1,"ttl":"1ms"},{"payload":2,"ttl":"1ms"}`)
+	s.runTask("streams")
+	require.Eventually(t, func() (purged bool) {
+		s.runTask("sweep")
+		err := s.pool.QueryRow(t.Context(), `select exists (select from leat.events where kind = 'message.purged')`).Scan(&purged)
+		return err == nil && purged
+	}, time.Minute, 50*time.Millisecond)
+	s.must(200, http.MethodGet, "/v1/stats?minPosition="+s.publish("s", `{"payload":5}`).String(), "")
+	got := s.samples()
+	for name, want := range map[string]float64{
+		`leat_queue_expired_total{queue="q"}`:                        2,
+		`leat_queue_dead_lettered_total{queue="q",reason="expired"}`: 2,
+		`leat_queue_retention_removed_total{queue="q"}`:              2,
+		`leat_stream_retention_removed_total{stream="s"}`:            3,
+	} {
+		require.InDelta(t, want, got[name], 0, name)
+	}
+}
