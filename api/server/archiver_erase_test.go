@@ -2,6 +2,7 @@ package server
 
 import (
 	"log/slog"
+	"os"
 	"path/filepath"
 	"testing"
 	"time"
@@ -89,4 +90,17 @@ func TestArchiverErasesEffects(t *testing.T) {
 		}
 	}
 	require.Equal(t, []string{`{"causedBy": [` + order.String() + `]}`}, data)
+
+	// No filter has the key any more, so a search for it opens no file.
+	files, err := filepath.Glob(filepath.Join(dir, "*.zst"))
+	require.NoError(t, err)
+	for _, name := range files {
+		require.NoError(t, os.Remove(name))
+	}
+	reader, err := archive.NewReader(ctx, dir)
+	require.NoError(t, err)
+	for key, indexed := range map[string]bool{"Ada": false, "Bob": true} {
+		_, err := queries.OfArchive(reader).Find(ctx, queries.FindFilter{RoutingKey: &key}, nil)
+		require.Equal(t, indexed, err != nil, key)
+	}
 }

@@ -92,6 +92,12 @@ func isErased(e *wire.Event) bool {
 	return err == nil && eventstore.Position(erasure) > e.Position
 }
 
+// isBlank reports whether an event is that of an erased message or schedule.
+func isBlank(e *wire.Event) bool {
+	return e.Kind == string(eventstore.MessagePublished) && isErased(e) ||
+		e.Kind == string(eventstore.ScheduleDeclared) && bytes.Contains(e.Data, []byte(`{"leat-erased": true}`))
+}
+
 func erasuresOf(events []wire.Event) (*erasures, error) {
 	x := newErasures()
 	for i := range events {
@@ -130,21 +136,36 @@ type Erased struct {
 // ReadErased returns what an archive records as erased. A database from an earlier backup may have it again.
 func ReadErased(dir string) (Erased, error) {
 	all := Erased{map[eventstore.MessageID]time.Time{}, map[eventstore.Position]time.Time{}}
-	store, m, err := openFilled(context.Background(), dir)
+	r, err := NewReader(context.Background(), dir)
+	if err == nil {
+		err = r.Pin(context.Background())
+	}
 	if err != nil {
 		return all, err
 	}
+	return all, r.Read(context.Background(), all.read)
+}
+
+func (all Erased) read(s *Snapshot) error {
 	x := newErasures() // those that are not applied yet
-	if m.Erased < m.last() {
-		err = m.read(store, max(m.Erased+1, m.Files[0].From), 0, func(e *wire.Event, _ []byte) (bool, error) { return true, x.note(e) })
-	}
-	return all, cmp.Or(err, m.read(store, 0, 0, func(e *wire.Event, _ []byte) (bool, error) {
+	note := func(stored *wire.Event) (bool, error) {
+		e := new(*stored)
 		_, err := x.apply(e, false)
-		if e.Kind == string(eventstore.MessagePublished) && isErased(e) {
+		if isBlank(e) && e.Kind == string(eventstore.MessagePublished) {
 			all.Messages[eventstore.MessageID(e.Position)] = e.At
-		} else if e.Kind == string(eventstore.ScheduleDeclared) && bytes.Contains(e.Data, []byte(`{"leat-erased": true}`)) {
+		} else if isBlank(e) {
 			all.Schedules[e.Position] = e.At
 		}
 		return true, err
-	}))
+	}
+	err := s.each(search{low: s.Erased + 1, high: s.Last, may: (*keys).mayErase}, func(e *wire.Event) (bool, error) { return true, x.note(e) })
+	for _, p := range x.positions() {
+		if err == nil {
+			err = s.each(search{low: p, high: p, may: func(*keys) bool { return true }}, note)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return s.each(search{high: s.Last, may: func(k *keys) bool { return k.Blanks || !k.detailed() }}, note)
 }

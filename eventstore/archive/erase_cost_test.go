@@ -208,6 +208,10 @@ func TestFiltersSpareFiles(t *testing.T) {
 	header := l.order(20, 2) + 1
 	erase([]eventstore.MessageID{header}, archive.Selection{Headers: fmt.Appendf(nil, `{"n": %d}`, header)})
 
+	erased, err := archive.ReadErased(dir)
+	require.NoError(t, err)
+	require.ElementsMatch(t, slices.Concat(ids, more, []eventstore.MessageID{header}), slices.Collect(maps.Keys(erased.Messages)))
+
 	// The indexes of release 1.3.0 rule out less, but give the same results.
 	require.NoError(t, archive.RewriteIndexes(ctx, dir, false))
 	require.NoError(t, archive.VerifyIndexes(ctx, dir))

@@ -34,6 +34,7 @@ type details struct {
 	Streams  spans  `json:"streams,omitempty"` // and of erasure.Traces.Streams
 	Topics   uint   `json:"topics,omitzero"`   // see erasure.Traces
 	Erasures bool   `json:"erasures,omitzero"` // there is a message.erased event
+	Blanks   bool   `json:"blanks,omitzero"`   // there is an erased message or schedule
 }
 
 // detailsVersion has to grow if the same events get other details: a verification builds them again.
@@ -120,6 +121,7 @@ func (k *keys) add(e *wire.Event, terms map[term]bool) {
 func (d *details) addDetails(e *wire.Event, terms map[term]bool) {
 	t := erasure.TracesOf(e)
 	d.Version, d.Topics, d.Erasures = detailsVersion, d.Topics|t.Topics, d.Erasures || e.Kind == string(eventstore.MessageErased)
+	d.Blanks = d.Blanks || isBlank(e)
 	for _, key := range t.Keys {
 		terms[keyTerm(key)] = true
 	}
@@ -199,7 +201,7 @@ func (k *keys) sets() []*spans {
 
 // merge leaves out the filter.
 func (k *keys) merge(other *keys) {
-	k.Version, k.Topics, k.Erasures = other.Version, k.Topics|other.Topics, k.Erasures || other.Erasures
+	k.Version, k.Topics, k.Erasures, k.Blanks = other.Version, k.Topics|other.Topics, k.Erasures || other.Erasures, k.Blanks || other.Blanks
 	k.addTimes(other.Earliest, other.Latest)
 	more := other.sets()
 	for i, set := range k.sets() {

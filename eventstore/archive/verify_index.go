@@ -33,7 +33,7 @@ func (f *File) verifyIndex(dir storage.Store) error {
 			built.forgetDetails()
 		}
 		if stored != nil && !same(stored, built) || summary != nil && !same(summary, whole) {
-			return fmt.Errorf("the index of %s was changed, so traces and erasures can miss events: delete %s, and run leat archive --index", f.Name, f.indexName())
+			return fmt.Errorf("the index of %s was changed, so erasures and traces can miss events: delete %s, and run leat archive --index", f.Name, f.indexName())
 		}
 		return nil
 	})

@@ -76,9 +76,8 @@ func (a *archiveErasure) run(request api.EraseRequest) (result api.Erasure, err 
 	if err != nil {
 		return result, err
 	}
-	remains, err := a.remains(left)
-	result.Remains.Places = append(result.Remains.Places, remains...)
-	return result, err
+	result.Remains.Places = append(result.Remains.Places, a.remains(left)...)
+	return result, nil
 }
 
 // inLog erases or counts in the log what the request selects, and the messages of the plan. The request has room for some of those.
@@ -142,14 +141,16 @@ func lacksChannel(err error) bool {
 }
 
 // remains lists what the erasure has left in the archive.
-func (a *archiveErasure) remains(left archive.Leftovers) (places []api.Remnant, err error) {
+func (a *archiveErasure) remains(left archive.Leftovers) (places []api.Remnant) {
 	if left.Unsigned {
 		places = append(places, api.Remnant{Kind: "seal", Name: "receipts", Detail: "The broker has no signing key, so the archive " +
 			"no longer verifies against one. Start it with the key, and repeat the command."})
 	}
 	if a.closed {
-		var again revived
-		if again, err = a.findRevived(a.dir); again.intact > 0 {
+		if again, err := a.findRevived(a.dir); err != nil { // that concerns earlier erasures, and this one is complete
+			places = append(places, api.Remnant{Kind: "backup", Detail: fmt.Sprintf(
+				"The log may have messages that the archive records as erased. The check has failed: %v", err)})
+		} else if again.intact > 0 {
 			places = append(places, api.Remnant{Kind: "backup", Detail: fmt.Sprintf(
 				"The log has %d messages that the archive records as erased. Run leat erase with --archive alone.", again.intact)})
 		}
@@ -159,7 +160,7 @@ func (a *archiveErasure) remains(left archive.Leftovers) (places []api.Remnant, 
 			Kind: "seal", Name: field, Detail: fmt.Sprintf("Some %s stay in the archive, because a seal of an earlier release covers them.", field),
 		})
 	}
-	return places, err
+	return places
 }
 
 // erasingLog is an archive.ErasingLog that asks a broker over HTTP.

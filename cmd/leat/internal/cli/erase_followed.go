@@ -41,8 +41,8 @@ func (a *archiveErasure) awaitBroker(end eventstore.Position, failure string) er
 	return err
 }
 
-// failingPatience is longer than the archiver's backoff. A failure from before the erasure may not concern it.
-const failingPatience = 3 * time.Minute
+// failingTimeout is longer than the archiver's backoff. A failure from before the erasure may not concern it.
+const failingTimeout = 3 * time.Minute
 
 func (c *call) awaitErasure(end eventstore.Position, earlier string) error {
 	defer spin("waiting for the broker to erase in the archive")()
@@ -55,7 +55,7 @@ func (c *call) awaitErasure(end eventstore.Position, earlier string) error {
 			return errors.New("the broker has stopped archiving: repeat the command")
 		case own.PendingErasures == 0, own.LastErasureEnd > 0 && own.LastErasureEnd < end:
 			return nil
-		case own.Failure != "" && (own.Failure != earlier || time.Since(began) > failingPatience):
+		case own.Failure != "" && (own.Failure != earlier || time.Since(began) > failingTimeout):
 			return fmt.Errorf("%s. The broker tries again", own.Failure)
 		}
 	}
