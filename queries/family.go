@@ -207,6 +207,7 @@ func (r *relative) take(events []familyEvent, limit int, known effects) {
 			r.changed = e.At
 		}
 		if _, moves := known[e.Kind]; moves {
+			// kinds: fails - message.dead_lettered
 			r.backsOff = e.Kind == eventstore.MessageRetried || e.Kind == eventstore.MessageLeaseExpired
 		}
 		r.last = e.Position
