@@ -14,7 +14,7 @@ test('the failed and the slow step stand out in a flow, which the graph of the c
     const { publish } = await broker.api('POST', '/v1/transactions', { ack, publish: [{ channel, messages: [{ payload: 1 }] }] })
     return publish[0].messages[0].messageId
   }
-  const [order] = await broker.publish('shop', { payload: 1 })
+  const [order] = await broker.publish('shop', { payload: { total: 9 }, routingKey: 'ann', headers: { type: 'Placed' } })
   const invoice = await handle('orders', 'invoices')
   await broker.age('10 min')
   const mail = await handle('invoices', 'mails')
@@ -26,6 +26,7 @@ test('the failed and the slow step stand out in a flow, which the graph of the c
   await expect(flow).toContainText(`Message ${mail} failed in mails. The slowest step is message ${invoice} in invoices.`)
   const steps = flow.getByRole('list', { name: 'Timeline' }).getByRole('listitem')
   await expect(steps).toHaveText([/shop routed/, /orders acked/, /invoices acked.*slowest: waited 10 min/, /mails dead letter/])
+  await expect(steps.first()).toContainText(/Placed, key ann, by \S+ \{"total":9\}/)
   await expect(flow.locator('g title')).toHaveText([/was copied to/, / caused /, `${invoice} caused ${mail}`])
   await expectAccessible(page)
 

@@ -34,6 +34,13 @@ test("a stream's dead reader is not well, until it has caught up", async ({ page
   await broker.leat('point', 'reset', 'prices', 'cache', '--from', 'latest')
   await page.getByRole('link', { name: 'Overview' }).click()
   await expect(page.getByText('All is well.')).toBeVisible()
+
+  // A poison message is a failure, not a pause.
+  await broker.leat('point', 'alter', 'prices', 'cache', '--max-attempts', '1')
+  await broker.publish('prices', { payload: 4 })
+  await broker.leat('point', 'fail', 'prices', 'cache', '3', '--reason', 'not a number')
+  await expect(alert).toContainText('cache has stopped: offset 3 failed: not a number')
+  await expect(page.getByText('Paused:')).toBeHidden()
 })
 
 test('on a phone, the overview shows what is stuck, and leads there', async ({ page, own: broker }) => {
