@@ -48,7 +48,7 @@ func newBucket(ctx context.Context, path string) (Store, error) {
 			b.prefix += part + "/"
 		}
 	}
-	client, err := newClient()
+	client, err := newClient(name, nil)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", b, err)
 	}
@@ -79,6 +79,8 @@ func (b *bucket) failed(op, name string, err error) error {
 		err = fs.ErrNotExist
 	case code == minio.PreconditionFailed, code == "ConditionalRequestConflict", errors.Is(err, ErrChanged):
 		err = ErrChanged
+	case code == "InvalidRange": // not an outage
+		err = fmt.Errorf("it is shorter than the manifest says: %w", io.ErrUnexpectedEOF)
 	case code != "":
 		err = fmt.Errorf("%w: %s: %w", ErrUnavailable, code, err)
 	case errors.Is(err, fs.ErrNotExist): // such as a file with credentials

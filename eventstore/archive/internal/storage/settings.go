@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -14,43 +15,81 @@ import (
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
 	"gopkg.in/ini.v1"
 )
 
 // newClient reads the settings that the AWS CLI reads: the environment first, and then the profile in the shared files.
-func newClient() (*minio.Client, error) {
+// Tests pass a transport in place of the network.
+func newClient(bucket string, transport http.RoundTripper) (*minio.Client, error) {
 	profile, err := readProfile()
 	if err != nil {
 		return nil, err
 	}
-	address := cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), profile["endpoint_url"], "https://s3.amazonaws.com")
-	endpoint, err := url.Parse(strings.TrimSpace(address))
+	enabled := func(name string) bool {
+		return strings.EqualFold(strings.TrimSpace(cmp.Or(os.Getenv("AWS_"+strings.ToUpper(name)), profile["s3."+name], profile[name])), "true")
+	}
+	fips, dualStack := enabled("use_fips_endpoint"), enabled("use_dualstack_endpoint")
+	region := strings.TrimSpace(cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"), profile["region"]))
+	address := strings.TrimSpace(cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), profile["endpoint_url"]))
+	amazon := address == ""
+	if amazon {
+		if region = cmp.Or(region, defaultRegion); !regionPattern.MatchString(region) {
+			return nil, fmt.Errorf("%q is not the name of a region (AWS_REGION)", region)
+		}
+		address = "https://" + amazonHost(region, fips, dualStack)
+	}
+	endpoint, err := url.Parse(address)
 	if err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.Host == "" || endpoint.User != nil || strings.Trim(endpoint.Path, "/") != "" {
 		return nil, errors.New("the endpoint (AWS_ENDPOINT_URL) must be a URL such as https://s3.example:9000, without a path or credentials")
 	}
-	secure := endpoint.Scheme == "https"
-	transport, err := minio.DefaultTransport(secure)
-	if err != nil {
-		return nil, err
+	if s3utils.IsAmazonEndpoint(*endpoint) {
+		region = cmp.Or(region, s3utils.GetRegionFromURL(*endpoint), defaultRegion)
 	}
-	if bundle := cmp.Or(os.Getenv("AWS_CA_BUNDLE"), profile["ca_bundle"]); secure && bundle != "" {
-		text, err := os.ReadFile(bundle)
-		if err != nil {
-			return nil, fmt.Errorf("read AWS_CA_BUNDLE: %w", err)
-		}
-		transport.TLSClientConfig.RootCAs = x509.NewCertPool()
-		if !transport.TLSClientConfig.RootCAs.AppendCertsFromPEM(text) {
-			return nil, fmt.Errorf("read AWS_CA_BUNDLE: %s has no certificate", bundle)
+	secure := endpoint.Scheme == "https"
+	if transport == nil {
+		if transport, err = newTransport(secure, cmp.Or(os.Getenv("AWS_CA_BUNDLE"), profile["ca_bundle"])); err != nil {
+			return nil, err
 		}
 	}
 	provider, err := providerOf(profile)
 	if err != nil {
 		return nil, err
 	}
-	return minio.New(endpoint.Host, &minio.Options{
-		Creds: credentials.New(provider), Secure: secure, Transport: transport,
-		Region: cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"), profile["region"]), // "": the library asks the server
-	})
+	lookup, subdomain := minio.BucketLookupPath, ""
+	if style := profile["s3.addressing_style"]; style == "virtual" || style != "path" && s3utils.IsVirtualHostSupported(*endpoint, bucket) {
+		lookup, subdomain = minio.BucketLookupDNS, bucket+"."
+	}
+	route := &router{next: transport, creds: credentials.New(provider), host: func(region string) string {
+		if amazon {
+			return subdomain + amazonHost(region, fips, dualStack)
+		}
+		return subdomain + strings.TrimSuffix(endpoint.Host, map[bool]string{false: ":80", true: ":443"}[secure])
+	}}
+	route.region.Store(region)
+	client, err := minio.New(endpoint.Host, &minio.Options{Creds: route.creds, Secure: secure, Transport: route, Region: region, BucketLookup: lookup})
+	if err == nil {
+		client.SetS3EnableDualstack(dualStack)
+	}
+	return client, err
+}
+
+const defaultRegion = "us-east-1"
+
+func newTransport(secure bool, bundle string) (*http.Transport, error) {
+	transport, err := minio.DefaultTransport(secure)
+	if err != nil || !secure || bundle == "" {
+		return transport, err
+	}
+	text, err := os.ReadFile(bundle)
+	if err != nil {
+		return nil, fmt.Errorf("read AWS_CA_BUNDLE: %w", err)
+	}
+	transport.TLSClientConfig.RootCAs = x509.NewCertPool()
+	if !transport.TLSClientConfig.RootCAs.AppendCertsFromPEM(text) {
+		return nil, fmt.Errorf("read AWS_CA_BUNDLE: %s has no certificate", bundle)
+	}
+	return transport, nil
 }
 
 // readProfile returns the settings of the current profile in both shared files.
@@ -78,6 +117,10 @@ func readProfile() (map[string]string, error) {
 			if strings.TrimPrefix(section.Name(), "profile ") == name {
 				found = true
 				maps.Copy(settings, section.KeysHash())
+				for _, line := range section.Key("s3").NestedValues() {
+					key, value, _ := strings.Cut(line, "=")
+					settings["s3."+strings.TrimSpace(key)] = strings.TrimSpace(value)
+				}
 			}
 		}
 	}

@@ -1,0 +1,84 @@
+package storage
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/xml"
+	"io"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/signer"
+)
+
+// router sends the requests of the library to the host that the AWS CLI would use, and follows a bucket to its region. The
+// library replaces each Amazon host by one from a table of its own, and follows no bucket once a region is set.
+type router struct {
+	next   http.RoundTripper
+	creds  *credentials.Credentials
+	host   func(region string) string
+	region atomic.Value // string; "": the library asks the server, and follows it
+}
+
+var regionPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,62}$`)
+
+func (r *router) RoundTrip(req *http.Request) (*http.Response, error) {
+	region, _ := r.region.Load().(string)
+	authorization := req.Header.Get("Authorization")
+	if region == "" || !strings.Contains(authorization, "/s3/aws4_request") { // requests for credentials come this way too
+		return r.next.RoundTrip(req)
+	}
+	if host := r.host(region); host != req.URL.Host || !strings.Contains(authorization, "/"+region+"/s3/aws4_request") {
+		keys, err := r.creds.GetWithContext(&credentials.CredContext{Client: &http.Client{Transport: r.next}})
+		if err != nil {
+			return nil, err
+		}
+		req = req.Clone(req.Context())
+		req.URL.Host, req.Host = host, host
+		req = signer.SignV4(*req, keys.AccessKeyID, keys.SecretAccessKey, keys.SessionToken, region)
+	}
+	response, err := r.next.RoundTrip(req)
+	if err != nil {
+		return nil, err
+	}
+	if actual := regionOf(response); actual != region && regionPattern.MatchString(actual) {
+		r.region.Store(actual)
+		response.StatusCode = http.StatusServiceUnavailable // only the library can rewind the body, so it has to retry
+	}
+	return response, nil
+}
+
+// regionOf returns the region that a refusal names, or "".
+func regionOf(response *http.Response) string {
+	refusals := []int{http.StatusMovedPermanently, http.StatusFound, http.StatusTemporaryRedirect, http.StatusBadRequest}
+	if !slices.Contains(refusals, response.StatusCode) {
+		return ""
+	}
+	body, _ := io.ReadAll(io.LimitReader(response.Body, 1<<20)) // the library reports a body that is cut
+	_ = response.Body.Close()
+	response.Body = io.NopCloser(bytes.NewReader(body))
+	var refusal struct{ Region string }
+	_ = xml.Unmarshal(body, &refusal) // the response to HEAD has no body
+	return cmp.Or(response.Header.Get("X-Amz-Bucket-Region"), refusal.Region)
+}
+
+// amazonHost returns the host of Amazon S3 in a region.
+func amazonHost(region string, fips, dualStack bool) string {
+	service, domain := "s3", "amazonaws.com"
+	if fips {
+		service += "-fips"
+	}
+	if dualStack {
+		service += ".dualstack"
+	}
+	for prefix, other := range map[string]string{"cn-": "amazonaws.com.cn", "eusc-": "amazonaws.eu", "us-iso-": "c2s.ic.gov", "us-isob-": "sc2s.sgov.gov"} {
+		if strings.HasPrefix(region, prefix) {
+			domain = other
+		}
+	}
+	return service + "." + region + "." + domain
+}
