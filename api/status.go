@@ -168,4 +168,6 @@ type Archive struct {
 	PendingErasures int             `json:"pendingErasures" doc:"erasures that have yet to reach the archive"`
 	LastErasureEnd  domain.Position `json:"lastErasureEnd,omitempty" doc:"the greatest end of those erasures; one with a greater end is complete"`
 	Failure         string          `json:"failure,omitempty" doc:"why the last run has failed"`
+	NeedsTakeover   bool            `json:"needsTakeover,omitempty" doc:"true: the database is a copy, and does not write to the archive until it takes it over"`
+	DamagedFiles    int             `json:"damagedFiles,omitempty" doc:"files that are missing or damaged, and have not been repaired"`
 }

@@ -75,3 +75,22 @@ func (s *Store) ErasureReceipt(file Digest) (receipt string, err error) {
 	}
 	return keys.Receipt(file)
 }
+
+const takeOverArchiveSQL = `-- eventstore.takeOverArchive
+update leat.archiver a
+set owned_since = greatest(a.owned_since, (select h.copied from leat.home h)),
+    needs_takeover = false,
+    failure = case when a.needs_takeover then '' else a.failure end,
+    unfinished = true`
+
+// TakeOverArchive lets this database write to its continuous archive although it is a restored copy. The original then loses
+// the archive. It returns NotFound without continuous archiving.
+func (s *Store) TakeOverArchive(ctx context.Context) error {
+	done, err := s.pool.Exec(ctx, takeOverArchiveSQL)
+	if err != nil {
+		return fmt.Errorf("take over the archive: %w", FromPg(err))
+	} else if done.RowsAffected() == 0 {
+		return NewError(NotFound, "The database has no continuous archive; start a broker with --archive first.")
+	}
+	return nil
+}

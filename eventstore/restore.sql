@@ -8,6 +8,9 @@
 --
 -- A new timeline counts as a restore, unless it is a lossless failover: commits waited for a standby,
 -- this server was already running as a standby at the last commit, and a broker has lived through it.
+--
+-- A restored database counts as a copy, whose original may still run, unless it has taken the original's
+-- place: a running broker has reached both at one address, or it was a streaming standby until the end.
 create function leat_core.notice_restore(starting boolean, seen bigint default null, seen_at timestamptz default null) returns jsonb
 language plpgsql volatile set search_path = '' set lock_timeout = '5s' as $$
 declare
@@ -17,6 +20,7 @@ declare
     replayed timestamptz := pg_last_xact_replay_timestamp();
     lost     boolean := false;
     moved    boolean;
+    data     jsonb;
 begin
     if pg_is_in_recovery() then
         return null;
@@ -49,12 +53,16 @@ begin
     then
         return null;
     end if;
-    return leat_core.begin_epoch(
+    data := leat_core.begin_epoch(
         -- Commit times are only roughly in the order of the write-ahead log.
         case when not moved and (lost or replayed is not null) then greatest(replayed + '100 ms', pg_postmaster_start_time()) end,
         jsonb_build_object(
             'from', jsonb_build_object('cluster', known.cluster::text, 'database', known.database::bigint, 'timeline', known.timeline),
             'to', jsonb_build_object('cluster', now_.cluster::text, 'database', now_.database::bigint, 'timeline', now_.timeline)));
+    if not moved and (seen is not null or pg_postmaster_start_time() < replayed and pg_last_wal_receive_lsn() is not null) then
+        update leat.home h set copied = known.copied;
+    end if;
+    return data;
 end
 $$;
 
@@ -86,6 +94,7 @@ begin
     set restored = leat_core.append('log.restored', null, 'leat', '{}', data),
         restored_after = coalesce(kept.position, 0),
         restored_at = clock_timestamp();
+    update leat.home h set copied = h.restored;
     return data;
 end
 $$;

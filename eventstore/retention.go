@@ -31,7 +31,7 @@ type Retention struct {
 	// is always so.
 	Sealed bool
 	// Archived keeps partitions that are not in an archive. While brokers archive continuously, this is always so,
-	// and only their archive counts.
+	// only their archive counts, and a partition also waits until they have checked its files.
 	Archived bool
 }
 
@@ -43,13 +43,15 @@ type logState struct {
 	now        time.Time
 	chained    bool
 	archivedTo *Position // by continuous archiving; nil if it is off
+	checkedTo  Position  // the archiver has just found its files intact up to here
 }
 
 const logBeginSQL = `-- eventstore.logBegin
 select coalesce((select b.first_position from leat.log_begin b), 1),
        clock_timestamp(),
        leat_core.settled_position(),
-       (select a.archived_to from leat.archiver a)`
+       (select a.archived_to from leat.archiver a),
+       coalesce((select a.checked_to from leat.archiver a where a.checked_at > clock_timestamp() - interval '5 minutes'), 0)`
 
 // logPartitionsSQL has the partitions that have positions up to the settled position. For a step of retention, it
 // looks for archives only after the position $2, and finds the digests of only $3 partitions after it.
@@ -114,7 +116,7 @@ type step struct {
 
 func (s *Store) logState(ctx context.Context, r *Retention, next *step, messages bool) (state logState, err error) {
 	err = pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt, &state.archivedTo); err != nil {
+		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt, &state.archivedTo, &state.checkedTo); err != nil {
 			return err
 		}
 		rows, err := tx.Query(ctx, logPinsSQL, messages) // after pinnedAt was read
@@ -182,7 +184,7 @@ select leat_core.checkpoint(0)`
 // or 0 if it dropped nothing. The statistics of these events go too. Call it every minute.
 func (r *Retention) Drop(ctx context.Context) (dropped Position, err error) {
 	for r.Age > 0 {
-		to, err := r.dropSome(ctx)
+		to, err := r.dropSome(ctx, r.Store.ArchiveChecker != nil)
 		if err != nil || to == 0 {
 			return dropped, cmp.Or(err, r.Store.pruneHistory(ctx))
 		}
@@ -230,7 +232,8 @@ select exists (
            where not f.compacted and (f.part).high <= s.last_value + 1 and (t.ended > clock_timestamp() - $1::interval) is not true),
        coalesce((select leat_core.log_is_held((f.part).high) from firsts f where f.compacted), true)`
 
-func (r *Retention) dropSome(ctx context.Context) (Position, error) {
+// dropSome runs one compaction. With check, it first has the archive checked if that is all it waits for.
+func (r *Retention) dropSome(ctx context.Context, check bool) (Position, error) {
 	var expired bool
 	next := &step{digests: 2 * compactionPartitions}
 	if err := r.Store.pool.QueryRow(ctx, dueSQL, r.Age).Scan(&expired, &next.held); err != nil || (!expired && next.held) {
@@ -253,10 +256,48 @@ func (r *Retention) dropSome(ctx context.Context) (Position, error) {
 		}
 	}
 	n := r.droppable(&state)
-	if n == 0 {
-		return 0, nil
+	if state.archivedTo != nil {
+		all := n
+		if check { // a new check is at hand, so an earlier one does not count
+			state.checkedTo = 0
+		}
+		if n, err = r.droppableChecked(ctx, &state, n); check && err == nil && n < all && !state.expires(n) {
+			if _, err := r.Store.ArchiveChecker.Check(ctx); err != nil {
+				return 0, err
+			}
+			return r.dropSome(ctx, false)
+		}
+	}
+	if n == 0 || err != nil {
+		return 0, err
 	}
 	return r.drop(ctx, &state, &state.Partitions[n-1])
+}
+
+// expires reports whether a compaction of the first n partitions moves the beginning of the log.
+func (s *logState) expires(n int) bool { return n > 0 && s.Partitions[n-1].High > s.Begin }
+
+const wantCheckSQL = `-- eventstore.wantCheck
+update leat.archiver set wanted_to = $1 where wanted_to is distinct from $1`
+
+// droppableChecked limits a result of droppable to the events whose files the archiver has just read. If there are none, it
+// asks for a check of the next ones.
+func (r *Retention) droppableChecked(ctx context.Context, state *logState, n int) (int, error) {
+	checked := *state
+	if i := slices.IndexFunc(state.Partitions, func(p LogPartition) bool { return p.High > max(state.Begin, state.checkedTo+1) }); i >= 0 {
+		checked.Partitions = state.Partitions[:i]
+	}
+	ready := r.droppable(&checked)
+	if !state.expires(n) {
+		n = r.droppable(state, "unarchived", "checkpoint") // the run that archives them checks them too
+	}
+	if state.expires(ready) || !state.expires(n) {
+		return ready, nil
+	}
+	if _, err := r.Store.pool.Exec(ctx, wantCheckSQL, state.Partitions[n-1].High-1); err != nil {
+		return 0, fmt.Errorf("ask for a check of the archive: %w", FromPg(err))
+	}
+	return ready, nil
 }
 
 func pinnedBy(p *LogPartition, what string) bool {

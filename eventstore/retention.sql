@@ -52,7 +52,7 @@ $$;
 -- takes the place of the following partitions whose events it has. The complete log
 -- then begins after to_position. Appends a log.dropped event with data, and returns its position.
 -- Returns null if a copy that was made after pinned_at has lost its origin, or if a broker has begun
--- to archive the log meanwhile: the caller must roll back.
+-- to archive the log or has found a damaged file meanwhile: the caller must roll back.
 -- The function locks the whole log, so call it through eventstore.Exclusive. Only the owner may drop
 -- tables, so it has the owner's rights.
 create function leat_core.drop_log(to_position bigint, pinned_at bigint, lows bigint[], data jsonb) returns bigint
@@ -65,7 +65,9 @@ declare
     appended bigint;
 begin
     lock table only leat.events in access exclusive mode; -- every reader of a partition locks this first
-    if exists (select from leat.archiver a where a.archived_to < to_position) then
+    if exists (select from leat.archiver a where a.archived_to < to_position
+        or greatest(a.checked_to, (select b.first_position - 1 from leat.log_begin b)) < to_position)
+    then
         return null;
     end if;
     parts := array(select p from leat.partitions p where p.low = any (lows) and p.high <= to_position + 1 order by p.low desc);

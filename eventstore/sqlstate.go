@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net"
 	"strconv"
 	"strings"
@@ -222,8 +223,13 @@ func Unreachable(err error) bool {
 			return strings.HasPrefix(pg.Code, "08") || strings.HasPrefix(pg.Code, "53") || pg.Code == "58030" || pgsession.Recovering(pg)
 		}
 	}
-	if _, ok := errors.AsType[net.Error](err); ok {
-		return true
+	if _, ok := errors.AsType[*fs.PathError](err); ok { // of a file or of an object in a bucket, whatever its cause
+		return false
+	}
+	if e, ok := errors.AsType[net.Error](err); ok {
+		if _, bare := e.(syscall.Errno); !bare { //nolint:errorlint // each Errno has the methods of a net.Error
+			return true
+		}
 	}
 	for _, gone := range []error{
 		context.DeadlineExceeded, io.EOF, io.ErrUnexpectedEOF, net.ErrClosed,

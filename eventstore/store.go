@@ -27,6 +27,11 @@ type Store struct {
 	Archive interface {
 		ReadSealed(ctx context.Context, use func(ArchivedLog) error) error
 	}
+	// ArchiveChecker reads the files of the continuous archive for which retention waits, as archive.Follower does. Without one,
+	// retention waits until a broker that archives has done so.
+	ArchiveChecker interface {
+		Check(ctx context.Context) (released bool, err error)
+	}
 
 	pool *pgxpool.Pool
 	gaps atomic.Pointer[string] // the gaps that were found last

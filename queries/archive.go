@@ -21,6 +21,10 @@ type Archive struct {
 	LastErasureEnd eventstore.Position
 	Failure        string // of the last run
 	Due            bool   // there is a reason for a run
+
+	NeedsTakeover bool   // the database is a copy, and only reads the archive
+	DamagedFiles  int    // that are missing, or differ from the manifest
+	FirstDamaged  string // the name of the oldest one
 }
 
 // A run is due
@@ -47,7 +51,10 @@ select a.location,
            or exists (
                select from (select c.low, c.high from leat.closed_partitions c union all select o.low, o.high from leat_core.open_partitions() o) p
                where p.high > a.archived_to + 1
-                 and case when p.high between a.archived_to + 2 and a.settled + 1 then leat_core.first_to_seal(p.low, p.high - 1) is not null end)
+                 and case when p.high between a.archived_to + 2 and a.settled + 1 then leat_core.first_to_seal(p.low, p.high - 1) is not null end),
+       a.needs_takeover,
+       cardinality(a.damaged),
+       coalesce(a.damaged[1], '')
 from lagging a`
 
 // Archive returns the state of continuous archiving, or nil if it is off.

@@ -24,6 +24,12 @@ func (c *Client) NoteArchive(ctx context.Context, r api.ArchivedRange) (api.Arch
 	return call[api.ArchiveResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "archived"}, body: r})
 }
 
+// TakeOverArchive lets a restored database write to the continuous archive of its original, which loses it.
+func (c *Client) TakeOverArchive(ctx context.Context) error {
+	_, err := call[struct{}](ctx, c, request{method: http.MethodPost, path: []string{"v1", "log", "archive", "takeover"}})
+	return err
+}
+
 // LogTransactions returns the spans of the transactions in a range of the log.
 func (c *Client) LogTransactions(ctx context.Context, from, to domain.Position) (api.LogTransactions, error) {
 	query := url.Values{"from": {from.String()}, "to": {to.String()}}

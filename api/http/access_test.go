@@ -135,6 +135,7 @@ GET /v1/log/transactions: operator
 GET /v1/log/segments: operator
 GET /v1/log/checkpoint: operator auditor configure publish consume recover read
 POST /v1/log/archived: operator
+POST /v1/log/archive/takeover: operator
 POST /v1/log/verify: operator auditor
 GET /v1/stats: operator auditor
 GET /v1/consumers: operator auditor

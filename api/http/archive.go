@@ -20,3 +20,18 @@ func OfArchive(r *archive.Reader, logger *slog.Logger) http.Handler {
 	some.Handle("POST /v1/reconcile", all)
 	return some
 }
+
+var takeOverArchiveDoc = operation{
+	id: "takeOverArchive", summary: "Let a restored database write to the continuous archive of its original",
+	about:   "The original can no longer continue the archive, and the erasures of this database are applied to it. The request is idempotent.",
+	answers: []answer{{status: http.StatusNoContent, doc: "The archive belongs to this database."}},
+}
+
+func (s *server) takeOverArchive(c *call) error {
+	if err := s.Log.Store.TakeOverArchive(c.ctx()); err != nil {
+		return err
+	}
+	s.Logger.Warn("this database has taken over the continuous archive", "actor", c.actor)
+	c.w.WriteHeader(http.StatusNoContent)
+	return nil
+}

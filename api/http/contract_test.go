@@ -204,6 +204,7 @@ func TestContract(t *testing.T) {
 	require.Equal(t, first.body, call(200, "POST", "/v1/log/archived", archived+sealed.Digest+`"}`).body)
 	call(422, "POST", "/v1/log/archived", archived+sealed.Digest[1:]+sealed.Digest[:1]+`"}`)
 	call(422, "POST", "/v1/log/archived", archived+`"}`)
+	call(404, "POST", "/v1/log/archive/takeover", "")
 	call(422, "POST", "/v1/log/verify?expect=7&cursor=x", "")
 	call(200, "POST", "/v1/views/verify", "")
 	call(200, "POST", "/v1/views/rebuild", "")

@@ -110,6 +110,7 @@ var archiveGauges = []gauge[queries.Archive]{
 	{"archive_interval_seconds", "How long an event normally waits for the archive at most.", func(a *queries.Archive) float64 { return a.Interval.Seconds() }},
 	{"archive_pending_erasures", "Erasures that have yet to reach the archive.", func(a *queries.Archive) float64 { return float64(a.Erasures) }},
 	{"archive_failed", "1: the last run of the archiver has failed.", func(a *queries.Archive) float64 { return flag(a.Failure != "") }},
+	{"archive_damaged_files", "Files of the archive that are missing or damaged, and have not been repaired.", func(a *queries.Archive) float64 { return float64(a.DamagedFiles) }},
 }
 
 // database is the state of the database, as this broker sees it.

@@ -115,6 +115,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{get, "/v1/log/segments", access.Operate, s.logSegments, logSegmentsDoc},
 		{get, "/v1/log/checkpoint", access.SignedIn, s.getCheckpoint, getCheckpointDoc},
 		{post, "/v1/log/archived", access.Operate, s.noteArchive, noteArchiveDoc},
+		{post, "/v1/log/archive/takeover", access.Operate, s.takeOverArchive, takeOverArchiveDoc},
 		{post, "/v1/log/verify", access.Read, s.verifyLog, verifyLogDoc},
 
 		{get, "/v1/stats", access.Read, s.getStatistics, getStatisticsDoc},

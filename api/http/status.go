@@ -51,7 +51,7 @@ func (s *server) getStatus(c *call) error {
 	if a := status.Archive; a != nil {
 		wire.Archive = &api.Archive{
 			Location: a.Location, To: a.To, Files: a.Files, LagSeconds: api.SecondsOf(a.Lag), IntervalSeconds: api.SecondsOf(a.Interval),
-			PendingErasures: a.Erasures, LastErasureEnd: a.LastErasureEnd, Failure: a.Failure,
+			PendingErasures: a.Erasures, LastErasureEnd: a.LastErasureEnd, Failure: a.Failure, NeedsTakeover: a.NeedsTakeover, DamagedFiles: a.DamagedFiles,
 		}
 	}
 	if status.Restored != nil {

@@ -1,12 +1,15 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"time"
 
+	"leat/eventstore"
 	"leat/eventstore/archive"
 	"leat/eventstore/supervise"
 	"leat/queries"
@@ -47,21 +50,33 @@ func (b *broker) prepareArchive(ctx context.Context, config Config) error {
 	if err != nil {
 		return err
 	}
-	if before != nil && before.Location != config.Archive {
-		b.logger.Warn("the archive changes for all brokers: the former one gets no more events or erasures", "former", before.Location, "archive", config.Archive)
-	}
 	source := logSource{store: b.store, queries: reader, commands: b.commands}
 	follower, err := archive.Follow(ctx, b.pool, source, config.Archive, config.ArchiveInterval)
-	b.archiver = &archiver{location: config.Archive, follower: follower, queries: reader, every: min(archiverEvery, config.ArchiveInterval)}
-	return err
+	if err != nil {
+		return err
+	}
+	b.store.ArchiveChecker = follower
+	b.archiver = &archiver{
+		location: config.Archive, follower: follower, store: b.store, queries: reader, logger: b.logger, every: min(archiverEvery, config.ArchiveInterval),
+	}
+	if before != nil && before.Location != config.Archive {
+		b.archiver.former = before.Location
+	}
+	return nil
 }
 
 // archiver is the maintenance task that runs the follower when there is a reason to.
 type archiver struct {
 	location string
+	former   string // the database's location when this broker started, until it has changed
 	follower *archive.Follower
+	store    *eventstore.Store
 	queries  *queries.Queries
+	logger   *slog.Logger
 	every    time.Duration // between its looks at the database
+
+	ranAt time.Time
+	last  queries.Archive // at the look before
 
 	// A run after a failed one lists the whole archive, so failures back off.
 	failure error
@@ -69,27 +84,50 @@ type archiver struct {
 	retryAt time.Time
 }
 
-const archiverEvery = 5 * time.Second
+const (
+	archiverEvery = 5 * time.Second
+	damageEvery   = 10 * time.Minute // between looks at whether damaged files have been put back
+)
 
 func (a *archiver) run(ctx context.Context) error {
-	switch state, err := a.queries.Archive(ctx); {
+	state, err := a.queries.Archive(ctx)
+	switch {
 	case err != nil:
 		return err
 	case state == nil:
 		return errors.New("a broker with --archive off has ended archiving: restart this one with the setting that you want")
-	case state.Location != a.location:
+	case state.Location != a.location && state.Location != a.former:
 		return fmt.Errorf("a broker that started later archives to %s, not to %s: give all brokers the same --archive", state.Location, a.location)
-	case !state.Due:
+	case state.Location == a.location && a.former != "":
+		a.logger.Warn("the archive has changed for all brokers: the former one gets no more events or erasures", "former", a.former, "archive", a.location)
+		a.former = ""
+	}
+	if a.last.NeedsTakeover && !state.NeedsTakeover || state.LastErasureEnd > a.last.LastErasureEnd { // somebody waits for the result
+		a.retryAt = time.Time{}
+	}
+	a.last = *state
+	due := state.Due || a.former != "" || state.DamagedFiles > 0 && time.Since(a.ranAt) > min(damageEvery, 10*state.Interval)
+	if !due {
 		a.failure, a.pause = nil, 0
-		return nil
-	case a.failure != nil && time.Now().Before(a.retryAt):
-		return a.failure
+	} else if a.failure == nil || !time.Now().Before(a.retryAt) {
+		if err := a.store.NoticeRestore(ctx, false); err != nil { // a copy must know that it is one
+			return err
+		}
+		if a.failure, a.ranAt = ofArchive(a.follower.Run(ctx)), time.Now(); a.failure != nil {
+			a.pause = supervise.Backoff{Min: a.every, Max: 24 * a.every}.Next(a.pause)
+			a.retryAt = time.Now().Add(a.pause)
+		}
 	}
-	if a.failure = a.follower.Run(ctx); a.failure != nil {
-		a.pause = supervise.Backoff{Min: a.every, Max: 24 * a.every}.Next(a.pause)
-		a.retryAt = time.Now().Add(a.pause)
+	_, err = a.follower.Check(ctx)
+	return cmp.Or(a.failure, ofArchive(err))
+}
+
+// ofArchive hides the cause of an error that is not the database's. A timeout or a cut file would pass for an outage of it.
+func ofArchive(err error) error {
+	if _, ours := errors.AsType[*eventstore.Error](err); ours || err == nil {
+		return err
 	}
-	return a.failure
+	return errors.New(err.Error())
 }
 
 // archive reports the state of continuous archiving, if it is on.

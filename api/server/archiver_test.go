@@ -106,6 +106,7 @@ func TestArchiver(t *testing.T) {
 	require.Contains(t, archived(), "Bob")
 	require.Empty(t, state().Failure)
 
+	start("off")
 	start(dir + "-new")
 	require.Zero(t, state().To)
 	require.ErrorContains(t, b.archiver.run(ctx), "give all brokers the same --archive")
@@ -134,15 +135,14 @@ func TestRetentionWaitsForAFailingErasure(t *testing.T) {
 	require.NoError(t, err)
 	execute(t, pool, `select setval('leat.position_seq', 1500); select leat_core.make_partitions(1000); select leat.publish('q', '"Bob"')`)
 
-	// With a damaged first file, a run adds its new file, and then fails to erase.
+	// With an unreadable first file, a run fails to erase.
 	manifest, err := archive.Open(dir)
 	require.NoError(t, err)
 	first := filepath.Join(dir, manifest.Files[0].Name)
-	whole, err := os.ReadFile(first)
-	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(first, make([]byte, len(whole)), 0o600))
-	require.ErrorContains(t, b.archiver.follower.Run(ctx), "erase messages in")
-	require.NoError(t, os.WriteFile(first, whole, 0o600))
+	require.NoError(t, os.Rename(first, first+".away"))
+	require.NoError(t, os.Symlink(first, first)) // a loop, which is an outage rather than damage
+	require.ErrorContains(t, b.archiver.follower.Run(ctx), manifest.Files[0].Name)
+	require.NoError(t, os.Rename(first+".away", first))
 
 	dropAndRead := func() eventstore.Position {
 		dropped, err := (&eventstore.Retention{Store: b.store, Age: 1}).Drop(ctx)

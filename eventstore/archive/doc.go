@@ -25,7 +25,10 @@
 // which a frozen writer may outlive. So a run first changes the manifest (claim), which makes the conditional writes of all
 // earlier runs fail, and only then removes their leftovers. Its own files have names that no other run uses (TestBucket).
 //
-// A Follower repeats runs within a broker, and keeps its progress in leat.archiver, for which retention waits.
+// A Follower repeats runs within a broker, and keeps its progress in leat.archiver, for which retention waits. Retention
+// also waits until the Follower has read the files of the events that it is about to drop (follower_check.go). A damaged file is
+// copied from the log again (damage.go), an unlisted one is deleted only if its events are elsewhere (sweep.go), and a copy of
+// the database does not write (owner.go).
 //
 // # Lookups
 //

@@ -110,7 +110,7 @@ func declarationsOf(e *wire.Event) (times []int64) {
 // interrupted call. The log's other erasures do not apply, because it may have taken another course than the archive. Each
 // rewritten file gets a receipt.
 func EraseClosed(ctx context.Context, from ReceiptSource, dir string, ids []eventstore.MessageID, r Selection) (left Leftovers, err error) {
-	err = edit(ctx, dir, func(dir storage.Store, m *Manifest) error {
+	err = edit(ctx, from, dir, func(dir storage.Store, m *Manifest) error {
 		w := m.session(from, dir)
 		defer w.close()
 		left, err = w.eraseClosed(ctx, from, ids, &r)

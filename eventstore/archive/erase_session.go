@@ -51,7 +51,7 @@ func (s *Snapshot) keep(p eventstore.Position) {
 // Erase applies the erasures of the log to an archive, as Write does. Among the events that the log has dropped, it also
 // erases what a selection matches outside of messages: traces of the routing key, and former schedules.
 func Erase(ctx context.Context, from Source, dir string, r Selection) (left Leftovers, err error) {
-	err = edit(ctx, dir, func(dir storage.Store, m *Manifest) error {
+	err = edit(ctx, from, dir, func(dir storage.Store, m *Manifest) error {
 		left, err = m.eraseSelected(ctx, from, dir, m.last(), r.erasure())
 		return err
 	})

@@ -102,7 +102,7 @@ func (e *Eraser) Plan(ctx context.Context, selection Selection, list bool) (*Era
 // Apply erases in the archive, after the log. end is the last position of the log when its erasure began; later messages stay.
 func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Position, reason string) (left Leftovers, err error) {
 	w, others := e.session, false
-	err = edit(ctx, e.location, func(dir storage.Store, m *Manifest) error {
+	err = edit(ctx, e.log, e.location, func(dir storage.Store, m *Manifest) error {
 		if w.m, w.dir.Store = m, dir; e.closed {
 			if left, err = w.eraseClosed(ctx, e.log, plan.erased(), &plan.selection); err != nil {
 				return err

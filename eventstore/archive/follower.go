@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -15,14 +17,17 @@ import (
 )
 
 // Follower archives a log continuously, as leat serve --archive does. The Followers of several brokers take turns by the
-// archive's lock. Unlike Write, a run reads and writes only what is new. A Follower is not safe for concurrent use.
+// archive's lock. Unlike Write, a run reads and writes only what is new. Only Check is safe for concurrent use.
 type Follower struct {
-	pool   *pgxpool.Pool
-	source ErasingSource
-	dir    storage.Store
+	pool     *pgxpool.Pool
+	source   ErasingSource
+	dir      storage.Store
+	interval time.Duration
+	former   string // the location that the database keeps until a run has found its archive in dir
 
 	manifest Manifest // as the last run has left it
 	sound    bool     // that run has succeeded
+	checker  checker
 }
 
 // Locate returns the normal form of an archive's location. It checks the settings of a bucket, but makes no request.
@@ -36,23 +41,30 @@ func Locate(location string) (string, error) {
 	return filepath.Abs(dir.String())
 }
 
+// enrollSQL replaces an archive that has files only if $3 is true, and returns the location of one that has stayed.
 const enrollSQL = `-- archive.enroll
-with other as (delete from leat.archiver a where a.location <> $1 returning a.location)
-insert into leat.archiver (location, every)
-select $1, $2 from (select count(*) from other) deleted
-on conflict (singleton) do update set every = excluded.every`
+with stays as (select a.location from leat.archiver a where a.location <> $1 and a.archived_to > 0 and not $3),
+other as (delete from leat.archiver a where a.location <> $1 and not exists (select from stays) returning a.location),
+enrolled as (
+    insert into leat.archiver (location, every)
+    select $1, $2 from (select count(*) from other) deleted where not exists (select from stays)
+    on conflict (singleton) do update set every = excluded.every, checked_to = 0
+)
+select coalesce((select s.location from stays s), '')`
 
 // Follow makes the archive at a location the one that retention waits for, on all brokers of the database. The location is a
-// result of Locate. interval is how long an event may wait for its file.
+// result of Locate. interval is how long an event may wait for its file. If the log has an archive elsewhere, that stays its
+// archive until a Run finds it at the new location. Call Unfollow first to begin a new one.
 func Follow(ctx context.Context, pool *pgxpool.Pool, source ErasingSource, location string, interval time.Duration) (*Follower, error) {
 	dir, err := storage.At(ctx, location)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := pool.Exec(ctx, enrollSQL, location, interval); err != nil {
+	f := &Follower{pool: pool, source: source, dir: dir, interval: interval}
+	if err := pool.QueryRow(ctx, enrollSQL, location, interval, false).Scan(&f.former); err != nil {
 		return nil, fmt.Errorf("begin to archive to %s: %w", location, eventstore.FromPg(err))
 	}
-	return &Follower{pool: pool, source: source, dir: dir}, nil
+	return f, nil
 }
 
 const unfollowSQL = `-- archive.unfollow
@@ -70,30 +82,43 @@ func Unfollow(ctx context.Context, pool *pgxpool.Pool) (erasures int, err error)
 const failedSQL = `-- archive.failed
 update leat.archiver set failure = $2 where location = $1 and failure <> $2`
 
-// Run archives what is new, and applies the erasures. It does nothing while the archive has another writer.
+// Run repairs damaged files, archives what is new, applies the erasures, and checks the files for which retention waits. It
+// does nothing while the archive has another writer, and fails on a copy of the database that has not taken the archive over.
 func (f *Follower) Run(ctx context.Context) error {
-	err := f.runLocked(ctx, f.dir.With(ctx))
-	if err == nil || errors.Is(err, storage.ErrLocked) {
+	dir := f.dir.With(ctx)
+	err := f.admit(ctx, dir)
+	if err == nil {
+		err = f.runLocked(ctx, dir)
+	}
+	if errors.Is(err, storage.ErrLocked) {
 		return nil
+	} else if err == nil {
+		_, err = f.check(ctx, false)
+		return err
 	}
 	f.manifest, f.sound = Manifest{}, false
-	if ctx.Err() == nil {
-		_, _ = f.pool.Exec(ctx, failedSQL, f.dir.String(), err.Error()) // the caller reports the error in any case
+	location, failure := dir.String(), err.Error()
+	if err = fmt.Errorf("archive to %s: %w", dir, err); f.former != "" {
+		location, failure = f.former, err.Error()
 	}
-	return fmt.Errorf("archive to %s: %w", f.dir, err)
+	if ctx.Err() == nil {
+		_, _ = f.pool.Exec(ctx, failedSQL, location, failure) // the caller reports the error in any case
+	}
+	return err
 }
 
 // progress is the row of leat.archiver.
 type progress struct {
 	archivedTo, erasedTo eventstore.Position
 	unfinished           bool
+	damaged              []string
 }
 
 const beginRunSQL = `-- archive.beginRun
 update leat.archiver a set unfinished = true
 from leat.archiver earlier
 where a.location = $1
-returning a.archived_to, a.erased_to, earlier.unfinished`
+returning a.archived_to, a.erased_to, earlier.unfinished, a.damaged`
 
 // advanceSQL stops before the first erasure that the files lack, which follows $4. Retention must keep that event: only it
 // stops brokers from serving the erased content from the archive.
@@ -103,8 +128,10 @@ set archived_to = greatest(archived_to, least($2, (select min(e.position) - 1 fr
     files = $3
 where location = $1`
 
+const erasedSQL = `-- archive.erased
+delete from leat.archive_erasures where id = any ($1)`
+
 const finishRunSQL = `-- archive.finishRun
-with done as (delete from leat.archive_erasures where id = any ($5))
 update leat.archiver
 set archived_to = greatest(archived_to, $2), files = $3, erased_to = $4, unfinished = false, failure = ''
 where location = $1`
@@ -119,7 +146,7 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	}
 	defer func() { err = errors.Join(err, unlock()) }()
 	var before progress
-	err = f.pool.QueryRow(ctx, beginRunSQL, dir.String()).Scan(&before.archivedTo, &before.erasedTo, &before.unfinished)
+	err = f.pool.QueryRow(ctx, beginRunSQL, dir.String()).Scan(&before.archivedTo, &before.erasedTo, &before.unfinished, &before.damaged)
 	if errors.Is(err, pgx.ErrNoRows) { // a broker with another setting has started meanwhile
 		return nil
 	} else if err != nil {
@@ -129,38 +156,118 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	if err != nil {
 		return err
 	}
-	if err := f.resume(ctx, dir, before, len(requests) > 0); err != nil {
+	found, err := f.resume(ctx, dir, before, len(requests) > 0)
+	if err == nil {
+		_, err = f.repair(ctx, dir, append(before.damaged, found.incomplete...))
+	}
+	if err != nil {
 		return err
 	}
 	m := &f.manifest
-	done, err := m.eraseRequested(ctx, f.source, dir, requests)
-	if err != nil {
-		return err
-	}
-	_, err = m.write(ctx, f.source, dir, "", func(to, _ eventstore.Position) {
+	advance := func(to, _ eventstore.Position) {
 		_, _ = f.pool.Exec(ctx, advanceSQL, dir.String(), to, len(m.Files), m.Erased) // lets retention go on during a long run
-	})
-	if err != nil {
+	}
+	done, err := f.apply(ctx, dir, requests, advance)
+	for repaired := true; repaired && len(blamed(err)) > 0; {
+		var failure error
+		if repaired, failure = f.repairBlamed(ctx, dir, blamed(err)); failure != nil {
+			return errors.Join(err, failure)
+		} else if repaired {
+			done, err = f.apply(ctx, dir, requests, advance)
+		}
+	}
+	if err != nil { // an erasure that fails does not stop archiving, or the other erasures
+		if failure := f.extendOnly(ctx, dir, advance); failure != nil {
+			return err
+		}
+	}
+	if len(done) > 0 && found.spared == nil {
+		if _, failure := f.pool.Exec(ctx, erasedSQL, done); failure != nil {
+			return errors.Join(err, eventstore.FromPg(failure))
+		}
+	}
+	if err = errors.Join(err, found.spared); err != nil {
 		return err
 	}
-	_, err = f.pool.Exec(ctx, finishRunSQL, dir.String(), m.last(), len(m.Files), m.Erased, done)
+	_, err = f.pool.Exec(ctx, finishRunSQL, dir.String(), m.last(), len(m.Files), m.Erased)
 	f.sound = err == nil
 	return eventstore.FromPg(err)
 }
 
-// resume reads what has changed in the manifest, and notes the files that the log may not know. It lists the archive only
-// if a run may have left files behind, or before an erasure, which must not miss any.
-func (f *Follower) resume(ctx context.Context, dir storage.Store, before progress, erasing bool) (err error) {
-	if f.manifest, err = f.manifest.refresh(dir); err != nil {
+// apply carries out the erasures, and archives what is new. It returns the requests that are done, also with an error.
+func (f *Follower) apply(ctx context.Context, dir storage.Store, requests []*request, advance func(to, end eventstore.Position)) (done []int64, err error) {
+	if done, err = f.manifest.eraseRequested(ctx, f.source, dir, requests); err != nil {
+		return done, err
+	}
+	if _, err = f.manifest.write(ctx, f.source, dir, "", advance); err != nil {
+		return nil, err // the files may lack what the log has erased for these requests
+	}
+	return done, nil
+}
+
+// reload drops the changes of the manifest that a failed step has not saved.
+func (f *Follower) reload(dir storage.Store) error {
+	m, err := readManifest(dir)
+	if err != nil {
+		return err
+	} else if m.version != f.manifest.version { // the claim of this run no longer holds
+		return fmt.Errorf("%s %w", dir.Path(manifestName), storage.ErrChanged)
+	}
+	m.writer, m.folds = f.manifest.writer, true
+	f.manifest = m
+	return nil
+}
+
+// repairBlamed repairs the files on which a step has failed.
+func (f *Follower) repairBlamed(ctx context.Context, dir storage.Store, suspects []string) (repaired bool, err error) {
+	if err := f.reload(dir); err != nil {
+		return false, err
+	}
+	return f.repair(ctx, dir, suspects)
+}
+
+// repair copies the damaged ones among some files from the log again, and records those that stay damaged.
+func (f *Follower) repair(ctx context.Context, dir storage.Store, suspects []string) (repaired bool, err error) {
+	if len(suspects) == 0 {
+		return false, nil
+	}
+	before := f.manifest.digest()
+	lost, err := f.manifest.repair(ctx, f.source, dir, suspects)
+	if err != nil {
+		return false, err
+	}
+	return f.manifest.digest() != before, f.noteDamage(ctx, suspects, slices.Collect(maps.Keys(lost)))
+}
+
+// extendOnly archives what is new, and leaves the erasures to a later run.
+func (f *Follower) extendOnly(ctx context.Context, dir storage.Store, advance func(to, end eventstore.Position)) error {
+	if err := f.reload(dir); err != nil {
 		return err
 	}
+	if _, err := f.source.Seal(ctx); err != nil {
+		return err
+	}
+	_, err := f.manifest.extend(ctx, f.source, dir, f.manifest.lastFormat(), advance)
+	return err
+}
+
+// resume reads what has changed in the manifest, and notes the files that the log may not know. It lists the archive only
+// if a run may have left files behind, or before an erasure, which must not miss any.
+func (f *Follower) resume(ctx context.Context, dir storage.Store, before progress, erasing bool) (found swept, err error) {
+	if f.manifest, err = f.manifest.refresh(dir); err != nil {
+		return found, err
+	}
 	m := &f.manifest
-	if m.last() < before.archivedTo {
-		return fmt.Errorf("the archive ends at position %d, but it had reached %d: restore its files, give all brokers the same directory, "+
-			"or archive to another place", m.last(), before.archivedTo)
+	if err := m.checkEnd(before.archivedTo); err != nil {
+		return found, err
+	}
+	if m.last() > before.archivedTo { // another database may have taken the archive over
+		if _, err := verifyPage(ctx, f.source, m.end()); err != nil {
+			return found, err
+		}
 	}
 	if m.folds = true; !f.sound || before.unfinished || erasing {
-		err = m.sweep(dir)
+		found, err = m.sweep(ctx, f.source, dir)
 	} else {
 		err = m.claim(dir, false)
 	}
@@ -171,5 +278,5 @@ func (f *Follower) resume(ctx context.Context, dir storage.Store, before progres
 			}
 		}
 	}
-	return err
+	return found, err
 }

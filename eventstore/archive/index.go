@@ -227,10 +227,10 @@ func (f *File) checksum(packed []byte) []byte {
 func (f *File) withVerified(dir storage.Store, use func(io.ReaderAt) error) error {
 	file, err := dir.Open(f.Name, f.Size)
 	if err != nil {
-		return err
+		return f.blame(err)
 	}
 	defer file.Close()
-	return storage.Spool(file, func(local storage.File) error {
+	return f.blame(storage.Spool(file, func(local storage.File) error {
 		sum := sha256.New()
 		if _, err := io.Copy(sum, io.NewSectionReader(local, 0, f.Size)); err != nil {
 			return fmt.Errorf("read %s: %w", dir.Path(f.Name), err)
@@ -239,7 +239,7 @@ func (f *File) withVerified(dir storage.Store, use func(io.ReaderAt) error) erro
 			return f.damaged(dir)
 		}
 		return use(local)
-	})
+	}))
 }
 
 func (f *File) damaged(dir storage.Store) error {
@@ -256,7 +256,7 @@ func AddIndexes(ctx context.Context, location string, progress func(done, end ev
 	if err != nil {
 		return all, 0, err
 	}
-	err = edit(ctx, location, func(dir storage.Store, m *Manifest) error {
+	err = edit(ctx, nil, location, func(dir storage.Store, m *Manifest) error {
 		for i := range m.Files {
 			f := &m.Files[i]
 			x, err := f.readIndex(dir)

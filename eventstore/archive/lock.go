@@ -15,9 +15,12 @@ import (
 // companions are the extensions of the files that belong to a file of events, and have its name.
 var companions = []string{treeExtension, indexExtension}
 
-// edit lets change work on an archive as its only writer.
-func edit(ctx context.Context, location string, change func(dir storage.Store, m *Manifest) error) (err error) {
+// edit lets change work on an archive as its only writer. from may be nil.
+func edit(ctx context.Context, from Source, location string, change func(dir storage.Store, m *Manifest) error) (err error) {
 	dir, err := storage.At(ctx, location)
+	if err == nil {
+		err = mayWrite(ctx, from, location)
+	}
 	if err != nil {
 		return err
 	}
@@ -26,43 +29,16 @@ func edit(ctx context.Context, location string, change func(dir storage.Store, m
 		return err
 	}
 	defer func() { err = errors.Join(err, unlock()) }()
-	m, err := begin(dir)
+	m, err := readManifest(dir)
 	if err != nil {
 		return err
 	}
-	return change(dir, &m)
-}
-
-// begin reads the manifest before a run, and sweeps the archive. The caller must hold the lock.
-func begin(dir storage.Store) (m Manifest, err error) {
-	if m, err = readManifest(dir); err == nil {
-		err = m.sweep(dir)
-	}
-	return m, err
-}
-
-// sweep checks that the files exist, and claims the archive. Then it removes what a killed run has left: unfinished files,
-// and files that the manifest does not list.
-func (m *Manifest) sweep(dir storage.Store) error {
-	sizes, err := dir.List() // before the claim, after which no writer of these files can add them to the manifest
+	found, err := m.sweep(ctx, from, dir)
 	if err != nil {
 		return err
 	}
-	if err := m.checkSizes(dir, sizes); err != nil {
-		return err
-	}
-	left := m.leftovers(sizes)
-	_, known := sizes[manifestName]
-	if i := slices.IndexFunc(left, func(name string) bool { return !isTemporary(name) }); !known && i >= 0 {
-		return fmt.Errorf("%s has %s, but no %s: put it back, or archive into another folder", dir, left[i], manifestName)
-	}
-	if err := m.claim(dir, !known); err != nil {
-		return err
-	}
-	for _, name := range left {
-		err = errors.Join(err, dir.Remove(name))
-	}
-	return err
+	m.suspects = found.incomplete
+	return errors.Join(change(dir, &m), found.spared)
 }
 
 // The form of File.Writer.

@@ -28,6 +28,8 @@ type Manifest struct {
 	parts   []part          // the first files are listed in these
 	writer  string          // see File.Writer; that of this run
 	folds   bool            // saving may add parts
+
+	suspects []string // files that the sweep before this run found missing or cut
 }
 
 // File is a range of the log in a file.
@@ -120,10 +122,10 @@ func (m *Manifest) checkSizes(dir storage.Store, sizes map[string]int64) error {
 		}
 		size, found := sizes[f.Name]
 		if !found {
-			return fmt.Errorf("a file of the manifest is not there: %s: %w", dir.Path(f.Name), syscall.ENOENT)
+			return f.blame(fmt.Errorf("a file of the manifest is not there: %s: %w", dir.Path(f.Name), syscall.ENOENT))
 		}
 		if size != f.Size {
-			return fmt.Errorf("%s has %d bytes, and the manifest says %d: it was cut, or changed", dir.Path(f.Name), size, f.Size)
+			return f.blame(fmt.Errorf("%s has %d bytes, and the manifest says %d: it was cut, or changed", dir.Path(f.Name), size, f.Size))
 		}
 	}
 	return nil

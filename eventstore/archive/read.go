@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"leat/eventstore"
@@ -18,10 +19,23 @@ import (
 // bound. Read checks the digest of a file before it visits the events of the file.
 func Read(dir string, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
 	store, m, err := openFilled(context.Background(), dir)
+	if _, one := errors.AsType[*fileError](err); one { // only the files of the range have to be there
+		err = m.checkRange(store, first, last)
+	}
 	if err != nil {
 		return err
 	}
 	return m.read(store, first, last, visit)
+}
+
+// checkRange is checkSizes for the files from position first to position last.
+func (m *Manifest) checkRange(dir storage.Store, first, last eventstore.Position) error {
+	sizes, err := dir.List()
+	if err != nil {
+		return err
+	}
+	part := Manifest{Files: slices.DeleteFunc(slices.Clone(m.Files), func(f File) bool { return f.To < first || last > 0 && f.From > last })}
+	return part.checkSizes(dir, sizes)
 }
 
 func (m *Manifest) read(dir storage.Store, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
@@ -100,7 +114,8 @@ func currentKind(e *wire.Event) string {
 
 // verify compares the digest of a file with the manifest. For a damaged NDJSON file, the error has
 // the last position that can be read.
-func (f *File) verify(dir storage.Store) error {
+func (f *File) verify(dir storage.Store) (err error) {
+	defer func() { err = f.blame(err) }()
 	path := dir.Path(f.Name)
 	file, err := dir.Open(f.Name, f.Size)
 	if err != nil {
@@ -135,7 +150,7 @@ var errStop = errors.New("enough")
 func (f *File) each(dir storage.Store, visit func(e *wire.Event, line []byte) error) (err error) {
 	file, err := dir.Open(f.Name, f.Size)
 	if err != nil {
-		return err
+		return f.blame(err)
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
 	var (
@@ -151,9 +166,9 @@ func (f *File) each(dir storage.Store, visit func(e *wire.Event, line []byte) er
 	case failed != nil:
 		return failed
 	case err != nil:
-		return fmt.Errorf("read %s: %w", f.Name, err)
+		return f.blame(fmt.Errorf("read %s: %w", f.Name, err))
 	case events != f.Events:
-		return fmt.Errorf("%s has %d events, and the manifest says %d", f.Name, events, f.Events)
+		return f.blame(fmt.Errorf("%s has %d events, and the manifest says %d", f.Name, events, f.Events))
 	}
 	return nil
 }

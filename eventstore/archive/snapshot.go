@@ -147,7 +147,7 @@ func (s *Snapshot) block(f *indexedFile, x *index, n int) ([]*wire.Event, error)
 	b, c := &x.Blocks[n], &s.cursor
 	if c.fragment != (fragment{f, b.Chunk}) || c.passed > b.Skip {
 		if err := s.openCursor(f, x, b.Chunk); err != nil {
-			return nil, s.failed(err)
+			return nil, s.failed(f.blame(err))
 		}
 	}
 	var (
@@ -166,7 +166,7 @@ func (s *Snapshot) block(f *indexedFile, x *index, n int) ([]*wire.Event, error)
 	}
 	if err != nil {
 		s.closeCursor()
-		return nil, s.failed(fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err))
+		return nil, s.failed(f.blame(fmt.Errorf("read %s: %w", s.dir.Path(f.Name), err)))
 	}
 	s.reader.blocks.put(fragment{f, n}, events, size, keptEventBytes)
 	return events, nil

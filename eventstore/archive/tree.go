@@ -86,11 +86,7 @@ func (m *Manifest) addTrees(ctx context.Context, from Source, dir storage.Store)
 		} else if len(segments) == 0 {
 			continue
 		}
-		f.Erased, f.Writer = max(m.Erased, f.Erased+1), m.writer // the name must change
-		if err := f.fill(ctx, from, dir, f.Events, i == 0); err != nil {
-			return fmt.Errorf("archive positions %d to %d again: %w", f.From, f.To, err)
-		}
-		if err := m.supersede(ctx, from, dir, i, &f); err != nil {
+		if err := m.copyAgain(ctx, from, dir, i); err != nil {
 			return err
 		}
 	}
@@ -125,7 +121,7 @@ func (f *File) openTree(dir storage.Store) (t treeFile, open tree.Segments, err 
 	}
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("read %s: %w", dir.Path(f.treeName()), err)
+			err = f.blame(fmt.Errorf("read %s: %w", dir.Path(f.treeName()), err))
 		}
 	}()
 	file, err := dir.Open(f.treeName(), storage.UnknownSize)

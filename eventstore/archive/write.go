@@ -34,7 +34,7 @@ type Source interface {
 }
 
 // Write seals the log, and archives everything up to the last seal. It also erases the messages that
-// the log has erased. The format "" stands for that of the last file. Write returns the manifest and the
+// the log has erased, and copies missing files from the log again. The format "" stands for that of the last file. Write returns the manifest and the
 // number of new files. It calls progress after each file.
 func Write(ctx context.Context, from Source, dir string, format Format, progress func(done, end eventstore.Position)) (m Manifest, added int, err error) {
 	store, err := storage.At(ctx, dir)
@@ -44,20 +44,20 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 	if err := store.Create(); err != nil {
 		return m, 0, fmt.Errorf("make the archive: %w", err)
 	}
-	unlock, err := store.Lock()
-	if err != nil {
-		return m, 0, err
-	}
-	defer func() { err = errors.Join(err, unlock()) }()
-	if m, err = begin(store); err != nil {
-		return m, 0, err
-	}
-	for _, f := range m.Files { // a run may have ended before it noted its last file
-		if err := note(ctx, from, &f); err != nil && !left(err) {
-			return m, 0, err
+	err = edit(ctx, from, dir, func(store storage.Store, current *Manifest) error {
+		defer func() { m = *current }()
+		for _, f := range current.Files { // a run may have ended before it noted its last file
+			if err := note(ctx, from, &f); err != nil && !left(err) {
+				return err
+			}
 		}
-	}
-	added, err = m.write(ctx, from, store, format, progress)
+		lost, err := current.repair(ctx, from, store, current.suspects)
+		if err != nil {
+			return err
+		}
+		added, err = current.write(ctx, from, store, format, progress)
+		return errors.Join(err, lostError(lost))
+	})
 	return m, added, err
 }
 
@@ -99,13 +99,9 @@ func (m *Manifest) write(ctx context.Context, from Source, dir storage.Store, fo
 // extend adds files up to the last seal.
 func (m *Manifest) extend(ctx context.Context, from Source, dir storage.Store, format Format, progress func(done, end eventstore.Position)) (added int, err error) {
 	for cursor, more := m.end(), true; more; added++ {
-		page, err := from.Verify(ctx, cursor)
+		page, err := verifyPage(ctx, from, cursor)
 		if err != nil {
 			return added, err
-		}
-		if len(page.Faults) > 0 {
-			f := page.Faults[0]
-			return added, fmt.Errorf("the log differs from its seals, or the archive belongs to another log: positions %d to %d: %s", f.From, f.To, f.Detail)
 		}
 		if page.Seals == 0 {
 			break
@@ -125,6 +121,16 @@ func (m *Manifest) extend(ctx context.Context, from Source, dir storage.Store, f
 		cursor, more = f.cursor(), page.More
 	}
 	return added, nil
+}
+
+// verifyPage verifies the page of the chain after a point, and takes a fault for an error.
+func verifyPage(ctx context.Context, from Source, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
+	page, err := from.Verify(ctx, after)
+	if err == nil && len(page.Faults) > 0 {
+		f := page.Faults[0]
+		err = fmt.Errorf("the log differs from its seals, or the archive belongs to another log: positions %d to %d: %s", f.From, f.To, f.Detail)
+	}
+	return page, err
 }
 
 // end returns the point of the chain after the archive, or the zero point for the beginning of the chain.

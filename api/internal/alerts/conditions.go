@@ -228,12 +228,29 @@ func laggingArchive(s *State) []finding {
 		return nil
 	}
 	f := finding{size: a.Lag.Seconds(), detail: fmt.Sprintf("the archive %s is %s behind, and retention waits for it", a.Location, span(a.Lag))}
-	if a.Failure != "" {
+	switch {
+	case a.NeedsTakeover:
+		f.detail = fmt.Sprintf("this database is a copy, and does not write to the archive %s of its original; retention and erasures wait", a.Location)
+		f.fix = "leat archive --takeover -- only if this database replaces the original; otherwise use another --archive, or --archive off"
+	case a.Failure != "":
 		f.detail += ": " + a.Failure
-	} else {
+	default:
 		f.fix = "leat serve --archive " + literal.ShellWord(a.Location) + " -- unless a broker is at work on it; --archive off ends archiving"
 	}
 	return []finding{f}
+}
+
+func damagedArchive(s *State) []finding {
+	a := s.Status.Archive
+	if a == nil || a.DamagedFiles == 0 {
+		return nil
+	}
+	return []finding{{
+		size: float64(a.DamagedFiles),
+		detail: fmt.Sprintf("the archive %s has missing or damaged files (%d, the first is %s); what the log still has of their events stays, "+
+			"and erasures that need them wait", a.Location, a.DamagedFiles, a.FirstDamaged),
+		fix: "leat verify --archive " + literal.ShellWord(a.Location) + " -- and put the files back from a backup or an earlier object version",
+	}}
 }
 
 func overdueTasks(s *State) (found []finding) {

@@ -140,6 +140,12 @@ var Rules = []Rule{
 		title:   "The archive lags", check: "archive", find: laggingArchive,
 	},
 	{
+		Name: "LeatArchiveDamaged", Critical: true, For: 5 * time.Minute,
+		Expr:    "max(leat_archive_damaged_files) > 0",
+		Summary: "The archive has {{ $value }} missing or damaged files that the broker has not repaired.",
+		title:   "The archive is damaged", check: "archive", find: damagedArchive,
+	},
+	{
 		Name:    "LeatTaskFails", // a run of the archiver may take hours, and has the rule above
 		Expr:    fmt.Sprintf(`time() - leat_task_last_success_timestamp_seconds{task!="archive"} > %.0f`, taskOverdue.Seconds()),
 		Summary: "The maintenance task {{ $labels.task }} of {{ $labels.instance }} has not succeeded for {{ $value | humanizeDuration }}.",

@@ -94,6 +94,7 @@ func TestConditions(t *testing.T) {
 		"a long archiving run":    {State{Tasks: []eventstore.Task{{Name: "archive", SucceededAt: now.Add(-time.Hour)}}}, ""},
 		"an archive in time":      {archive(queries.Archive{Interval: time.Hour, Lag: 90 * minute}), ""},
 		"a late archive":          {archive(queries.Archive{Interval: time.Hour, Lag: 90*minute + over}), "LeatArchiveLag"},
+		"a damaged archive":       {archive(queries.Archive{Interval: time.Hour, DamagedFiles: 1}), "LeatArchiveDamaged"},
 		"a failing archive":       {archive(queries.Archive{Interval: time.Hour, Failure: "x"}), "LeatArchiveLag"},
 		"space for a week":        {State{Disk: api.Disk{FullAt: new(now.AddDate(0, 0, 7))}}, ""},
 		"space for two days":      {State{Disk: api.Disk{FullAt: new(now.AddDate(0, 0, 2))}}, "LeatDiskFillsUp"},

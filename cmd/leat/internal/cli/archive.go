@@ -31,7 +31,11 @@ func archiveCommand(c *cli) *cobra.Command {
 	to := cmd.Flags().String("to", "", "directory of the archive, or s3://bucket/prefix")
 	name := cmd.Flags().String("format", "", "format of the new files: ndjson or parquet (default: the format of the archive's last file, or ndjson in a new archive)")
 	index := cmd.Flags().Bool("index", false, "only add the indexes that files of earlier releases lack; needs no broker")
+	takeover := cmd.Flags().Bool("takeover", false, "only let the broker's restored database write to the continuous archive of its original, which loses it")
 	cmd.RunE = c.remote(func(c *call) error {
+		if *takeover {
+			return c.takeOverArchive()
+		}
 		if *to == "" {
 			return wrongUsage(cmd, "name the folder of the archive with --to")
 		}
@@ -65,6 +69,16 @@ func archiveCommand(c *cli) *cobra.Command {
 		})
 	})
 	return cmd
+}
+
+func (c *call) takeOverArchive() error {
+	if slices.ContainsFunc([]string{"to", "format", "index"}, c.cmd.Flags().Changed) {
+		return wrongUsage(c.cmd, "--takeover takes no --to, --format or --index: it concerns the archive of leat serve --archive")
+	}
+	if err := c.broker.TakeOverArchive(c.ctx()); err != nil {
+		return err
+	}
+	return c.say(archive.Manifest{Files: []archive.File{}}, "this database now writes to its continuous archive; leat status shows the progress")
 }
 
 // archiveFormat returns the format of --format. "" means the format of the archive's last

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"iter"
 	"net/http"
@@ -15,6 +16,18 @@ import (
 
 // archiveSource is an archive.Source that asks a broker over HTTP.
 type archiveSource struct{ broker *client.Client }
+
+// MayWrite keeps a command that is given a restored copy away from the continuous archive of its original.
+func (s archiveSource) MayWrite(ctx context.Context, location string) error {
+	status, err := s.broker.Status(ctx)
+	if _, refused := errors.AsType[*api.Problem](err); refused { // archiving needs neither the right to read it, nor the views
+		return nil
+	}
+	if a := status.Archive; a != nil && a.NeedsTakeover && a.Location == location {
+		return fmt.Errorf("the broker's database is a copy of the one that writes %s: if it replaces the original, run leat archive --takeover", location)
+	}
+	return err
+}
 
 func (s archiveSource) Seal(ctx context.Context) (eventstore.Position, error) {
 	result, err := s.broker.SealLog(ctx)

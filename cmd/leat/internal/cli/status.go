@@ -102,6 +102,9 @@ func archiveText(a *api.Archive) string {
 	if a.PendingErasures > 0 {
 		text += fmt.Sprintf("; pending erasures: %d", a.PendingErasures)
 	}
+	if a.DamagedFiles > 0 {
+		text += fmt.Sprintf("; damaged files: %d", a.DamagedFiles)
+	}
 	if a.Failure != "" {
 		text += "; fails: " + a.Failure
 	}

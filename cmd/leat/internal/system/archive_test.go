@@ -147,7 +147,13 @@ func TestArchiveDamaged(t *testing.T) {
 		require.Empty(t, got.Out)
 	}
 	require.NoError(t, os.Remove(path))
-	require.Contains(t, broker.Exits(exitFailed, "", "archive", "--to", dir).Errs, m.Files[0].Name)
+	require.Contains(t, broker.Exits(exitFailed, "", "log", "--archive", dir).Errs, m.Files[0].Name)
+	require.Contains(t, broker.Leat("log", "--archive", dir, "--from", m.Files[1].From.String()), "4712")
+
+	// The log still has its events.
+	broker.Leat("archive", "--to", dir)
+	require.Contains(t, broker.Leat("log", "--archive", dir), "4711")
+	require.Contains(t, command(t.Context(), "", "verify", "--archive", dir).Out, "the archive matches its seals")
 }
 
 // An archive cannot continue with the log of another database.

@@ -20,6 +20,7 @@ tests:
       - {series: 'leat_queue_open_circuits{instance="a", queue="q"}', values: 0x10 2x20}
       - {series: 'leat_stream_point_unattended_seconds{instance="a", stream="s", point="p"}', values: 0+60x30}
       - {series: 'leat_archive_lag_seconds{instance="a"}', values: 0+600x30}
+      - {series: 'leat_archive_damaged_files{instance="a"}', values: 0x9 2x20}
       - {series: 'leat_archive_interval_seconds{instance="a"}', values: 3600x30}
       - {series: 'leat_mirror_lag_seconds{instance="a", mirror="m"}', values: 0+60x30}
       - {series: 'leat_stream_point_lag_seconds{instance="a", stream="s", point="p"}', values: 0+60x30}
@@ -91,6 +92,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, stream: s, point: p}
             exp_annotations: {summary: The point p of the stream s has had messages and no reader for 7m 0s.}
+      - {eval_time: 14m, alertname: LeatArchiveDamaged}
+      - eval_time: 15m
+        alertname: LeatArchiveDamaged
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: The archive has 2 missing or damaged files that the broker has not repaired.}
       - {eval_time: 14m, alertname: LeatArchiveLag}
       - eval_time: 15m
         alertname: LeatArchiveLag

@@ -1,0 +1,251 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/eventstore"
+	"leat/eventstore/archive"
+	"leat/eventstore/wire"
+	"leat/migrations/dbtest"
+	"leat/queries"
+)
+
+// tiers is a log with its continuous archive in a directory. The test runs each task itself.
+type tiers struct {
+	*testing.T
+	*broker
+	dir string
+}
+
+func newTiers(t *testing.T) *tiers {
+	t.Helper()
+	s := &tiers{T: t}
+	s.start(dbtest.NewYoung(t), filepath.Join(t.TempDir(), "archive"))
+	s.exec(`select leat_core.declare_channel('q', 'queue', 'fifo', '{}', 'test')`)
+	return s
+}
+
+// start replaces the broker, as a restart does.
+func (s *tiers) start(pool *pgxpool.Pool, dir string) {
+	logger := slog.New(slog.DiscardHandler)
+	s.dir, s.broker = dir, &broker{
+		pool: pool, logger: logger, store: eventstore.New(pool), queries: queries.New(pool),
+		commands: commands.New(commands.Config{Pool: pool, Logger: logger}),
+	}
+	s.store.Logger = logger
+	config := Config{Archive: dir, ArchiveInterval: time.Microsecond}
+	require.NoError(s, config.checkArchive())
+	require.NoError(s, s.continueIntoArchive(s.Context(), config.Archive))
+	require.NoError(s, s.prepare(s.Context(), config))
+}
+
+func (s *tiers) exec(sql string) { execute(s.T, s.pool, sql) }
+
+func (s *tiers) archive() error { return s.archiver.follower.Run(s.Context()) }
+
+// add archives a settled message in a new file, and returns the path of that file.
+func (s *tiers) add(name string) string {
+	s.exec(fmt.Sprintf(`select leat.publish('q', '"%s wrote"', '%[1]s')`, name))
+	s.exec(`select leat.ack('q', array(select receipt from leat.poll('q', 10)))`)
+	require.NoError(s, s.archive())
+	var last string
+	entries, err := os.ReadDir(s.dir)
+	require.NoError(s, err)
+	for _, entry := range entries {
+		if filepath.Ext(entry.Name()) == ".zst" {
+			last = filepath.Join(s.dir, entry.Name())
+		}
+	}
+	return last
+}
+
+func (s *tiers) endPartition() {
+	s.exec(`select setval('leat.position_seq', min(low)) from leat.partitions where low > leat_core.settled_position()`)
+	s.exec(`select leat_core.make_partitions()`)
+	s.exec(`select leat_core.append('access.denied', null, 'test')`)
+}
+
+func (s *tiers) drop() eventstore.Position {
+	dropped, err := (&eventstore.Retention{Store: s.store, Age: 1}).Drop(s.Context())
+	require.NoError(s, err)
+	return dropped
+}
+
+func (s *tiers) state() *queries.Archive {
+	a, err := s.queries.Archive(s.Context())
+	require.NoError(s, err)
+	return a
+}
+
+// archived returns the lines of an archive that has to pass its verification.
+func (s *tiers) archived() (text string) {
+	_, err := archive.Verify(s.Context(), archive.VerifyConfig{Dir: s.dir})
+	require.NoError(s, err)
+	require.NoError(s, archive.Read(s.dir, 0, 0, func(_ *wire.Event, line []byte) (bool, error) {
+		text += string(line) + "\n"
+		return true, nil
+	}))
+	return text
+}
+
+func (s *tiers) eraseKey(key string) {
+	_, err := s.commands.Erase(s.Context(), commands.EraseRequest{RoutingKey: &key})
+	require.NoError(s, err)
+}
+
+// save returns a function that puts a file back as it is now.
+func (s *tiers) save(path string) (putBack func()) {
+	data, err := os.ReadFile(path)
+	require.NoError(s, err)
+	return func() { require.NoError(s, os.WriteFile(path, data, 0o600)) }
+}
+
+func (s *tiers) flipBit(path string) {
+	data, err := os.ReadFile(path)
+	require.NoError(s, err)
+	data[len(data)/2] ^= 1
+	require.NoError(s, os.WriteFile(path, data, 0o600))
+}
+
+// files returns the content of each file in the archive.
+func (s *tiers) files() map[string]string {
+	all := map[string]string{}
+	require.NoError(s, filepath.WalkDir(s.dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		data, err := os.ReadFile(path)
+		all[entry.Name()] = string(data)
+		return err
+	}))
+	return all
+}
+
+func TestDamagedArchive(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	ada, bob, cem := s.add("Ada"), s.add("Bob"), s.add("Cem")
+	olderManifest := s.save(filepath.Join(s.dir, "manifest.json"))
+	dan := s.add("Dan")
+	s.endPartition()
+	require.NoError(t, s.archive())
+
+	// Retention waits until the files have been read, and written again from the log.
+	s.flipBit(ada)
+	require.NoError(t, os.Remove(bob))
+	s.flipBit(cem + ".tree")
+	require.Zero(t, s.drop())
+	require.Equal(t, 3, s.state().DamagedFiles)
+	require.True(t, s.state().Due)
+	require.Zero(t, s.drop())
+	s.store.ArchiveChecker = nil // as on a broker without --archive
+	require.NoError(t, s.archive())
+	require.Zero(t, s.state().DamagedFiles)
+	require.Positive(t, s.drop())
+	require.Regexp(t, `(?s)Ada wrote.*Bob wrote.*Cem wrote.*Dan wrote`, s.archived())
+
+	// The background check finds damage that nothing reads. It stops only the erasure that needs the file.
+	putBack := s.save(dan)
+	s.flipBit(dan)
+	for range s.state().Files {
+		s.exec(`update leat.archiver set scrubbed_at = '-infinity'`)
+		_, err := s.archiver.follower.Check(t.Context())
+		require.NoError(t, err)
+	}
+	require.Equal(t, filepath.Base(dan), s.state().FirstDamaged)
+	require.NoError(t, os.Remove(dan))
+	s.add("Eve")
+	s.eraseKey("Dan")
+	s.eraseKey("Bob")
+	s.exec(`select leat.publish('q', '"Fay wrote"')`)
+	require.ErrorContains(t, s.archive(), filepath.Base(dan))
+	require.Equal(t, []int{1, 1}, []int{s.state().Erasures, s.state().DamagedFiles})
+	putBack()
+	require.Regexp(t, `(?s)Dan wrote.*Eve wrote.*Fay wrote`, s.archived())
+	require.NotContains(t, s.archived(), "Bob")
+	require.NoError(t, s.archive())
+	require.Equal(t, []int{0, 0}, []int{s.state().Erasures, s.state().DamagedFiles})
+	require.NotContains(t, s.archived(), "Dan")
+
+	// An older manifest costs no file, whether the broker or leat archive meets it.
+	olderManifest()
+	before := s.files()
+	require.ErrorContains(t, s.archive(), "but it had reached")
+	_, _, err := archive.Write(t.Context(), logSource{s.store, s.queries, s.commands}, s.dir, "", func(_, _ eventstore.Position) {})
+	require.Error(t, err)
+	require.Equal(t, before, s.files())
+}
+
+func TestArchiveOwnership(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	dir := s.dir
+	s.add("Ada")
+
+	s.start(s.pool, dir+"-typo")
+	require.ErrorContains(t, s.archiver.run(t.Context()), "the log already has one in "+dir)
+	require.NoDirExists(t, s.dir)
+	require.Equal(t, dir, s.state().Location)
+	require.Contains(t, s.state().Failure, s.dir)
+
+	require.NoError(t, os.Rename(dir, dir+"-moved"))
+	s.start(s.pool, dir+"-moved")
+	require.NoError(t, s.archiver.run(t.Context()))
+	require.Equal(t, s.dir, s.state().Location)
+
+	// A failover under a running broker.
+	s.exec(`select leat.publish('q', '1')`)
+	require.NoError(t, s.store.NoticeRestore(t.Context(), false))
+	s.exec(`update leat.home set timeline = 0`)
+	require.NoError(t, s.store.NoticeRestore(t.Context(), false))
+	s.add("Bob")
+	require.Contains(t, s.archived(), "log.restored")
+
+	// A recovery to a point in time, and a restored dump.
+	for _, change := range []string{"timeline = 0", "database = 1"} {
+		s.exec(`update leat.home set ` + change)
+		s.start(s.pool, s.dir)
+		before := s.files()
+		s.eraseKey("Ada")
+		require.ErrorContains(t, s.archiver.run(t.Context()), "leat archive --takeover")
+		require.Equal(t, before, s.files())
+		require.True(t, s.state().NeedsTakeover)
+
+		require.NoError(t, s.store.TakeOverArchive(t.Context()))
+		require.NoError(t, s.archiver.run(t.Context()))
+		require.False(t, s.state().NeedsTakeover)
+		require.NotContains(t, s.archived(), "Ada")
+	}
+
+	// A copy may begin an archive of its own.
+	s.exec(`update leat.home set cluster = 1`)
+	s.start(s.pool, dir+"-own")
+	require.NoError(t, s.archiver.run(t.Context()))
+	require.Contains(t, s.archived(), "Bob")
+}
+
+func TestArchiveFailuresAreNotTheDatabases(t *testing.T) {
+	t.Parallel()
+	refused := &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+	stored := []error{&fs.PathError{Err: syscall.ENOSPC}, &os.LinkError{Err: syscall.ENOSPC}, syscall.ENOENT, &fs.PathError{Err: refused}}
+	require.False(t, slices.ContainsFunc(stored, eventstore.Unreachable))
+	for _, err := range []error{io.ErrUnexpectedEOF, context.DeadlineExceeded} {
+		require.False(t, eventstore.Unreachable(ofArchive(err)))
+	}
+	require.True(t, eventstore.Unreachable(ofArchive(eventstore.FromPg(refused))))
+}

@@ -1,0 +1,164 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/storage"
+)
+
+// The background check reads each file once in so many intervals, which is 30 days by default, unless that exceeds its rate.
+const (
+	scrubIntervals = 720
+	scrubRate      = 1 << 20 // bytes per second
+)
+
+// checker is the state of the checks. They only read the archive, so they need not wait for a run.
+type checker struct {
+	sync.Mutex
+	manifest Manifest
+}
+
+const checksDueSQL = `-- archive.checksDue
+select a.archived_to,
+       coalesce((select b.first_position from leat.log_begin b), 1),
+       coalesce((select b.event from leat.log_begin b), 0),
+       case when a.wanted_to <= a.archived_to then a.wanted_to else 0 end,
+       a.files > 0 and not a.needs_takeover and a.scrubbed_at + a.every * $2::float8 / greatest(a.files, 1) <= clock_timestamp(),
+       a.scrubbed_from,
+       a.damaged
+from leat.archiver a
+where a.location = $1`
+
+// checks is what is due.
+type checks struct {
+	archivedTo       eventstore.Position
+	begin, droppedAt eventstore.Position // of the complete log, and its log.dropped event
+	wantedTo         eventstore.Position // 0: retention waits for no check
+	scrub            bool
+	scrubbedFrom     eventstore.Position
+	damaged          []string
+}
+
+// Check reads the files whose events retention is about to drop, and reports whether it may do so now. Otherwise, it reads
+// one of the other files now and then. The next Run repairs the damage that it finds. Check may be called during a Run.
+func (f *Follower) Check(ctx context.Context) (released bool, err error) { return f.check(ctx, true) }
+
+func (f *Follower) check(ctx context.Context, scrub bool) (released bool, err error) {
+	f.checker.Lock()
+	defer f.checker.Unlock()
+	dir := f.dir.With(ctx)
+	var c checks
+	err = f.pool.QueryRow(ctx, checksDueSQL, dir.String(), scrubIntervals).
+		Scan(&c.archivedTo, &c.begin, &c.droppedAt, &c.wantedTo, &c.scrub, &c.scrubbedFrom, &c.damaged)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return false, nil
+	} else if c.scrub = c.scrub && scrub; err != nil || c.wantedTo == 0 && !c.scrub {
+		return false, eventstore.FromPg(err)
+	}
+	m := &f.checker.manifest
+	if *m, err = m.refresh(dir); err == nil {
+		err = m.checkEnd(c.archivedTo)
+	}
+	if err == nil && c.wantedTo > 0 {
+		released, err = f.checkExpired(ctx, dir, &c)
+	}
+	if err == nil && c.scrub && !released {
+		err = f.scrub(ctx, dir, &c)
+	}
+	if err != nil {
+		_, _ = f.pool.Exec(ctx, failedSQL, dir.String(), err.Error()) // the caller reports the error in any case
+		return false, fmt.Errorf("check the archive %s: %w", dir, err)
+	}
+	return released, nil
+}
+
+// The digest shows that the files are those of this log.
+const checkedSQL = `-- archive.checked
+update leat.archiver set checked_to = $2, checked_at = clock_timestamp(), wanted_to = nullif(wanted_to, $2)
+where location = $1 and leat_core.digest_at($3) = $4`
+
+// checkExpired reads the files from the beginning of the log to the position that retention wants to drop.
+func (f *Follower) checkExpired(ctx context.Context, dir storage.Store, c *checks) (intact bool, err error) {
+	files := slices.DeleteFunc(slices.Clone(f.checker.manifest.Files), func(file File) bool {
+		return file.From > c.wantedTo || file.To < c.begin && (!file.kept() || file.Seal != c.droppedAt)
+	})
+	if len(files) == 0 || c.wantedTo < c.begin || slices.ContainsFunc(files, func(file File) bool { return slices.Contains(c.damaged, file.Name) }) {
+		return false, nil
+	}
+	if intact, err = f.inspect(ctx, dir, files); err != nil || !intact {
+		return false, err
+	}
+	last := &files[len(files)-1]
+	done, err := f.pool.Exec(ctx, checkedSQL, dir.String(), c.wantedTo, last.To, last.Digest.String())
+	if err == nil && done.RowsAffected() == 0 {
+		return false, fmt.Errorf("the log has no seal for the end of %s: the archive belongs to another log", last.Name)
+	}
+	return err == nil, eventstore.FromPg(err)
+}
+
+const scrubbedSQL = `-- archive.scrubbed
+update leat.archiver set scrubbed_from = $3, scrubbed_at = clock_timestamp() + $4::interval where location = $1 and scrubbed_from = $2`
+
+// scrub reads the next file of the background check. It goes backwards, so a pass ends however fast the archive grows.
+func (f *Follower) scrub(ctx context.Context, dir storage.Store, c *checks) error {
+	files := f.checker.manifest.Files
+	i := slices.IndexFunc(files, func(file File) bool { return file.From >= c.scrubbedFrom })
+	if i <= 0 {
+		i = len(files)
+	}
+	if i == 0 {
+		return nil
+	}
+	file := files[i-1]
+	if _, err := f.inspect(ctx, dir, []File{file}); err != nil {
+		return err
+	}
+	_, err := f.pool.Exec(ctx, scrubbedSQL, dir.String(), c.scrubbedFrom, file.From, time.Duration(file.Size)*(time.Second/scrubRate))
+	return eventstore.FromPg(err)
+}
+
+// New damage makes a run due, and voids the last check.
+const damagedSQL = `-- archive.damaged
+update leat.archiver
+set damaged = array(select unnest(damaged) except select unnest($2::text[]) union select unnest($3::text[]) order by 1),
+    unfinished = unfinished or not damaged @> $3,
+    checked_to = case when damaged @> $3 then checked_to else 0 end
+where location = $1`
+
+// noteDamage records which of some files are damaged.
+func (f *Follower) noteDamage(ctx context.Context, inspected, damaged []string) error {
+	_, err := f.pool.Exec(ctx, damagedSQL, f.dir.String(), inspected, append([]string{}, damaged...))
+	return eventstore.FromPg(err)
+}
+
+// inspect reads some files, and records their damage.
+func (f *Follower) inspect(ctx context.Context, dir storage.Store, files []File) (intact bool, err error) {
+	var names, damaged []string
+	for i := range files {
+		damage, err := files[i].inspect(ctx, dir)
+		if err != nil {
+			return false, err
+		}
+		if names = append(names, files[i].Name); damage != nil {
+			damaged = append(damaged, files[i].Name)
+		}
+	}
+	m := &f.checker.manifest
+	if intact = len(damaged) == 0; !intact { // an erasure may have replaced the files meanwhile
+		if *m, err = m.refresh(dir); err != nil {
+			return false, err
+		}
+		damaged = slices.DeleteFunc(damaged, func(name string) bool {
+			return !slices.ContainsFunc(m.Files, func(file File) bool { return file.Name == name })
+		})
+	}
+	return intact, f.noteDamage(ctx, names, damaged)
+}

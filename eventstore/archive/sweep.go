@@ -1,0 +1,128 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"leat/eventstore"
+	"leat/eventstore/archive/internal/storage"
+	"leat/eventstore/wire"
+)
+
+// swept is what a sweep has found wrong.
+type swept struct {
+	incomplete []string // listed files that are missing or cut
+	// An unlisted file that has stayed, because the listed ones with its events are damaged. No erasure reaches it.
+	spared error
+}
+
+// sweep claims the archive, and removes what a killed run has left: unfinished files, and files that the manifest does not
+// list. The manifest may be older than the files, so a file goes only if its events are elsewhere. from may be nil.
+func (m *Manifest) sweep(ctx context.Context, from Source, dir storage.Store) (found swept, err error) {
+	sizes, err := dir.List() // before the claim, after which no writer of these files can add them to the manifest
+	if err != nil {
+		return found, err
+	}
+	found.incomplete = m.incomplete(sizes)
+	left := m.leftovers(sizes)
+	_, known := sizes[manifestName]
+	if i := slices.IndexFunc(left, func(name string) bool { return !isTemporary(name) }); !known && i >= 0 {
+		return found, fmt.Errorf("%s has %s, but no %s: put it back, or archive into another folder", dir, left[i], manifestName)
+	}
+	for _, name := range slices.Clone(left) {
+		f, finished := fileOf(name)
+		if !finished {
+			continue
+		}
+		f.Size = sizes[name]
+		switch redundant, err := m.redundant(ctx, from, dir, &f); {
+		case err != nil:
+			return found, err
+		case redundant:
+			continue
+		case from == nil: // the next run of an archiver can tell
+		case f.To > m.last():
+			return found, fmt.Errorf("%s does not list %s, whose events the log does not have: put back the newest %[1]s, or move that file away",
+				manifestName, dir.Path(name))
+		default:
+			found.spared = fmt.Errorf("%s does not list %s, but a damaged file with the same events: put back that file or the newest %[1]s",
+				manifestName, dir.Path(name))
+		}
+		left = slices.DeleteFunc(left, func(other string) bool { return strings.HasPrefix(other, name) || isPart(other) })
+	}
+	if err := m.claim(dir, !known); err != nil {
+		return found, err
+	}
+	for _, name := range left {
+		err = cmp.Or(dir.Remove(name), err)
+	}
+	return found, err
+}
+
+// redundant reports whether intact files of the manifest, or the log, have all events of an unlisted file.
+func (m *Manifest) redundant(ctx context.Context, from Source, dir storage.Store, f *File) (bool, error) {
+	listed := f.To <= m.last() && f.From >= m.completeFrom() ||
+		slices.ContainsFunc(m.Files, func(other File) bool { return other.From == f.From && other.To == f.To })
+	for i := 0; listed && i < len(m.Files); i++ {
+		if other := &m.Files[i]; other.From <= f.To && other.To >= f.From {
+			damage, err := other.inspect(ctx, dir)
+			if err != nil {
+				return false, err
+			}
+			listed = damage == nil
+		}
+	}
+	if listed || from == nil {
+		return listed, nil
+	}
+	log, err := readExtent(ctx, from)
+	if err == nil {
+		_, err = verifyPage(ctx, from, m.end())
+	}
+	if err != nil || slices.ContainsFunc(log.undone, func(gap [2]eventstore.Position) bool { return f.From <= gap[1] && f.To >= gap[0] }) {
+		return false, err
+	}
+	if f.From > log.dropped || f.To > log.dropped {
+		return f.From > log.dropped, nil
+	}
+	// A new archive begins with the events that retention has kept. Those are all in the log if their number is the same.
+	kept := &counter{to: io.Discard}
+	if err := from.Copy(ctx, kept, f.From, f.To, true); err != nil {
+		return false, err
+	}
+	f.Events = kept.lines
+	return f.each(dir, func(*wire.Event, []byte) error { return nil }) == nil, nil
+}
+
+// extent is which events a log has lost.
+type extent struct {
+	dropped   eventstore.Position      // by retention, up to here
+	droppedAt eventstore.Position      // the log.dropped event that says so
+	undone    [][2]eventstore.Position // by restores: the first and last position of each range
+}
+
+func readExtent(ctx context.Context, from Source) (x extent, err error) {
+	for _, kind := range []eventstore.Kind{eventstore.LogDropped, eventstore.LogRestored} {
+		for e, err := range from.Events(ctx, kind, 0) {
+			var data struct {
+				To           eventstore.Position `json:"to"`
+				LastPosition eventstore.Position `json:"lastPosition"`
+			}
+			if err != nil {
+				return x, fmt.Errorf("ask which events the log has: %w", err)
+			}
+			// The "to" of log.restored is an object. Unmarshal skips it, and a missing lastPosition errs on the safe side.
+			if err := json.Unmarshal(e.Data, &data); kind == eventstore.LogRestored {
+				x.undone = append(x.undone, [2]eventstore.Position{data.LastPosition + 1, e.Position - 1})
+			} else if x.dropped, x.droppedAt = data.To, e.Position; err != nil {
+				return x, fmt.Errorf("read the event at position %d: %w", e.Position, err)
+			}
+		}
+	}
+	return x, nil
+}

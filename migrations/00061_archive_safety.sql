@@ -1,0 +1,21 @@
+-- +goose Up
+
+alter table leat.home add column copied bigint;
+comment on column leat.home.copied is 'the position of the last log.restored event that was not a failover: the original may still run';
+
+alter table leat.archiver
+    add column owned_since    bigint not null default 0,
+    add column needs_takeover boolean not null default false,
+    add column wanted_to      bigint,
+    add column checked_to     bigint not null default 0,
+    add column checked_at     timestamptz not null default '-infinity',
+    add column scrubbed_from  bigint not null default 0,
+    add column scrubbed_at    timestamptz not null default now(),
+    add column damaged        text[] not null default '{}';
+comment on column leat.archiver.owned_since is 'leat.home.copied when this database began the archive or took it over';
+comment on column leat.archiver.needs_takeover is 'the archive belongs to the database of which this one is a copy';
+comment on column leat.archiver.wanted_to is 'retention waits for a check of the files up to this position';
+comment on column leat.archiver.checked_to is 'the files of the complete log up to this position were intact at checked_at';
+comment on column leat.archiver.scrubbed_from is 'the background check goes from new files to old ones, and has reached this position; 0 between two passes';
+comment on column leat.archiver.scrubbed_at is 'when the pause before its next file begins';
+comment on column leat.archiver.damaged is 'the files that are missing or differ from the manifest';
