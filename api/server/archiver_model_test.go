@@ -1,0 +1,361 @@
+package server
+
+import (
+	"context"
+	"encoding/hex"
+	"flag"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/eventstore"
+	"leat/eventstore/archive"
+	"leat/eventstore/erasure"
+	"leat/migrations/dbtest"
+	"leat/projections"
+	"leat/projections/async"
+	"leat/queries"
+)
+
+var modelSeed = flag.Uint64("archive-seed", 1, "the first seed of TestArchiveAgainstModel")
+
+// Random publishes, runs of the archiver and of retention, erasures, damage, kills and restores. Nothing may be lost that was not
+// erased, nothing that was erased may remain, and both tiers must give the same answers.
+func TestArchiveAgainstModel(t *testing.T) {
+	t.Parallel()
+	for n := range dbtest.Rounds(1, 8) {
+		seed := *modelSeed + uint64(n)
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			m := &archiveModel{tiers: newTiers(t), random: rand.New(rand.NewPCG(seed, 0)), keys: []int{0, 1, 2, 3}, backups: map[string]func(){}}
+			m.exec(`select leat_core.declare_channel('copies', 'queue', 'fifo', '{}', 'test')`)
+			_, _, err := m.commands.DeclareLink(t.Context(), "test", commands.LinkSpec{Source: "q", Target: "copies"})
+			require.NoError(t, err)
+			steps := []func(){m.publish, m.publish, m.publish, m.ack, m.run, m.run, m.expire, m.expire, m.erase, m.erase, m.damage, m.kill, m.index}
+			for round := range dbtest.Rounds(2, 6) {
+				if round%2 == 1 {
+					m.restore()
+				}
+				for range 2 {
+					for _, i := range m.random.Perm(len(steps)) {
+						steps[i]()
+					}
+				}
+				m.settle()
+				m.compare()
+			}
+		})
+	}
+}
+
+type archiveModel struct {
+	*tiers
+	random   *rand.Rand
+	messages []*modelMessage
+	keys     []int             // those in use; an erased one is replaced
+	gone     []string          // texts that must not remain anywhere
+	backups  map[string]func() // by damaged file; nil if the log had its events
+}
+
+type modelMessage struct {
+	id, copied           eventstore.MessageID
+	cause                *modelMessage
+	key, body, dedup, of string
+	erased               bool
+}
+
+func (m *archiveModel) pickLive() *modelMessage {
+	live := slices.DeleteFunc(slices.Clone(m.messages), func(x *modelMessage) bool { return x.erased })
+	if len(live) == 0 {
+		return nil
+	}
+	return live[m.random.IntN(len(live))]
+}
+
+func (m *archiveModel) idOrCopy(x *modelMessage) eventstore.MessageID {
+	return []eventstore.MessageID{x.id, x.copied}[m.random.IntN(2)]
+}
+
+func (m *archiveModel) publish() {
+	for range 1 + m.random.IntN(3) {
+		n := len(m.messages)
+		x := &modelMessage{key: fmt.Sprintf("key-%d.", m.keys[m.random.IntN(len(m.keys))]), body: fmt.Sprintf("body-%d.", n), of: fmt.Sprintf("of-%d.", n)}
+		if m.random.IntN(2) == 0 {
+			x.dedup = fmt.Sprintf("dedup-%d.", n)
+		}
+		var causes []eventstore.MessageID
+		if cause := m.pickLive(); cause != nil && m.random.IntN(2) == 0 {
+			x.cause, causes = cause, append(causes, m.idOrCopy(cause))
+		}
+		const sql = `select leat.publish('q', to_json($1::text), $2, jsonb_build_object('of', $3::text), dedup_id => nullif($4, ''), caused_by => $5)`
+		require.NoError(m, m.pool.QueryRow(m.Context(), sql, x.body, x.key, x.of, x.dedup, causes).Scan(&x.id))
+		const copied = `select message_ids[1] from leat.events where position > $1 and kind = 'message.copied' and origin_ids[1] = $1`
+		require.NoError(m, m.pool.QueryRow(m.Context(), copied, x.id).Scan(&x.copied))
+		m.Logf("publish %d (copy %d): %s %s %s, caused by %v", x.id, x.copied, x.body, x.key, x.dedup, causes)
+		m.messages = append(m.messages, x)
+	}
+}
+
+// ack leaves some messages in their queues, so that retention keeps their events.
+func (m *archiveModel) ack() {
+	m.Log("ack")
+	for range 3 {
+		m.exec(`select leat.ack(q, array(select receipt from leat.poll(q, 10))) from unnest('{q,copies}'::text[]) q`)
+	}
+	m.exec(`delete from leat.dedup`) // the window has passed
+}
+
+func (m *archiveModel) run() {
+	err := m.archive()
+	m.Log("run:", err)
+	if len(m.backups) == 0 {
+		require.NoError(m, err)
+	}
+}
+
+func (m *archiveModel) expire() {
+	m.endPartition()
+	m.run()
+	m.project()
+	m.Log("drop:", m.drop())
+}
+
+func (m *archiveModel) index() {
+	views := projections.New(m.pool, m.logger)
+	require.NoError(m, views.IndexKeys(m.Context()))
+	require.NoError(m, views.Snapshot(m.Context(), time.Minute))
+}
+
+// project lets the projection of causes catch up, as a running broker does.
+func (m *archiveModel) project() {
+	settled, err := m.store.SettledPosition(m.Context())
+	require.NoError(m, err)
+	ctx, stop := context.WithCancel(m.Context())
+	var running sync.WaitGroup
+	running.Go(func() { _ = async.New(async.Config{Pool: m.pool, Logger: m.logger}).Run(ctx) }) // the wait below shows a failure
+	defer running.Wait()
+	defer stop()
+	eventually(m.T, m.pool, fmt.Sprintf(`count(*) = %d from leat.projections where state = 'live' and position >= %d`, len(async.All()), settled))
+}
+
+func (m *archiveModel) erase() {
+	chosen := m.pickLive()
+	if chosen == nil {
+		return
+	}
+	request := commands.EraseRequest{WithEffects: m.random.IntN(2) == 0, FindEffects: m.queries.Effects}
+	if request.WithEffects {
+		m.project()
+	}
+	switch m.random.IntN(3) {
+	case 0:
+		request.IDs = []eventstore.MessageID{m.idOrCopy(chosen)}
+	case 1:
+		request.Headers = fmt.Appendf(nil, `{"of": %q}`, chosen.of)
+	default:
+		request.RoutingKey = &chosen.key
+	}
+	_, err := m.commands.Erase(m.Context(), request)
+	m.Logf("erase %d: ids %v, headers %s, by key %t, with effects %t: %v", chosen.id, request.IDs, request.Headers, request.RoutingKey != nil, request.WithEffects, err)
+	if err != nil && len(m.backups) > 0 { // it may need a damaged file
+		m.settle()
+		_, err = m.commands.Erase(m.Context(), request)
+	}
+	require.NoError(m, err)
+	selected := map[*modelMessage]bool{}
+	for _, x := range m.messages { // causes come first
+		selected[x] = x == chosen || request.RoutingKey != nil && x.key == chosen.key && !x.erased || request.WithEffects && selected[x.cause]
+		if selected[x] {
+			x.erased, m.gone = true, append(m.gone, x.body, x.of, "dedup"+strings.TrimPrefix(x.body, "body"))
+		}
+	}
+	if i := slices.IndexFunc(m.keys, func(k int) bool { return fmt.Sprintf("key-%d.", k) == chosen.key }); request.RoutingKey != nil {
+		m.keys[i], m.gone = slices.Max(m.keys)+1, append(m.gone, chosen.key)
+	}
+}
+
+// listed returns the files of the manifest, whether or not they exist.
+func (m *archiveModel) listed() []archive.File {
+	manifest, _ := archive.Open(m.dir)
+	return manifest.Files
+}
+
+// damage has a backup only of a file whose events the log has begun to drop. The broker has to repair all others.
+func (m *archiveModel) damage() {
+	files := m.listed()
+	if len(files) == 0 {
+		return
+	}
+	f := files[m.random.IntN(len(files))]
+	if _, damaged := m.backups[f.Name]; damaged {
+		return
+	}
+	state, err := (&eventstore.Retention{Store: m.store}).State(m.Context())
+	require.NoError(m, err)
+	path, how := filepath.Join(m.dir, f.Name)+[]string{"", "", ".tree"}[m.random.IntN(3)], m.random.IntN(3)
+	if m.backups[f.Name] = nil; f.From < state.Begin {
+		m.backups[f.Name] = m.save(path)
+	}
+	m.Logf("damage %s in way %d; the log begins at %d", filepath.Base(path), how, state.Begin)
+	switch how {
+	case 0:
+		m.flipBit(path)
+	case 1:
+		require.NoError(m, os.Truncate(path, 20))
+	default:
+		require.NoError(m, os.Remove(path))
+	}
+}
+
+// dying is a source whose caller ends before or after one of its calls.
+type dying struct {
+	logSource
+	left *int
+}
+
+func (d dying) step() {
+	if *d.left--; *d.left < 0 {
+		runtime.Goexit()
+	}
+}
+
+func (d dying) Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error {
+	defer d.step()
+	return d.logSource.Copy(ctx, w, from, to, kept)
+}
+
+func (d dying) Note(ctx context.Context, r eventstore.ArchivedRange) error {
+	d.step()
+	defer d.step()
+	return d.logSource.Note(ctx, r)
+}
+
+func (d dying) Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID, keys []erasure.Key) error {
+	defer d.step()
+	return d.logSource.Erase(ctx, actor, reason, ids, keys)
+}
+
+func (m *archiveModel) kill() {
+	m.erase()
+	left := m.random.IntN(10)
+	m.Logf("kill a run after %d steps", left)
+	follower, err := archive.Follow(m.Context(), m.pool, dying{logSource{m.store, m.queries, m.commands}, &left}, m.dir, time.Microsecond)
+	require.NoError(m, err)
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		_ = follower.Run(m.Context()) // the next run has to cope with any outcome
+	}()
+	<-ended
+	m.start(m.pool, m.dir)
+}
+
+// settle puts the backups back, and lets the archiver find and finish everything else.
+func (m *archiveModel) settle() {
+	m.Log("settle")
+	for _, f := range m.listed() {
+		if putBack := m.backups[f.Name]; putBack != nil {
+			putBack()
+		}
+	}
+	clear(m.backups)
+	m.run()
+	for range m.listed() {
+		m.exec(`update leat.archiver set scrubbed_at = '-infinity'`)
+		_, err := m.archiver.follower.Check(m.Context())
+		require.NoError(m, err)
+	}
+	m.run()
+	require.Equal(m, []int{0, 0}, []int{m.state().Erasures, m.state().DamagedFiles})
+}
+
+// restore goes on with a database that is restored from the archive.
+func (m *archiveModel) restore() {
+	m.Log("restore")
+	original, pool := m.archiver.follower, dbtest.NewEmpty(m.T)
+	_, err := Restore(m.Context(), Config{DatabaseURL: dbtest.URL(pool), Logger: m.logger}, archive.RestoreConfig{Dir: m.dir})
+	require.NoError(m, err)
+	m.start(pool, m.dir)
+	require.ErrorContains(m, m.archive(), "--takeover")
+	require.NoError(m, m.store.TakeOverArchive(m.Context()))
+	m.run()
+	before := m.files()
+	require.ErrorContains(m, original.Run(m.Context()), "another log")
+	require.Equal(m, before, m.files())
+}
+
+func (m *archiveModel) compare() {
+	m.project()
+	text := m.archived() // its verification also compares the indexes with the files
+	for name := range m.files() {
+		listed := slices.ContainsFunc(m.listed(), func(f archive.File) bool { return strings.HasPrefix(name, f.Name) })
+		require.True(m, listed || name == "lock" || name == "manifest.json", "%s is left over", name)
+	}
+	rows, _ := m.pool.Query(m.Context(), `
+		select query_to_xml(format('select t::text from only %s t', c.oid::regclass), false, false, '')::text
+		from pg_class c where c.relnamespace = 'leat'::regnamespace and c.relkind = 'r'`)
+	tables, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	require.NoError(m, err)
+	for line := range strings.Lines(text + strings.Join(tables, "\n")) {
+		for _, gone := range m.gone {
+			require.False(m, strings.Contains(line, gone) || strings.Contains(line, hex.EncodeToString([]byte(gone))), "%s remains in %s", gone, line)
+		}
+	}
+	reader, err := archive.NewReader(m.Context(), m.dir)
+	require.NoError(m, err)
+	for tier, q := range map[string]*queries.Queries{"the broker": m.queries, "the archive": queries.OfArchive(reader)} {
+		for _, x := range m.messages {
+			m.compareMessage(q, x, fmt.Sprintf("message %d in %s", x.id, tier))
+		}
+		for key := range slices.Max(m.keys) + 1 {
+			m.compareKey(q, fmt.Sprintf("key-%d.", key), tier)
+		}
+	}
+}
+
+func (m *archiveModel) compareMessage(q *queries.Queries, x *modelMessage, what string) {
+	for _, id := range []eventstore.MessageID{x.id, x.copied} {
+		got, err := q.Message(m.Context(), id)
+		require.NoError(m, err, what)
+		if x.erased {
+			require.Empty(m, string(got.Payload), what)
+		} else {
+			require.Equal(m, []string{`"` + x.body + `"`, x.key}, []string{string(got.Payload), got.RoutingKey}, what)
+		}
+	}
+	var want, got []eventstore.MessageID
+	descends := map[*modelMessage]bool{}
+	for _, other := range m.messages {
+		if descends[other] = other == x || descends[other.cause]; descends[other] {
+			want = append(want, other.id, other.copied)
+		}
+	}
+	flow, err := q.Flow(m.Context(), x.id, queries.FlowFilter{Scope: queries.FlowDescendants, Limit: queries.MaxLimit})
+	require.NoError(m, err, what)
+	for _, member := range flow.Messages {
+		got = append(got, member.ID)
+	}
+	require.Equal(m, want, got, "the flow of %s", what)
+}
+
+func (m *archiveModel) compareKey(q *queries.Queries, key, tier string) {
+	found, err := q.Find(m.Context(), queries.FindFilter{RoutingKey: &key, Limit: queries.MaxLimit}, nil)
+	require.NoError(m, err)
+	for _, x := range m.messages { // an erased message keeps a key that others have
+		listed := slices.ContainsFunc(found.Messages, func(f queries.Message) bool { return f.OriginID == x.id })
+		if !x.erased || x.key != key || slices.Contains(m.gone, key) {
+			require.Equal(m, !x.erased && x.key == key, listed, "message %d under %s in %s", x.id, key, tier)
+		}
+	}
+}
