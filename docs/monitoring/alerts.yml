@@ -123,6 +123,13 @@ groups:
         annotations:
           summary: The archive is {{ $value | humanizeDuration }} behind, and retention waits for it.
 
+      - alert: LeatArchiveDamaged
+        expr: max(leat_archive_damaged_files) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The archive has {{ $value }} missing or damaged files that the broker has not repaired.
+
       - alert: LeatTaskFails
         expr: time() - leat_task_last_success_timestamp_seconds{task!="archive"} > 600
         labels: {severity: warning}
