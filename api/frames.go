@@ -117,6 +117,8 @@ type ConsumingFrame struct {
 	Consumer string   `json:"consumer"`
 	Working  bool     `json:"working,omitzero" doc:"true: the broker accepts WorkingFrames"`
 	Flow     bool     `json:"flow,omitzero" doc:"true: the broker accepts FlowFrames"`
+	Snooze   bool     `json:"snooze,omitzero" doc:"true: the broker accepts a delay in a release"`
+	Stacks   bool     `json:"stacks,omitzero" doc:"true: the broker accepts a stack in a nack"`
 	Causes   bool     `json:"causes,omitzero" doc:"true: the broker accepts causedBy in a publish"`
 }
 
@@ -197,6 +199,7 @@ type SettleFrame struct {
 	Type     string   `json:"type" enum:"ack,release"`
 	ID       int64    `json:"id,omitempty" doc:"any number; the response repeats it"`
 	Receipts []string `json:"receipts" nullable:"false" minItems:"1"`
+	Delay    Duration `json:"delay,omitempty" doc:"release: snoozes the messages, which are not delivered for this time"`
 }
 
 // NackFrame comes from a push consumer, and says that messages were not processed.
@@ -208,6 +211,7 @@ type NackFrame struct {
 	Delay      *Duration `json:"delay,omitempty" doc:"retry: delay, instead of the queue's backoff"`
 	Reason     string    `json:"reason,omitempty" doc:"human-readable reason; the log keeps 1,024 bytes of it, and says if it was cut"`
 	ErrorClass string    `json:"errorClass,omitempty" doc:"machine-readable reason; a class in the queue's nonRetryable list dead-letters the messages at once"`
+	Stack      string    `json:"stack,omitempty" doc:"stack trace and chain of causes; the log keeps 8 KiB of it"`
 }
 
 // ExtendFrame comes from a push consumer, and extends leases.

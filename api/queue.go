@@ -42,9 +42,15 @@ type PollResult struct {
 	Acked      *SettleResult `json:"acked,omitempty" doc:"the result for the receipts in ack, if there were any"`
 }
 
-// SettleRequest is the body of ack and release.
+// SettleRequest is the body of an ack.
 type SettleRequest struct {
 	Receipts []string `json:"receipts" nullable:"false" minItems:"1" maxItems:"10000"`
+}
+
+// ReleaseRequest gives messages back without counting the attempt.
+type ReleaseRequest struct {
+	Receipts []string `json:"receipts" nullable:"false" minItems:"1" maxItems:"10000"`
+	Delay    Duration `json:"delay,omitempty" doc:"snoozes the messages, which are not delivered for this time; default 0s"`
 }
 
 // NackRequest says that messages were not processed.
@@ -54,6 +60,7 @@ type NackRequest struct {
 	Delay      *Duration `json:"delay,omitempty" doc:"retry: delay, instead of the queue's backoff"`
 	Reason     string    `json:"reason,omitempty" doc:"human-readable reason; the log keeps 1,024 bytes of it, and says if it was cut"`
 	ErrorClass string    `json:"errorClass,omitempty" doc:"machine-readable reason; a class in the queue's nonRetryable list dead-letters the messages at once"`
+	Stack      string    `json:"stack,omitempty" doc:"stack trace and chain of causes; the log keeps 8 KiB of it"`
 }
 
 // ExtendRequest extends leases.

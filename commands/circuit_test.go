@@ -216,17 +216,22 @@ func TestG5Probe(t *testing.T) {
 	b.verify()
 
 	probe = b.take("f", "k")
-	b.nack(commands.RetryAction, probe) // a probe has as many attempts as any message
-	require.Equal(t, []string{"k half_open"}, b.circuit())
+	b.nack(commands.RetryAction, probe) // a probe has one attempt
+	require.Equal(t, []string{"1 retries_exhausted", "2 circuit_open", "3 circuit_open"}, b.causes())
+	b.waitCircuit("k half_open")
+	require.Equal(t, "dead:3", b.states("f"), "until a consumer takes the probe")
 	b.verify()
-	probe = b.take("f", "k")
-	require.Equal(t, 2, probe.Attempt)
+	exec(t, b.pool, `select leat_core.lose_views()`)
+	exec(t, b.pool, `select leat_core.rebuild_views()`)
+	probe = b.receive("f", 1)[0]
+	require.Equal(t, 1, probe.Attempt)
 	b.ack("f", probe)
 	b.waitCircuit()
 	require.Equal(t, []string{"2", "3"}, b.drain("f", "k", 2))
 	require.Equal(t, []string{
 		`circuit.opened {"reason": "rejected", "messages": 2}`, `circuit.half_opened {"messages": 1}`,
 		`circuit.opened {"reason": "rejected", "messages": 0}`, `circuit.half_opened {"messages": 1}`,
+		`circuit.opened {"reason": "retries_exhausted", "messages": 0}`, `circuit.half_opened {"messages": 1}`,
 		`circuit.closed {"by": "probe", "messages": 2}`,
 	}, texts(t, b.pool, `select kind || ' ' || data from leat.events where kind::text like 'circuit.%' order by position`))
 	b.verify()
@@ -237,10 +242,15 @@ func TestG5Probe(t *testing.T) {
 func TestG5ProbeGone(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 100*time.Millisecond, 1)
-	b.publishTexts("f", "k", "1", "2", "3")
+	ids := b.publish("f", keyed("k", "0", "1", "2", "3")...)
 	b.reject(b.take("f", "k"))
+	b.waitCircuit("k half_open")
+	_, err := b.PurgeDeadLetters(ctx, commands.DeadLetters{Queue: "f", IDs: ids[:1]})
+	require.NoError(t, err)
 	b.nack(commands.DiscardAction, b.take("f", "k"))
-	b.waitStates("f", "dead:1 ready:1")
+	_, err = b.Release(ctx, settle("f", b.take("f", "k")))
+	require.NoError(t, err)
+	require.Equal(t, "dead:1 ready:1", b.states("f"))
 	n, err := b.Purge(ctx, "test", "f")
 	require.NoError(t, err)
 	require.EqualValues(t, 1, n)

@@ -65,7 +65,7 @@
 // row in leat.lanes. A publish reads the circuit after it has taken the append lock of the key. The opening only tries
 // to take that lock, so an open publish never delays a nack. The messages of such a publish arrive late
 // ("late_arrivals"): they are never delivered, and the Sweeper moves them to the dead letters. The Sweeper also
-// delivers the probe after the cool-down, and recovers the rest if the probe is acked.
+// names the probe after the cool-down, which a claim then recovers, and recovers the rest if the probe is acked.
 //
 // # Reading order
 //

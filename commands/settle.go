@@ -49,7 +49,14 @@ func (b Broker) Nack(ctx context.Context, req NackRequest) (SettleResult, error)
 // Release gives messages back, for a consumer that stops. They can be delivered again at once, and the attempt does
 // not count. Limits and errors are those of [Broker.Ack].
 func (b Broker) Release(ctx context.Context, req SettleRequest) (SettleResult, error) {
-	return b.deliverer.Release(ctx, req)
+	return b.deliverer.Release(ctx, req, 0)
+}
+
+// Snooze releases messages, and keeps them from being delivered until the delay is over. The attempt does not count.
+// In a FIFO queue, the later messages of their keys wait too. Their TTL still applies. Limits and errors are those of
+// [Broker.Ack], and invalid_field for a delay that is not from 0 to 10 years.
+func (b Broker) Snooze(ctx context.Context, req SettleRequest, delay time.Duration) (SettleResult, error) {
+	return b.deliverer.Release(ctx, req, delay)
 }
 
 // ExtendRequest is a SettleRequest with a Lease.

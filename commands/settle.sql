@@ -3,11 +3,11 @@
 --               (after the last attempt, the message becomes a dead letter)
 --   deadLetter  makes the message a dead letter
 --   discard     removes the message
---   release     makes the message ready at once; the attempt does not count
+--   release     makes the message ready after span, or at once; the attempt does not count
 --   extend      begins a new lease of span now; null is the lease of the queue's policy
 -- If error_class is on the queue's nonRetryable list, retry and discard make a dead letter too. The
--- log keeps 1,024 bytes of reason and 255 bytes of error_class, so a longer text does not make a
--- nack fail.
+-- log keeps 1,024 bytes of reason, 255 bytes of error_class and 8 KiB of stack, so a longer text does
+-- not make a nack fail.
 create function leat_core.settle(
     queue       integer,
     deliveries  bigint[],
@@ -18,6 +18,7 @@ create function leat_core.settle(
     reason      text default null,
     error_class text default null,
     running     interval[] default null, -- see leat_core.extend_to_timeout
+    stack       text default null,
     out statuses    smallint[], -- for each receipt: 0 settled, 1 not in flight
     out lease_until timestamptz,
     out lease_ends  timestamptz[] -- for each receipt, if the queue has a processing timeout
@@ -32,7 +33,8 @@ declare
     now_    timestamptz := clock_timestamp();
     channel leat.channels;
     held    record;
-    details jsonb := nullif(jsonb_strip_nulls(jsonb_build_object('detail', leat_core.shorten(reason, 1024), 'errorClass', leat_core.shorten(error_class, 255))), '{}');
+    details jsonb := nullif(jsonb_strip_nulls(jsonb_build_object('detail', leat_core.shorten(reason, 1024),
+        'errorClass', leat_core.shorten(error_class, 255), 'stack', leat_core.shorten(nullif(stack, ''), 8192))), '{}');
 begin
     perform leat_core.need_views();
     select c.* into channel from leat.channels c where c.id = queue and c.deleted_at is null;
@@ -59,7 +61,11 @@ begin
         when 'discard' then
             perform leat_core.move_runs(now_, 'message.discarded', queue, actor, held.runs, data => details);
         when 'release' then
-            perform leat_core.move_runs(now_, 'message.released', queue, actor, held.runs);
+            if span > '0' then
+                perform leat_core.snooze_runs(queue, now_, actor, now_ + span, held.runs);
+            else
+                perform leat_core.move_runs(now_, 'message.released', queue, actor, held.runs);
+            end if;
         when 'extend' then
             lease_until := now_ + coalesce(span, channel.lease);
             if channel.processing_timeout = '0' then
@@ -80,7 +86,7 @@ declare
     mark  text := format('… (cut from %s bytes)', octet_length(value));
     upto  integer := size - octet_length(mark);
 begin
-    if octet_length(value) <= size then
+    if value is null or octet_length(value) <= size then
         return value;
     end if;
     bytes := convert_to(value, 'UTF8');

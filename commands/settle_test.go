@@ -429,3 +429,46 @@ func TestPurge(t *testing.T) {
 		})
 	}
 }
+
+// G9: acks that wait for locks, in however many queues, leave a turn to those of another queue.
+func TestG9HeldAcksOfOtherQueues(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	hold := func(queue string) (free func()) {
+		b.declare(queue, commands.Standard, commands.PolicyPatch{Lease: new(time.Hour)})
+		b.publishTexts(queue, "", "1", "2")
+		got := b.receive(queue, 2)
+		open := begin(t, b.pool, `select leat.ack('`+queue+`', array['`+got[0].Receipt.String()+`'])`)
+		done := make(chan int, 1)
+		go func() {
+			res, err := b.Ack(ctx, settle(queue, got[1]))
+			assert.NoError(t, err)
+			done <- res.Settled
+		}()
+		pid := fmt.Sprint(open.Conn().PgConn().PID())
+		require.Eventually(t, func() bool {
+			return len(texts(t, b.pool, `select query from pg_stat_activity
+				where `+pid+` = any (pg_blocking_pids(pid)) and query_start < clock_timestamp() - interval '200 ms'`)) > 0
+		}, patience, 5*time.Millisecond, "the ack of %s gets no turn", queue)
+		return func() {
+			require.NoError(t, open.Commit(ctx))
+			require.Equal(t, 1, <-done)
+		}
+	}
+	defer hold("a")()
+	defer hold("b")()
+	hold("c")()
+}
+
+// The log keeps the stack of a failure within a limit. Dead letters do not repeat it.
+func TestNackWithAStack(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("q", commands.Standard, commands.PolicyPatch{MaxDeliveries: new(1)})
+	b.publishTexts("q", "", "x")
+	_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", b.receive("q", 1)...), Stack: "\x00" + strings.Repeat("in charge\n", 9000)})
+	require.NoError(t, err)
+	require.Equal(t, []string{"8192"}, texts(t, b.pool, `select octet_length(data ->> 'stack')::text from leat.events where data ? 'stack'`))
+	require.Equal(t, []string{`{"reason": "retries_exhausted"}`}, texts(t, b.pool, `select cause::text from leat.queue_runs`))
+	b.verify()
+}

@@ -90,7 +90,8 @@ create function leat_core.settle_receipts(
     settled     text, -- the result for messages that this call settles
     span        interval default null,
     reason      text default null,
-    error_class text default null
+    error_class text default null,
+    stack       text default null
 ) returns table (receipt text, result text)
 language plpgsql set search_path = '' as $$
 declare
@@ -128,7 +129,7 @@ begin
         statuses := (leat_core.ack_many(array(select channel.id from unnest(groups.starts)), array(select actor from unnest(groups.starts)),
             groups.deliveries, groups.starts, r.messages, fifo, true)).statuses;
     else
-        statuses := (leat_core.settle(channel.id, r.deliveries, r.messages, action, actor, span, reason, error_class)).statuses;
+        statuses := (leat_core.settle(channel.id, r.deliveries, r.messages, action, actor, span, reason, error_class, stack => stack)).statuses;
     end if;
     if action <> 'extend' and (action <> 'ack' or fifo or channel.key_concurrency > 0) then
         -- Either these messages wait again, or consumers can get the next messages of their keys.
@@ -148,7 +149,7 @@ $$;
 comment on function leat.ack is 'Acks messages by their receipts. The result is acked, or what happened to the message instead, such as lease_expired.';
 
 create function leat.nack(queue text, receipts text[], action text default 'retry', delay interval default null,
-    reason text default null, error_class text default null) returns table (receipt text, result text)
+    reason text default null, error_class text default null, stack text default null) returns table (receipt text, result text)
 language plpgsql security definer set search_path = '' as $$
 begin
     if delay < interval '0' or delay > interval '10 years' then
@@ -156,7 +157,7 @@ begin
     elsif action is null or action not in ('retry', 'deadLetter', 'discard') then
         raise exception 'action must be retry, deadLetter or discard' using errcode = 'LE003', column = 'action';
     end if;
-    return query select * from leat_core.settle_receipts(queue, receipts, action, 'nacked', delay, reason, error_class);
+    return query select * from leat_core.settle_receipts(queue, receipts, action, 'nacked', delay, reason, error_class, stack);
 end
 $$;
 comment on function leat.nack is 'Gives back messages that failed. action is retry, deadLetter or discard.';
@@ -172,8 +173,13 @@ end
 $$;
 comment on function leat.extend is 'Gives leased messages a new lease from now on.';
 
-create function leat.release(queue text, receipts text[]) returns table (receipt text, result text)
-language sql security definer set search_path = '' as $$
-    select * from leat_core.settle_receipts(queue, receipts, 'release', 'released')
+create function leat.release(queue text, receipts text[], delay interval default null) returns table (receipt text, result text)
+language plpgsql security definer set search_path = '' as $$
+begin
+    if delay < interval '0' or delay > interval '10 years' then
+        raise exception 'delay must be from 0 to 10 years' using errcode = 'LE003', column = 'delay';
+    end if;
+    return query select * from leat_core.settle_receipts(queue, receipts, 'release', 'released', delay);
+end
 $$;
-comment on function leat.release is 'Gives back messages without counting an attempt.';
+comment on function leat.release is 'Gives back messages without counting an attempt. With a delay, they are snoozed: not delivered before it is over.';

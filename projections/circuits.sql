@@ -1,10 +1,11 @@
 -- The circuit of a FIFO key opens when a message of the key dies. Until the circuit is closed,
 -- waiting and new messages of the key go to the dead letters. The circuit admits only two kinds
 -- of messages: dead letters that a user recovers by id, and the probe. The probe is a dead letter
--- that the broker delivers again, to try whether the key works.
+-- that the broker delivers again, to try whether the key works: see probes.sql.
 --
 -- A transaction that changes the state of a circuit holds the row lock of the key's lane. Only a
--- rebuild locks the whole table instead. Publishers read the circuit under the key's append lock.
+-- rebuild locks the whole table instead, and leat_core.resume_probes only the circuit. Publishers
+-- read the circuit under the key's append lock.
 
 -- Counts dead letters of FIFO keys, and opens the circuits that reach their threshold. The
 -- messages died for a reason of their own, not because a circuit was open. The caller holds the
@@ -70,7 +71,7 @@ declare
     -- publishers.
     alone  boolean := leat_core.try_append_lock(leat_core.append_lock(channel.id, key))
         and current_setting('transaction_isolation') = 'read committed';
-    probe  timestamptz := case when culprit is not null and channel.circuit_cool_down > '0' then now_ + channel.circuit_cool_down end;
+    probe  timestamptz := case when culprit is not null and why <> 'non_retryable' then now_ + nullif(channel.circuit_cool_down, '0') end;
     moved  bigint;
 begin
     insert into leat.circuits as c (channel_id, routing_key, state, message_id, reason, opened_at, changed_at, probe_at,
@@ -162,7 +163,8 @@ $$;
 -- Closes a circuit. With recover, also recovers the dead letters of the key. Returns how many
 -- messages moved. A redrive or a purge may hold some dead letters without the lane. If a user
 -- closes the circuit (by is hand), the function waits for them. Otherwise it returns null and
--- changes nothing. The caller holds the lane and the append lock.
+-- changes nothing. Only a user recovers non-retryable dead letters. The caller holds the lane and
+-- the append lock.
 create function leat_core.end_circuit(circuit leat.circuits, now_ timestamptz, actor text, recover boolean, by text) returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -194,6 +196,9 @@ begin
     if circuit.state = 'closed' then -- the row only counted failures
         return 0;
     elsif recover then
+        if by <> 'hand' then
+            dead := array(select r.ctid from leat.queue_runs r where r.ctid = any (dead) and r.cause ->> 'reason' <> 'non_retryable');
+        end if;
         moved := (leat_core.move_runs(now_, 'message.recovered', circuit.channel_id, actor, dead)).size;
     end if;
     perform leat_core.fence();
@@ -201,42 +206,6 @@ begin
     values (now_, 'circuit.closed', circuit.channel_id, circuit.routing_key, actor,
         case when by = 'probe' then array[circuit.message_id] end, jsonb_build_object('by', by, 'messages', moved));
     return moved;
-end
-$$;
-
--- Recovers the first dead letter of a key as the probe, to try whether the key works again. If
--- the key has no dead letters, the circuit may close. Returns false if another transaction holds
--- the message. The caller holds the lane.
-create function leat_core.try_probe(circuit leat.circuits, now_ timestamptz) returns boolean
-language plpgsql as $$ -- runs under its callers' settings
-declare
-    first record;
-begin
-    select r.ctid as tid, r.first_id as id into first
-    from leat.queue_runs r
-    where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = 3 and r.fifo
-    order by r.first_id
-    limit 1;
-    if not found then
-        update leat.circuits c
-        set state = 'closing', message_id = null, probe_at = null, changed_at = now_
-        where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
-        return true;
-    end if;
-    perform from leat.queue_runs r
-    where r.ctid = first.tid and r.state = 3 and r.channel_id = circuit.channel_id and r.first_id = first.id
-    for update skip locked;
-    if not found then
-        return false;
-    end if;
-    update leat.circuits c
-    set state = 'half_open', message_id = first.id, probe_at = null, changed_at = now_, admitted = c.admitted || first.id
-    where c.channel_id = circuit.channel_id and c.routing_key = circuit.routing_key;
-    perform leat_core.move_runs(now_, 'message.recovered', circuit.channel_id, 'leat',
-        leat_core.split_runs(array[first.tid], int8multirange(int8range(first.id, first.id, '[]'))), data => '{"admitted": true}');
-    insert into leat.events (at, kind, channel_id, routing_key, actor, message_ids, data)
-    values (now_, 'circuit.half_opened', circuit.channel_id, circuit.routing_key, 'leat', array[first.id], '{"messages": 1}');
-    return true;
 end
 $$;
 
@@ -268,7 +237,8 @@ begin
         end if;
         continue when leat_core.hold_lanes(todo.channel_id, array[todo.routing_key]) = '{}';
         select c.* into circuit from leat.circuits c
-        where c.channel_id = todo.channel_id and c.routing_key = todo.routing_key;
+        where c.channel_id = todo.channel_id and c.routing_key = todo.routing_key
+        for update skip locked;
         if circuit.state = 'open' and circuit.probe_at <= now_ then
             if leat_core.try_probe(circuit, now_) then
                 n := n + 1;
@@ -293,7 +263,7 @@ begin
                 changed := changed || circuit.channel_id;
             end if;
         end if;
-        -- hold_lanes may have made an empty lane.
+        -- hold_lanes may have made an empty lane, which stays only for a probe.
         perform leat_core.free_lanes(now_, array[todo.channel_id], array[todo.routing_key]);
     end loop;
 end

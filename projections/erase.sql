@@ -185,7 +185,7 @@ language plpgsql set search_path = '' as $$
 declare
     wanted int8multirange := (select range_agg(int8range(i, i, '[]')) from unnest(ids) i);
     causes jsonb := (
-        select jsonb_object_agg(e.position, e.data) from leat.events e where e.position = any (failures) and e.kind = 'message.dead_lettered');
+        select jsonb_object_agg(e.position, e.data - 'stack') from leat.events e where e.position = any (failures) and e.kind = 'message.dead_lettered');
     r      record;
     channels integer[]; -- with olds and news: the dedup ids that are still known, and their pseudonyms
     olds     text[];

@@ -1,7 +1,7 @@
 -- Retries the failed messages of locked runs, or makes them dead letters, as the policy of their
 -- queue says. delay is the time before the next attempt; null: the back-off for the number of
 -- attempts. Appends one event for each number of attempts, so that all messages of an event have
--- the same due time.
+-- the same due time. The probe of a circuit has only one attempt.
 create function leat_core.fail_runs(
     channel leat.channels,
     now_    timestamptz,
@@ -18,16 +18,20 @@ declare
     final   boolean := coalesce(data ->> 'errorClass' = any (channel.non_retryable), false);
 begin
     for attempt in
-        select r.deliveries as count, array_agg(r.ctid) as runs
+        select r.deliveries as count, r.fifo and coalesce((
+                select c.state = 'half_open' and c.message_id = any (r.ids)
+                from leat.circuits c
+                where c.channel_id = channel.id and c.routing_key = r.routing_key), false) as probe,
+            array_agg(r.ctid) as runs
         from leat.queue_runs r
         where r.ctid = any (fail_runs.runs)
-        group by 1
-        order by 1
+        group by 1, 2
+        order by 1, 2
     loop
         -- The jitter only shortens the delay, so max_delay stays the upper bound.
         due := now_ + coalesce(delay, (1 - channel.jitter * random()) * least(channel.max_delay, channel.base_delay
             * case when channel.retry_strategy = 'fixed' then 1 else power(2, least(attempt.count, 40) - 1) end));
-        if not final and (channel.max_deliveries = 0 or attempt.count < channel.max_deliveries) then
+        if not final and not attempt.probe and (channel.max_deliveries = 0 or attempt.count < channel.max_deliveries) then
             perform leat_core.move_runs(now_, kind, channel.id, actor, attempt.runs, due, data => data);
             continue;
         end if;
@@ -36,6 +40,20 @@ begin
         end if;
         perform leat_core.dead_letter_runs(channel, now_, actor, case when final then 'non_retryable' else 'retries_exhausted' end, data, attempt.runs);
     end loop;
+end
+$$;
+
+-- Releases the messages of locked runs, and delays them until due. The log has a release and a change of the due time,
+-- but the runs move only once: a FIFO key must not be free in between.
+create function leat_core.snooze_runs(queue integer, now_ timestamptz, actor text, due timestamptz, runs tid[]) returns void
+language plpgsql as $$ -- runs under its callers' settings
+begin
+    perform leat_core.move_runs(now_, 'message.released', queue, actor, runs, stay => true);
+    with released as (
+        update leat.queue_runs r set deliveries = r.deliveries - 1 where r.ctid = any (runs) returning r.ctid as tid
+    )
+    select array(select r.tid from released r) into runs;
+    perform leat_core.move_runs(now_, 'message.altered', queue, actor, runs, due, data => '{"snoozed": true}');
 end
 $$;
 

@@ -53,7 +53,7 @@ begin
         select e.*
         from leat_core.walk($q$
             select e.position, x.state, x.attempts, e.kind = 'message.delivered', e.due_at, e.expires_at, e.actor, e.at,
-                case when x.state = 3 then e.data end, e.priority, e.message_ids, e.message_ranges
+                case when x.state = 3 then e.data - 'stack' end, e.priority, e.message_ids, e.message_ranges
             from leat.events e
             join leat.effects x on x.kind = e.kind
             where e.message_ids is not null $q$ || chosen, parts, fold.channels)

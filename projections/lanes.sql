@@ -15,9 +15,9 @@ $$;
 -- means that there are no such messages. channels has one element for each key, or one element
 -- for all keys.
 --
--- If a lane has no messages in flight, its next waiting message becomes its head. An empty lane
--- is marked as gone, and the sweeper deletes it. The caller holds the lanes. Returns whether a claim
--- has anything to do in one of them now.
+-- If a lane has no messages in flight, its next waiting message becomes its head, or else the probe
+-- of its circuit, which a claim will recover. An empty lane is marked as gone, and the sweeper
+-- deletes it. The caller holds the lanes. Returns whether a claim has anything to do in one of them now.
 --
 -- The statement looks up rows with lateral and limit, and changes them by ctid. With a join, the
 -- planner could begin at the wrong table, and read all lanes or all runs.
@@ -68,9 +68,14 @@ begin
             from (select) one
             left join (
                 -- An expired message need not become due: a claim settles it before the key goes on.
-                select r.first_id, case when r.due_at > now_ and coalesce(r.expires_at > now_, true) then r.due_at end as until
+                (select r.first_id, case when r.due_at > now_ and coalesce(r.expires_at > now_, true) then r.due_at end as until
                 from leat_core.lane_runs(l.channel_id, l.routing_key, s.head) r
                 where s.in_flight <= 0
+                limit 1)
+                union all
+                select c.message_id, null
+                from leat.circuits c
+                where c.channel_id = l.channel_id and c.routing_key = l.routing_key and c.state = 'half_open' and s.in_flight <= 0
                 limit 1
             ) h on true)
         from (select unnest(seen.lanes) as tid, unnest(seen.heads) as head, unnest(seen.in_flight) as in_flight, unnest(seen.locked) as locked) s

@@ -89,7 +89,7 @@ begin
         behind := null;
 
         for lane in
-            select k.key, k.head, c.admitted, array(
+            select k.key, k.head, c.admitted, c.probe, array(
                 select row(r.tid, r.size, r.expires_at <= now_, r.due_at > now_)::leat.lane_run
                 from leat_core.lane_runs(queue, k.key, k.head) r
                 where c.admitted is null or r.ids <@ c.admitted or r.expires_at <= now_
@@ -98,7 +98,8 @@ begin
                     select l.ctid from leat.lanes l where l.channel_id = queue and l.routing_key = k.key order by l.turn desc limit 1)) as tid
             from (select unnest(keys) as key, unnest(heads) as head, unnest(tids) as tid) k
             left join lateral (
-                select c.admitted from leat.circuits c
+                select c.admitted, case when c.state = 'half_open' then c.message_id end as probe
+                from leat.circuits c
                 where c.channel_id = queue and c.routing_key = k.key and c.state <> 'closed'
                   and exists (select from leat.circuits o where o.channel_id = queue) -- read once, and mostly false
                 limit 1
@@ -109,6 +110,18 @@ begin
                 update leat.circuits c set late_arrivals = true
                 where c.channel_id = queue and c.routing_key = lane.key and not c.late_arrivals
                   and exists (select from leat_core.lane_runs(queue, lane.key, lane.head) r where not r.ids <@ lane.admitted);
+                if lane.probe is not null and leat_core.recover_probe(queue, lane.key, lane.probe, lane.runs = '{}', now_) then
+                    select l.ctid, l.head_id into lane.tid, lane.head
+                    from leat.lanes l
+                    where l.channel_id = queue and l.routing_key = lane.key
+                    order by l.turn desc
+                    limit 1;
+                    lane.runs := array(
+                        select row(r.tid, r.size, r.expires_at <= now_, r.due_at > now_)::leat.lane_run
+                        from leat_core.lane_runs(queue, lane.key, lane.head) r
+                        where r.ids <@ lane.admitted
+                        limit most);
+                end if;
             end if;
             if (lane.runs[1]).expired then
                 continue when budget = 0;

@@ -93,6 +93,10 @@ begin
             changed_at = excluded.changed_at, late_arrivals = true,
             admitted = case when excluded.message_id = any (c.admitted) then c.admitted else c.admitted || excluded.admitted end
         where c.state not in ('closing', excluded.state);
+    insert into leat.lanes (channel_id, routing_key, head_id, state) -- for the probes that are still dead letters
+    select c.channel_id, c.routing_key, c.message_id, 0
+    from leat.circuits c
+    where c.state = 'half_open' and not exists (select from leat.lanes l where l.channel_id = c.channel_id and l.routing_key = c.routing_key);
     perform leat_core.mend_sizes();
     insert into leat.views_alive default values on conflict do nothing;
     return held;

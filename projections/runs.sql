@@ -107,6 +107,7 @@ declare
     keys   text[] := '{}'; -- routing keys of FIFO runs
     counts integer[] := '{}'; -- how many messages of each FIFO run were in flight
     heads  bigint[] := '{}';
+    dead   text[] := '{}'; -- routing keys of FIFO dead letters
 begin
     ids := '{}';
     size := 0;
@@ -135,11 +136,12 @@ begin
             case when min(r.delivery) = max(r.delivery) then min(r.delivery) end as delivery, count(r.delivery) > 0 as leased,
             array_agg(r.routing_key) filter (where r.in_lane) as keys,
             array_agg(case when r.delivery is null then 0 else r.size end) filter (where r.in_lane) as counts,
-            array_agg(r.first_id) filter (where r.in_lane) as heads
+            array_agg(r.first_id) filter (where r.in_lane) as heads,
+            array_agg(r.routing_key) filter (where r.dead) as dead
         from (
             select r.ctid as tid, r.routing_key, r.first_id, cardinality(r.ids) as size,
                 -- Dead letters are in no lane, unless this event recovers them.
-                r.fifo and (r.state < 3 or effect.attempts is null) as in_lane,
+                r.fifo and (r.state < 3 or effect.attempts is null) as in_lane, r.fifo and r.state = 3 as dead,
                 case when r.state = 2 then r.delivery end as delivery,
                 case
                     when r.ids[cardinality(r.ids)] - r.first_id < cardinality(r.ids)
@@ -172,7 +174,7 @@ begin
                     delivery = case effect.state when 2 then r.delivery when 3 then event end,
                     owner = case when effect.state = 2 then r.owner end,
                     expires_at = case when effect.attempts is null then expires when effect.state < 3 then r.expires_at end,
-                    cause = case when effect.state = 3 then data end,
+                    cause = case when effect.state = 3 then data - 'stack' end, -- which would slow down each scan of dead letters
                     died_at = case when effect.state = 3 then now_ end
                 where r.ctid = any (part.runs)
                 returning r.ctid as tid
@@ -184,11 +186,15 @@ begin
         keys := keys || part.keys;
         counts := counts || part.counts;
         heads := heads || part.heads;
+        dead := dead || part.dead;
     end loop;
     if stay then
         return;
     end if;
     runs := moved;
+    if dead <> '{}' then
+        perform leat_core.resume_probes(channel, dead, ids, now_, actor);
+    end if;
     if keys <> '{}' and effect.state is distinct from 2 then
         if (effect.state is null or (effect.state <= 1 and effect.attempts is not null))
             and exists (select from leat.circuits c where c.channel_id = channel and c.state <> 'closed')

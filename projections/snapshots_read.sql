@@ -135,7 +135,7 @@ begin
         from places p, leat_core.walk($q$
             select e.position, e.at, e.due_at, e.expires_at, e.actor, e.routing_key,
                 coalesce(case when e.kind = 'message.published' then (e.data ->> 'priority')::integer end, e.priority, 0),
-                case when e.kind = 'message.dead_lettered' then e.data end, case when e.kind = 'message.copied' then e.headers end,
+                case when e.kind = 'message.dead_lettered' then e.data - 'stack' end, case when e.kind = 'message.copied' then e.headers end,
                 case when e.kind = 'message.copied' then e.message_ids end, case when e.kind = 'message.copied' then e.data -> 'keys' end
             from leat_core.events_in($1, $2) e
             where e.position = any ($3)

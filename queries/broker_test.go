@@ -81,7 +81,7 @@ func TestG6Circuit(t *testing.T) {
 	b.nack("q", b.poll("q", 1), "deadLetter", "no")
 	b.ack("q", b.poll("q", 1))
 	for i, want := range []string{
-		"published delivered dead_lettered circuit.opened recovered circuit.half_opened delivered acked circuit.closed",
+		"published delivered dead_lettered circuit.opened circuit.half_opened recovered delivered acked circuit.closed",
 		"published dead_lettered recovered",
 		"published dead_lettered recovered",
 	} {

@@ -47,6 +47,7 @@ func (s *server) nack(c *call) error {
 		Delay:         (*time.Duration)(body.Delay),
 		Reason:        body.Reason,
 		ErrorClass:    body.ErrorClass,
+		Stack:         body.Stack,
 	})
 	if err != nil {
 		return err
@@ -78,16 +79,21 @@ func (s *server) extend(c *call) error {
 }
 
 var releaseDoc = operation{
-	id: "release", summary: "Release messages without counting the attempt", hot: true,
-	bodies: takes[api.SettleRequest](), answers: ok[api.SettleResult](settleAnswer),
+	id: "release", summary: "Release messages without counting the attempt, at once or after a delay", hot: true,
+	bodies: takes[api.ReleaseRequest](), answers: ok[api.SettleResult](settleAnswer),
 }
 
-func (s *server) release(c *call) error {
-	var body api.SettleRequest
+func (s *server) release(c *call) (err error) {
+	var body api.ReleaseRequest
 	if err := c.decode(&body); err != nil {
 		return err
 	}
-	result, err := s.Messages.Release(c.ctx(), c.settle(body.Receipts))
+	var result commands.SettleResult
+	if body.Delay == 0 {
+		result, err = s.Messages.Release(c.ctx(), c.settle(body.Receipts))
+	} else {
+		result, err = s.Commands.Snooze(c.ctx(), c.settle(body.Receipts), time.Duration(body.Delay))
+	}
 	if err != nil {
 		return err
 	}

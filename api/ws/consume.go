@@ -76,6 +76,7 @@ func (h *pusher) run(ctx context.Context, s *session) (err error) {
 	c := newConsumer(ctx, opened)
 	defer func() { c.close(s, cmp.Or(context.Cause(ctx), err)) }()
 	c.OnRevoke(func(r commands.Revocation) { c.sendRevoked(ctx, s, r) })
+	c.OnSilence(func() { go c.awaitPong(s) })
 	h.begun.Store(c)
 	first := h.consuming(c)
 	if err := s.send(ctx, first); err != nil {
@@ -86,7 +87,7 @@ func (h *pusher) run(ctx context.Context, s *session) (err error) {
 		switch {
 		case err != nil:
 			err = h.trouble(ctx, s, err)
-		case api.Duration(c.Lease()) < first.Lease:
+		case api.Duration(c.Lease()) < first.Lease, c.flowing.Load() && c.LeaseOutdated():
 			err = errShorterLease
 		case len(deliveries) == 0:
 			err = s.send(ctx, api.HeartbeatFrame{Type: api.FrameHeartbeat})
@@ -99,8 +100,15 @@ func (h *pusher) run(ctx context.Context, s *session) (err error) {
 	}
 }
 
-// errShorterLease makes a client reconnect, because it would extend its leases too late.
-var errShorterLease = eventstore.NewError(eventstore.Busy, "The processing timeout of the queue has shortened the lease; connect again.")
+// awaitPong ends the silence of a consumer that is alive, even if it has nothing to send. It returns with the connection.
+func (c *consumer) awaitPong(s *session) {
+	_ = s.conn.Ping(context.Background()) // the reader notices a broken connection
+	c.Heard()
+}
+
+// errShorterLease makes a client reconnect, because it extends its leases as often as the first frame says. A client that
+// has sent no FlowFrame may not reconnect, so it keeps its lease unless the processing timeout forbids that.
+var errShorterLease = eventstore.NewError(eventstore.Busy, "The policy of the queue has shortened the lease; connect again.")
 
 func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revocation) {
 	if !c.flowing.Load() {
@@ -122,7 +130,7 @@ func (h *pusher) consuming(c *consumer) api.ConsumingFrame {
 	}
 	return api.ConsumingFrame{
 		Type: api.FrameConsuming, Queue: h.request.Queue, Mode: mode, Prefetch: h.request.Prefetch,
-		Lease: api.Duration(c.Lease()), Consumer: h.request.Consumer, Working: true, Flow: true, Causes: true,
+		Lease: api.Duration(c.Lease()), Consumer: h.request.Consumer, Working: true, Flow: true, Snooze: true, Stacks: true, Causes: true,
 	}
 }
 
@@ -168,6 +176,7 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 	if c == nil {
 		return eventstore.NewError(eventstore.InvalidRequest, "The frame came before the consumer began.")
 	}
+	c.Heard()
 	switch kind {
 	case api.FrameHeartbeat:
 		return decode(data, &struct {
@@ -177,6 +186,9 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 		var f api.SettleFrame
 		if err := decode(data, &f); err != nil {
 			return err
+		}
+		if f.Delay != 0 {
+			return invalid("delay", "goes with a release only")
 		}
 		c.working.finish(f.Receipts)
 		return c.acks.add(ctx, s, settling{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
@@ -190,7 +202,7 @@ func (h *pusher) receive(ctx context.Context, s *session, kind string, data []by
 		}
 		c.working.finish(f.Receipts)
 		return c.releases.add(ctx, s, settling{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {
-			result, err := c.Release(ctx, f.Receipts)
+			result, err := c.Snooze(ctx, f.Receipts, time.Duration(f.Delay))
 			return wire.Settled(result), err
 		}})
 	case api.FrameNack:
@@ -223,6 +235,7 @@ func (c *consumer) nack(ctx context.Context, s *session, data []byte) error {
 		Delay:         (*time.Duration)(f.Delay),
 		Reason:        f.Reason,
 		ErrorClass:    f.ErrorClass,
+		Stack:         f.Stack,
 	}
 	c.working.finish(f.Receipts)
 	return c.nacks.add(ctx, s, settling{f.ID, len(f.Receipts), func(ctx context.Context) (api.SettleResult, error) {

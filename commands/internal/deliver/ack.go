@@ -3,14 +3,12 @@ package deliver
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"leat/commands/internal/batch"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
 )
@@ -56,9 +54,9 @@ func (dl *Deliverer) acked(ctx context.Context, done *ackJob, began time.Time, e
 func (dl *Deliverer) ack(ctx context.Context, s settlement) (*ackJob, error) {
 	job := &ackJob{settlement: s}
 	err := dl.rounds.Submit(ctx, job)
-	if errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || eventstore.Unreachable(err) {
+	if isBusy(err) || eventstore.Unreachable(err) {
 		uncertain := stmt.Uncertain(err)
-		if err = dl.heldAcks.Submit(ctx, job); uncertain {
+		if err = dl.ackHeld(ctx, job); uncertain {
 			err = stmt.MaybeExecuted(err)
 		}
 	}
@@ -75,22 +73,6 @@ type ackJob struct {
 }
 
 func (a *ackJob) Size() (items, weight int) { return len(a.receipts), 0 }
-
-// newHeldAcker makes the coalescer for acks that met a locked row. Its transactions wait
-// for the lock, so that other acks need not.
-func (dl *Deliverer) newHeldAcker() *batch.Coalescer[*ackJob] {
-	return &batch.Coalescer[*ackJob]{
-		Parallel:  roundBatches,
-		MinItems:  batch.MinItems,
-		MaxItems:  batch.MaxItems,
-		MaxWeight: batch.MaxBytes,
-		Run: func(jobs []*ackJob) error {
-			return dl.env.Commit(dl.env.Metrics.ConsumeCommits, ackAll(jobs, true))
-		},
-		Separable: batch.Separable,
-		Start:     dl.env.Workers.Run,
-	}
-}
 
 // The query reads the sequence last. So the position is not below those of the new events.
 const ackSQL = `-- commands.ack

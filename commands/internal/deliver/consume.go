@@ -43,14 +43,15 @@ type Consumer struct {
 	deliverer *Deliverer
 	channel   core.Channel
 	request   ConsumeRequest
-	lease     time.Duration
-	expires   bool // the queue has a TTL
-	tries     int  // the queue's maxDeliveries at the beginning
+	lease     time.Duration // as it was at the beginning
+	expires   bool          // the queue has a TTL
+	tries     int           // the queue's maxDeliveries at the beginning
 	leave     func()
 	through   eventstore.Connection // as it was at the beginning
 	changed   chan struct{}         // holds one signal that the room has changed
 	lost      atomic.Pointer[error] // why the consumer has to end
 	timeout   atomic.Int64          // the queue's processing timeout, as a time.Duration; watchUses updates it
+	policy    atomic.Int64          // the queue's lease, likewise
 	onTimeout atomic.Pointer[func()]
 	paused    atomic.Bool
 	releasing atomic.Int32 // calls of Release that are running
@@ -63,6 +64,7 @@ type Consumer struct {
 	dispatcher *dispatcher
 	waiter     *waiter // nil: the consumer is not in line
 	onRevoke   func(Revocation)
+	onSilence  func()
 
 	mu          sync.Mutex
 	outstanding outstanding
@@ -70,6 +72,7 @@ type Consumer struct {
 	revoked     []Revocation // not yet passed to onRevoke
 	awayUntil   time.Time    // it gets no messages until then, because some were taken from it
 	relieving   bool         // an operator is taking its messages, so it cannot come back yet
+	silence     silence
 	held        longHold
 	waiting     bool          // Next is running
 	hurry       chan struct{} // closed when Next returns; nil: no ack lingers
@@ -77,7 +80,7 @@ type Consumer struct {
 
 const consumeSQL = `-- commands.consume
 select c.id, c.mode = 'fifo', c.key_concurrency > 0, c.limit_messages + c.limit_bytes > 0, c.message_ttl > '0', c.kind,
-    extract(epoch from c.lease)::float8, c.max_deliveries, c.processing_timeout
+    c.lease, c.max_deliveries, c.processing_timeout
 from leat.channels c
 where c.name = $1 and c.deleted_at is null`
 
@@ -124,10 +127,9 @@ func (c *Consumer) find(ctx context.Context) error {
 	}
 	var (
 		kind    string
-		seconds float64
 		timeout time.Duration
 	)
-	err := stmt.QueryRow(ctx, c.deliverer.env.Pool, consumeSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.KeysBounded, &ch.Limited, &c.expires, &kind, &seconds, &c.tries, &timeout)
+	err := stmt.QueryRow(ctx, c.deliverer.env.Pool, consumeSQL, []any{name}, &ch.ID, &ch.FIFO, &ch.KeysBounded, &ch.Limited, &c.expires, &kind, &c.lease, &c.tries, &timeout)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return core.ChannelNotFound(name)
@@ -136,14 +138,26 @@ func (c *Consumer) find(ctx context.Context) error {
 	case kind != catalog.Queue:
 		return eventstore.NoQueue(name, kind)
 	}
-	ch.Name, c.lease = name, time.Duration(seconds*float64(time.Second))
+	ch.Name = name
 	c.timeout.Store(int64(timeout))
+	c.policy.Store(int64(c.lease))
 	return nil
 }
 
 // Lease returns how long a delivery belongs to the consumer. If the request had no lease,
 // this is the lease that the queue had when the consumer began. It is never longer than ProcessingTimeout.
 func (c *Consumer) Lease() time.Duration { return min(c.lease, cmp.Or(c.ProcessingTimeout(), c.lease)) }
+
+// nextLease returns the lease of the next delivery or extension. It follows a longer lease of the queue, but not a shorter
+// one: the client extends as often as the first lease requires.
+func (c *Consumer) nextLease() time.Duration {
+	return cmp.Or(c.request.Lease, max(c.lease, time.Duration(c.policy.Load())))
+}
+
+// LeaseOutdated reports whether a new consumer would get a shorter lease, because the queue's policy has changed.
+func (c *Consumer) LeaseOutdated() bool {
+	return c.request.Lease == 0 && time.Duration(c.policy.Load()) < c.lease
+}
 
 // ProcessingTimeout returns that of the queue, or 0. It follows a change of the policy within about a second.
 func (c *Consumer) ProcessingTimeout() time.Duration { return time.Duration(c.timeout.Load()) }
@@ -168,7 +182,7 @@ func (c *Consumer) Independent() bool {
 
 func (c *Consumer) poll(room int) PollRequest {
 	r := c.request
-	return PollRequest{Queue: r.Queue, Consumer: r.Consumer, Max: room, Lease: r.Lease, RoutingKeys: r.RoutingKeys}
+	return PollRequest{Queue: r.Queue, Consumer: r.Consumer, Max: room, Lease: c.nextLease(), RoutingKeys: r.RoutingKeys}
 }
 
 // Next waits until the consumer has room and messages arrive. After idle it answers no
@@ -189,6 +203,7 @@ func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, er
 		room, next := c.room()
 		c.lineUp(room)
 		c.tellRevoked()
+		c.tellSilence()
 		var done, failed <-chan struct{}
 		if c.waiter != nil {
 			done, failed = c.waiter.done, c.waiter.newError
@@ -221,8 +236,7 @@ func (c *Consumer) room() (room int, next <-chan time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	end, timedOut := c.outstanding.expire(now)
-	c.revoke(timedOut, true)
+	end := c.expire(now)
 	away := now.Before(c.awayUntil)
 	if away && (end.IsZero() || c.awayUntil.Before(end)) {
 		end = c.awayUntil
@@ -230,7 +244,7 @@ func (c *Consumer) room() (room int, next <-chan time.Time) {
 	if !end.IsZero() {
 		next = time.After(end.Sub(now))
 	}
-	if away || c.paused.Load() || c.request.Single && !c.deliverer.uses.leads(c) {
+	if away || c.silence != heard || c.paused.Load() || c.request.Single && !c.deliverer.uses.leads(c) {
 		return 0, next
 	}
 	return min(c.request.Prefetch-c.outstanding.len(), check.MaxPoll), next
@@ -241,7 +255,7 @@ func (c *Consumer) room() (room int, next <-chan time.Time) {
 func (c *Consumer) lineUp(room int) {
 	switch {
 	case c.waiter != nil:
-		if c.dispatcher.resize(c.waiter, room) {
+		if c.dispatcher.resize(c.waiter, room, c.nextLease()) {
 			c.waiter = nil
 		}
 	case room > 0:
@@ -268,11 +282,13 @@ func (c *Consumer) take() ([]Delivery, error) {
 func (c *Consumer) keep(w *waiter) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.noticeTaken(w.deliveries); time.Now().Before(c.awayUntil) {
+	now := time.Now()
+	c.noticeTaken(w.deliveries)
+	if c.expire(now); now.Before(c.awayUntil) || c.silence != heard {
 		return false
 	}
 	timeout := c.ProcessingTimeout()
-	end := leaseEnd{at: w.ends, timeout: timeout > 0 && timeout <= c.lease}
+	end := leaseEnd{at: w.ends, timeout: timeout > 0 && timeout <= w.req.Lease}
 	c.outstanding.add(receiptsOf(w.deliveries), end, func(i int) int { return w.deliveries[i].Attempt })
 	return true
 }
@@ -341,13 +357,18 @@ func (c *Consumer) Nack(ctx context.Context, req NackRequest) (SettleResult, err
 // Release is Broker.Release for the consumer's queue. Outstanding deliveries change as with
 // Ack.
 func (c *Consumer) Release(ctx context.Context, receipts []string) (SettleResult, error) {
+	return c.Snooze(ctx, receipts, 0)
+}
+
+// Snooze is Broker.Snooze for the consumer's queue. Outstanding deliveries change as with Ack.
+func (c *Consumer) Snooze(ctx context.Context, receipts []string, delay time.Duration) (SettleResult, error) {
 	s, err := c.settlement(receipts)
 	if err != nil {
 		return SettleResult{}, err
 	}
 	c.releasing.Add(1)
 	defer c.releasing.Add(-1)
-	result, err := c.deliverer.releaseSettlement(ctx, s)
+	result, err := c.deliverer.releaseSettlement(ctx, s, delay)
 	if err == nil {
 		c.drop(s.receipts)
 	}

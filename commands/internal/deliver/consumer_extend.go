@@ -1,7 +1,6 @@
 package deliver
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -28,9 +27,12 @@ func (c *Consumer) ExtendPrefetched(
 	if err != nil {
 		return SettleResult{}, time.Time{}, err
 	}
-	span, err := c.deliverer.checkLease(cmp.Or(lease, c.request.Lease))
+	span, err := c.deliverer.checkLease(lease)
 	if err != nil {
 		return SettleResult{}, time.Time{}, err
+	}
+	if !span.Valid {
+		span = stmt.Interval(c.nextLease())
 	}
 	mine := c.attempts(s.receipts)
 	var times []pgtype.Interval

@@ -25,6 +25,7 @@ type NackRequest struct {
 	Delay      *time.Duration // of a retry, instead of the policy's
 	Reason     string         // for the log and the dead letter, which keep 1,024 bytes
 	ErrorClass string         // a class in the queue's NonRetryable list dead-letters the message at once
+	Stack      string         // stack trace and chain of causes, of which the log keeps 8 KiB
 }
 
 // nackOutcomes are the possible outcomes of each action. For example, a retry dead-letters
@@ -37,7 +38,7 @@ var nackOutcomes = map[string][]string{
 
 const nackSQL = `-- commands.nack
 select s.statuses, (select p.last_value from leat.position_seq p)
-from leat_core.settle($1, $2, $3, $4, nullif($8, ''), $5, nullif($6, ''), nullif($7, '')) s`
+from leat_core.settle($1, $2, $3, $4, nullif($8, ''), $5, nullif($6, ''), nullif($7, ''), stack => $9) s`
 
 // Nack implements commands.Broker.Nack.
 func (dl *Deliverer) Nack(ctx context.Context, req NackRequest) (SettleResult, error) {
@@ -65,7 +66,7 @@ func (dl *Deliverer) nackSettlement(ctx context.Context, s settlement, req NackR
 	}
 	began := time.Now()
 	result, err := dl.settle(ctx, s, nackOutcomes[req.Action], nackSQL, s.channel.ID, deliveries, messages,
-		req.Action, delay, req.Reason, req.ErrorClass, s.actor)
+		req.Action, delay, req.Reason, req.ErrorClass, s.actor, req.Stack)
 	dl.env.Traces.Settle(ctx, "nack", s.channel.Name, began, s.receipts, err)
 	dl.env.Metrics.Nacked[req.Action].Add(float64(result.Settled))
 	if err == nil && result.Settled > 0 {
@@ -97,6 +98,6 @@ func (r *NackRequest) complete() error {
 	}
 	// A bad reason must not make a nack fail: the message would be delivered again and
 	// again.
-	r.Reason, r.ErrorClass = check.ToStorable(r.Reason), check.ToStorable(r.ErrorClass)
+	r.Reason, r.ErrorClass, r.Stack = check.ToStorable(r.Reason), check.ToStorable(r.ErrorClass), check.ToStorable(r.Stack)
 	return f.Err()
 }

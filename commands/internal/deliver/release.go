@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"leat/commands/internal/check"
 	"leat/commands/internal/core"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
@@ -11,29 +12,37 @@ import (
 
 const releaseSQL = `-- commands.release
 select s.statuses, (select p.last_value from leat.position_seq p)
-from leat_core.settle($1, $2, $3, 'release', nullif($4, '')) s`
+from leat_core.settle($1, $2, $3, 'release', nullif($4, ''), $5) s`
 
-// Release implements commands.Broker.Release.
-func (dl *Deliverer) Release(ctx context.Context, req SettleRequest) (SettleResult, error) {
+// Release implements commands.Broker.Release, and with a delay commands.Broker.Snooze.
+func (dl *Deliverer) Release(ctx context.Context, req SettleRequest, delay time.Duration) (SettleResult, error) {
 	leave, err := dl.env.Enter()
 	if err != nil {
 		return SettleResult{}, err
 	}
 	defer leave()
 	return dl.oneQueue(ctx, req, func(s settlement) (SettleResult, error) {
-		return dl.releaseSettlement(ctx, s)
+		return dl.releaseSettlement(ctx, s, delay)
 	})
 }
 
-func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement) (SettleResult, error) {
+func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement, delay time.Duration) (SettleResult, error) {
+	var f check.Faults
+	f.Between(-1, "delay", delay, 0, check.MaxAhead)
+	if err := f.Err(); err != nil {
+		return SettleResult{}, err
+	}
 	deliveries, messages := columns(s.receipts)
 	dl.returned(s.channel.ID, s.receipts)
 	began := time.Now()
-	result, err := dl.settle(ctx, s, []string{outcomeReleased}, releaseSQL, s.channel.ID, deliveries, messages, s.actor)
+	result, err := dl.settle(ctx, s, []string{outcomeReleased}, releaseSQL, s.channel.ID, deliveries, messages, s.actor, stmt.Interval(delay))
 	dl.env.Traces.Settle(ctx, "release", s.channel.Name, began, s.receipts, err)
 	if err == nil && result.Settled > 0 {
 		dl.returned(s.channel.ID, s.receipts)
 		dl.env.Notifier.Committed(s.channel.ID)
+		if core.Short(delay) {
+			dl.env.Alarm.Set()
+		}
 	}
 	return result, err
 }
@@ -103,5 +112,5 @@ func (dl *Deliverer) releaseMany(
 		statuses []status
 		position eventstore.Position
 	)
-	return stmt.QueryRow(ctx, dl.env.DB, releaseSQL, []any{queue, deliveries, messages, actor}, &statuses, &position)
+	return stmt.QueryRow(ctx, dl.env.DB, releaseSQL, []any{queue, deliveries, messages, actor, stmt.Interval(0)}, &statuses, &position)
 }

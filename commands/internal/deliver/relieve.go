@@ -138,7 +138,7 @@ func (dl *Deliverer) releaseHeld(ctx context.Context, ch core.Channel, req Relie
 // releaseAll releases any number of messages.
 func (dl *Deliverer) releaseAll(ctx context.Context, ch core.Channel, actor string, receipts []eventstore.Receipt) (released int, err error) {
 	for part := range slices.Chunk(receipts, check.MaxReceipts) {
-		result, err := dl.releaseSettlement(ctx, settlement{channel: ch, actor: actor, receipts: part})
+		result, err := dl.releaseSettlement(ctx, settlement{channel: ch, actor: actor, receipts: part}, 0)
 		if err != nil {
 			return released, err
 		}

@@ -114,7 +114,7 @@ func queueInUse(c *Consumer) *eventstore.Error {
 // a queue without a record of its consumer could be deleted as unused.
 const (
 	briefLocksSQL = `-- commands.briefLocks
-select set_config('lock_timeout', '2s', true)`
+select set_config('lock_timeout', $1, true)`
 	lockQueueSQL = `-- commands.lockQueue
 select c.id
 from leat.channels c
@@ -175,7 +175,7 @@ func (dl *Deliverer) note(ctx context.Context, q *queueUse) error {
 	if len(consumers) == 0 {
 		err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(usage.AsyncSQL), stmt.NoRow(leaveQueueSQL, q.id, broker))
 	} else {
-		err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(briefLocksSQL),
+		err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(briefLocksSQL, "2s"),
 			stmt.OneRow(lockQueueSQL, []any{q.id}).Then(func() error { alive = true; return nil }),
 			stmt.OneRow(noteConsumersSQL, []any{q.id, broker, len(consumers), consumers[0].request.Exclusive, single, since, connected(consumers)}, &now, &first))
 	}
@@ -266,6 +266,7 @@ where c.id = u.channel_id and u.consumers = 0
 	ownUsesSQL = `-- commands.ownUses
 select u.channel_id, u.consumers, u.single_since, ` + firstSQL + `,
     coalesce((select c.processing_timeout from leat.channels c where c.id = u.channel_id), '0'),
+    coalesce((select c.lease from leat.channels c where c.id = u.channel_id), '0'),
     exists (select from leat.consumer_orders o where o.broker = u.broker and o.connections is null and o.expires_at > clock_timestamp())
 from leat.queue_uses u
 where u.broker = $1 and u.consumers > 0`
@@ -282,6 +283,7 @@ type ownUse struct {
 	Since     *time.Time
 	First     bool
 	Timeout   time.Duration // the queue's processing timeout
+	Lease     time.Duration // the queue's
 	Ordered   bool          // the broker has orders in leat.consumer_orders
 }
 
@@ -360,6 +362,9 @@ func (u *uses) compare(rows []ownUse) (wrong []*queueUse) {
 		for _, c := range q.consumers {
 			if row.Queue != 0 {
 				c.setTimeout(row.Timeout)
+				if c.policy.Swap(int64(row.Lease)) != int64(row.Lease) {
+					c.more()
+				}
 			}
 		}
 		same := row.Since == since || row.Since != nil && since != nil && row.Since.Equal(*since)

@@ -170,16 +170,16 @@ func (d *dispatcher) withdraw(w *waiter) []Delivery {
 	return nil
 }
 
-// resize changes how many messages a waiter wants, unless a claim for it runs. It removes a
-// waiter that wants none; during a claim, it leaves that to conclude.
-func (d *dispatcher) resize(w *waiter, most int) (out bool) {
+// resize changes how many messages a waiter wants, and their lease, unless a claim for it runs.
+// It removes a waiter that wants none; during a claim, it leaves that to conclude.
+func (d *dispatcher) resize(w *waiter, most int, lease time.Duration) (out bool) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	switch {
 	case w.answered || w.claiming:
 		w.unwanted = most <= 0
 	case most > 0:
-		w.req.Max = most
+		w.req.Max, w.req.Lease = most, lease
 	default:
 		d.drop(w)
 		return true

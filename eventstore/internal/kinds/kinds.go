@@ -84,7 +84,7 @@ var byKind = func() map[domain.Kind]Row {
 
 var (
 	routingKey = []string{"routing_key"}
-	failure    = []string{"detail", "errorClass"}
+	failure    = []string{"detail", "errorClass", "stack"}
 )
 
 // Table has a row for each value of leat.event_kind.

@@ -66,7 +66,7 @@ func (g *gardener) publish(channel, messages string) {
 func (g *gardener) nack(queue, action string) {
 	g.T.Helper()
 	g.send("POST /v1/queues/"+queue+"/nack",
-		`{"receipts":["`+g.LeaseOne(queue).Receipt+`"],"action":"`+action+`","reason":"@reason","errorClass":"@class"}`)
+		`{"receipts":["`+g.LeaseOne(queue).Receipt+`"],"action":"`+action+`","reason":"@reason","errorClass":"@class","stack":"@stack"}`)
 }
 
 // raw sends a request with headers, which are pairs of a name and a value. It returns the status and headers of the response.
@@ -147,7 +147,7 @@ func (g *gardener) byWebSocket() {
 		require.NoError(g.T, err)
 		_, rest, _ := strings.Cut(string(frame), `"receipt":"`)
 		if receipt, _, _ = strings.Cut(rest, `"`); receipt != "" {
-			nack := marked(`{"type":"nack","id":1,"receipts":["` + receipt + `"],"action":"deadLetter","reason":"@reason","errorClass":"@class"}`)
+			nack := marked(`{"type":"nack","id":1,"receipts":["` + receipt + `"],"action":"deadLetter","reason":"@reason","errorClass":"@class","stack":"@stack"}`)
 			require.NoError(g.T, conn.Write(g.T.Context(), websocket.MessageText, []byte(nack)))
 		}
 	}

@@ -1,0 +1,52 @@
+package commands_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+)
+
+// G5: only a user delivers a non-retryable dead letter again, and its key waits as long as it is there.
+func TestG5NonRetryableIsNoProbe(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.declare("f", commands.FIFO, commands.PolicyPatch{
+		NonRetryable: new([]string{"Declined"}), Circuit: commands.CircuitPatch{CoolDown: new(time.Millisecond)},
+	})
+	decline := func() {
+		t.Helper()
+		_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("f", b.take("f", "k")), ErrorClass: "Declined"})
+		require.NoError(t, err)
+	}
+	unprobed := func() {
+		t.Helper()
+		exec(t, b.pool, `select leat.sweep(null)`)
+		require.Equal(t, []string{"open"}, texts(t, b.pool, `select state from leat.circuits where probe_at is null`))
+		b.nothing()
+		b.verify()
+	}
+	ids := b.publish("f", keyed("k", "1", "2", "3")...)
+	decline()
+	unprobed()
+
+	exec(t, b.pool, `update leat.circuits set probe_at = clock_timestamp()`) // as 1.3.0 has left it
+	unprobed()
+
+	_, err := b.PurgeDeadLetters(ctx, commands.DeadLetters{Queue: "f", IDs: ids[:1]})
+	require.NoError(t, err)
+	b.verify()
+	decline() // the next message is the probe
+	unprobed()
+	require.Equal(t, []string{"2 non_retryable", "3 circuit_open"}, b.causes())
+
+	// Once a user has let the key pass it, neither a later probe nor its success recovers it.
+	b.shut("k", false)
+	b.publishTexts("f", "k", "4")
+	b.reject(b.take("f", "k"))
+	require.Equal(t, []string{"3", "4"}, b.drain("f", "k", 2))
+	require.Equal(t, []string{"2 non_retryable"}, b.causes())
+	b.verify()
+}
