@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,8 +59,8 @@ type ConsumeConfig struct {
 	// connection, with the time until the next attempt. Both functions must return soon.
 	OnConsuming func(api.ConsumingFrame)
 	OnLost      func(err error, retryIn time.Duration)
-	// Logger gets panics of the handler, and messages that were handled but could not be
-	// settled. These messages come again. Default: no log.
+	// Logger gets the errors and panics of the handler, apart from a NackError, and messages that were
+	// handled but could not be settled. Without OnLost, it also gets lost connections. Default: slog.Default().
 	Logger *slog.Logger
 }
 
@@ -68,9 +69,7 @@ func (c ConsumeConfig) withDefaults() ConsumeConfig {
 	c.MaxBatch = positive(c.MaxBatch, 100)
 	c.Prefetch = min(positive(c.Prefetch, max(20, 2*c.Concurrency*c.MaxBatch)), 1000)
 	c.Grace = positive(c.Grace, 10*time.Second)
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.Default())
 	return c
 }
 
@@ -82,12 +81,21 @@ var ErrLeaseLost = errors.New("the lease of the message is lost")
 // once, and the attempt does not count.
 var ErrRelease = errors.New("release")
 
+// Snooze is ErrRelease with a delay: no consumer gets the message until the delay is over, and the attempt does not
+// count. In a FIFO queue, the later messages of its key wait too.
+func Snooze(delay time.Duration) error { return snoozeError(max(delay, 0)) }
+
+type snoozeError time.Duration
+
+func (e snoozeError) Error() string { return "snooze for " + time.Duration(e).String() }
+func (snoozeError) Unwrap() error   { return ErrRelease }
+
 // Consume takes messages from a queue and calls handle for each of them. The result of
 // handle decides what happens to the message:
 //
 //   - nil acks the message.
 //   - ErrStop acks it and ends the consumer.
-//   - ErrRelease returns it to the queue.
+//   - ErrRelease returns it to the queue, and Snooze does so after a delay.
 //   - A NackError contains the decision.
 //   - After any other error, or a panic, the message comes again as the queue's retry policy says.
 //
@@ -142,7 +150,7 @@ func (c *Client) ConsumeBatches(ctx context.Context, queue string, config Consum
 	defer ended()
 
 	err := c.hold(running, line{
-		request: k.request, failFast: config.FailFast, silence: config.Silence, lost: config.OnLost,
+		request: k.request, failFast: config.FailFast, silence: config.Silence, lost: config.OnLost, logger: config.Logger.With("queue", queue),
 		session: func(sock *socket) (bool, error) { return k.session(running, sock) },
 	})
 	if err != nil {

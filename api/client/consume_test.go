@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"slices"
 	"strconv"
@@ -313,6 +314,44 @@ func TestConsumeStops(t *testing.T) {
 		}
 		return true
 	}, patience, time.Millisecond, "no attempt counts")
+}
+
+// A broker that knows no snooze gets a retry after that delay, and no stack. The logger gets the errors of handlers.
+func TestConsumeAtAnOlderBroker(t *testing.T) {
+	t.Parallel()
+	q, server := newFakeQueue(t, "standard", time.Minute)
+	q.publish("k")
+	var log bytes.Buffer
+	logger := slog.New(slog.NewTextHandler(&log, nil))
+	results := []error{client.Snooze(time.Second), errors.Join(errors.New("no stock"), errors.New("no money")), client.ErrStop}
+	require.NoError(t, connect(t, server.URL).Consume(t.Context(), "q", client.ConsumeConfig{Logger: logger}, func(_ context.Context, d api.Delivery) error {
+		return results[d.Attempt-1]
+	}))
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	require.Equal(t, new(api.Duration(time.Second)), q.nacks[0].Delay)
+	require.Empty(t, q.nacks[1].Stack)
+	require.Contains(t, log.String(), "no stock")
+	require.NotContains(t, log.String(), "snooze")
+}
+
+// A consumer that cannot reach the broker says so.
+func TestConsumeLogsLostConnections(t *testing.T) {
+	t.Parallel()
+	_, server := newFakeQueue(t, "standard", time.Minute)
+	server.Close()
+	ctx, stop := context.WithTimeout(t.Context(), patience)
+	defer stop()
+	var logged []string
+	logger := slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == "error" {
+			logged = append(logged, a.Value.String())
+			stop()
+		}
+		return a
+	}}))
+	require.NoError(t, connect(t, server.URL).Consume(ctx, "q", client.ConsumeConfig{Logger: logger}, nil))
+	require.NotEmpty(t, logged)
 }
 
 // The logger gets panics with their stack.

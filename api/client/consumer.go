@@ -25,6 +25,8 @@ type consumer struct {
 	changed chan struct{}
 	idle    chan struct{} // closed after all handlers have ended
 	stall   *stall
+	// urgent says that a lease has to be extended before the next tick.
+	urgent atomic.Bool
 	// stage is shared by running handlers, but a message that has to be handled alone has it to itself.
 	stage sync.RWMutex
 	// reporting keeps WorkingFrames in order. It comes before mu.
@@ -52,17 +54,28 @@ type held struct {
 	returned bool // it counts in consumer.returning
 	received time.Time
 	renewed  time.Time
-	cancel   context.CancelCauseFunc // cancels the handler's context; nil before the handler runs
+	// until is when the lease may end, in Unix nanoseconds: the monotonic clock stops while a machine is suspended. From then
+	// on no handler begins, unless the broker confirms an extension. So a wrong clock costs only that round trip.
+	until  atomic.Int64
+	cancel context.CancelCauseFunc // cancels the handler's context; nil before the handler runs
 }
 
 // settlement is the decision about one or more messages.
 type settlement struct {
-	held []*held
-	nack *api.NackFrame // nil for an ack or a release
-	back bool           // this is a release
+	held  []*held
+	nack  *api.NackFrame // nil for an ack or a release
+	back  bool           // this is a release
+	delay time.Duration  // of a release
 }
 
 func (s settlement) ack() bool { return s.nack == nil && !s.back }
+
+// asRetry returns the closest to a snooze for a broker that refuses it. It counts an attempt.
+func (s settlement) asRetry() settlement {
+	nack := nackOf(RetryAfter(s.delay, Snooze(s.delay)))
+	nack.Stack = ""
+	return settlement{held: s.held, nack: &nack}
+}
 
 func (s settlement) receipts() []string {
 	receipts := make([]string, len(s.held))
@@ -80,6 +93,7 @@ func newConsumer(queue string, config ConsumeConfig, handle func(context.Context
 	}
 	k.stall = newStall(config.Concurrency, k.changed)
 	k.lanes.alone = func(h *held) bool { return h.delivery.Alone }
+	k.lanes.unsure = func(h *held) bool { return time.Now().UnixNano() >= h.until.Load() }
 	return k
 }
 
@@ -143,16 +157,22 @@ func (k *consumer) call(ctx context.Context, batch []*held) error {
 
 // conclude settles a batch with the result of its handler.
 func (k *consumer) conclude(batch []*held, err error, ending bool) {
-	if failure, ok := errors.AsType[*panicError](err); ok {
+	failure, panicked := errors.AsType[*panicError](err)
+	if panicked {
 		k.config.Logger.Error("handler panicked", "queue", k.queue, "message", batch[0].delivery.MessageID,
 			"panic", failure.value, "stack", string(failure.stack))
 	}
 	each, separate := errors.AsType[BatchError](err)
 	for i, h := range batch {
+		result := err
 		if separate && i < len(each) {
-			k.settle(h, each[i], ending)
-		} else {
-			k.settle(h, err, ending)
+			result = each[i]
+		}
+		if !k.settle(h, result, ending) || panicked {
+			continue
+		}
+		if _, decided := errors.AsType[*NackError](result); !decided {
+			k.config.Logger.Warn("the message was not handled", "queue", k.queue, "message", h.delivery.MessageID, "error", result)
 		}
 	}
 }
@@ -176,7 +196,7 @@ func (k *consumer) open(batch []*held, cancel context.CancelCauseFunc) (ours []*
 
 // settle adds the handler's result to the outbox. If a handler fails after the consumer
 // began to stop, the message is released: the stop may be the cause of the error.
-func (k *consumer) settle(h *held, err error, ending bool) {
+func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	h.cancel = nil
@@ -186,12 +206,13 @@ func (k *consumer) settle(h *held, err error, ending bool) {
 	case err == nil || errors.Is(err, ErrStop): // also for a lost lease, because only the server knows whether the ack is too late
 		k.outbox = append(k.outbox, s)
 		signal(k.changed)
-		return
+		return false
 	case h.lost || h.session != k.sessions:
 		k.forget(h) // the message was returned already
-		return
+		return false
 	case ending || errors.Is(err, ErrRelease):
-		s.back = true
+		snooze, _ := errors.AsType[snoozeError](err)
+		s.back, s.delay = true, time.Duration(snooze)
 	default:
 		frame := nackOf(err)
 		s.nack = &frame
@@ -202,6 +223,7 @@ func (k *consumer) settle(h *held, err error, ending bool) {
 		k.blockKey(h)
 	}
 	signal(k.changed)
+	return s.nack != nil
 }
 
 // giveBack releases the waiting messages of a routing key. They must not overtake an
@@ -298,12 +320,21 @@ func (k *consumer) lose(h *held) {
 }
 
 // accept adds new messages.
-func (k *consumer) accept(deliveries []api.Delivery, session int) {
+func (k *consumer) accept(deliveries []api.Delivery, session int, lease time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := time.Now()
 	for i := range deliveries {
 		h := &held{delivery: deliveries[i], session: session, received: now, renewed: now}
+		left := lease
+		if !h.delivery.LeaseUntil.IsZero() { // the frame may have waited in the network, or for a frozen process
+			left = min(left, h.delivery.LeaseUntil.Sub(now))
+		}
+		if h.until.Store(now.Add(left).UnixNano()); left < lease/2 {
+			h.renewed = time.Time{}
+			k.urgent.Store(true)
+			signal(k.changed)
+		}
 		k.held[h.delivery.Receipt] = h
 		if k.fifo && deliveryOf(h) != k.delivery {
 			k.delivery = deliveryOf(h)
@@ -325,18 +356,18 @@ func deliveryOf(h *held) string {
 	return delivery
 }
 
-// stale returns the receipts of messages whose leases were renewed longer than age ago.
-func (k *consumer) stale(session int, age time.Duration) (receipts []string) {
+// stale returns the messages whose leases were renewed longer than age ago.
+func (k *consumer) stale(session int, age time.Duration) (list []*held) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := time.Now()
-	for receipt, h := range k.held {
+	for _, h := range k.held {
 		if h.session == session && !h.lost && now.Sub(h.renewed) >= age {
 			h.renewed = now
-			receipts = append(receipts, receipt)
+			list = append(list, h)
 		}
 	}
-	return receipts
+	return list
 }
 
 // failed handles receipts that the server did not accept. It needs the mu.

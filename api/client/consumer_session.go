@@ -31,7 +31,7 @@ func (k *consumer) session(running context.Context, sock *socket) (began bool, e
 		k.config.OnConsuming(frame)
 	}
 	c := newSettlementWriter(k, sock, session, time.Duration(frame.Lease))
-	c.flow = frame.Flow
+	c.flow, c.snooze, c.stacks = frame.Flow, frame.Snooze, frame.Stacks
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
@@ -61,7 +61,7 @@ func (k *consumer) listen(sock *socket, c *settlementWriter) error {
 			if err != nil {
 				return err
 			}
-			k.accept(frame.Deliveries, c.session)
+			k.accept(frame.Deliveries, c.session, c.lease)
 		case api.FrameSettled:
 			frame, err := decode[api.SettledFrame](data)
 			if err != nil {

@@ -14,6 +14,8 @@ type lanes[T any] struct {
 	behind map[string][]T // waiting items by key; a key exists while one of its items is ready or in process
 	closed bool
 	alone  func(T) bool // reports whether an item needs a batch of its own; may be nil
+	// unsure reports whether an item has to wait, and with it those behind it; may be nil. Call wake when that ends.
+	unsure func(T) bool
 }
 
 type lane[T any] struct {
@@ -48,13 +50,13 @@ func (l *lanes[T]) push(key string, keyed bool, item T) {
 func (l *lanes[T]) next(most int) (items []T) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for len(l.ready) == 0 && !l.closed {
+	for !l.available() && !l.closed {
 		l.more.Wait()
 	}
 	if l.closed {
 		return nil
 	}
-	for len(l.ready) > 0 && len(items) < most {
+	for more := true; more && len(items) < most; more = l.available() {
 		first := l.ready[0]
 		if l.alone != nil && l.alone(first.item) {
 			most = 1
@@ -72,11 +74,28 @@ func (l *lanes[T]) next(most int) (items []T) {
 					n = i
 				}
 			}
+			if l.unsure != nil {
+				if i := slices.IndexFunc(behind[:n], l.unsure); i >= 0 {
+					n = i
+				}
+			}
 			items = append(items, behind[:n]...)
 			l.behind[first.key] = behind[n:]
 		}
 	}
 	return items
+}
+
+// available reports whether a worker may take the first item. It needs the mu.
+func (l *lanes[T]) available() bool {
+	return len(l.ready) > 0 && (l.unsure == nil || !l.unsure(l.ready[0].item))
+}
+
+// wake makes the workers look at the items again.
+func (l *lanes[T]) wake() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.more.Broadcast()
 }
 
 // finish ends the processing of a key's item, so that the next item of the key is ready.
@@ -126,6 +145,7 @@ func (l *lanes[T]) drop(match func(T) bool) (dropped []T) {
 			l.follow(first.key)
 		}
 	}
+	l.more.Broadcast() // an unsure item may have left the front
 	return dropped
 }
 

@@ -86,7 +86,7 @@ const maxReason = 16 << 10
 
 // nackOf returns the frame for a handler's error.
 func nackOf(err error) api.NackFrame {
-	frame := api.NackFrame{Type: api.FrameNack, Action: "retry", Reason: reasonOf(err)}
+	frame := api.NackFrame{Type: api.FrameNack, Action: "retry", Reason: reasonOf(err), Stack: stackOf(err)}
 	if nack, ok := errors.AsType[*NackError](err); ok {
 		frame.Action, frame.Delay, frame.ErrorClass = nack.action(), (*api.Duration)(nack.Delay), strings.ToValidUTF8(nack.Class, "\uFFFD")
 	} else if _, ok := errors.AsType[*panicError](err); ok {

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"time"
 
 	"leat/api"
 	"leat/eventstore/domain"
@@ -17,7 +18,7 @@ func (c *Client) Ack(ctx context.Context, queue string, receipts ...string) (api
 
 // Nack reports that messages were not processed.
 func (c *Client) Nack(ctx context.Context, queue string, r api.NackRequest) (api.SettleResult, error) {
-	r.Reason = shortReason(r.Reason)
+	r.Reason, r.Stack = shortReason(r.Reason), shortStack(r.Stack)
 	return call[api.SettleResult](ctx, c, post(queue, "nack", r))
 }
 
@@ -29,6 +30,11 @@ func (c *Client) Extend(ctx context.Context, queue string, r api.ExtendRequest) 
 // Release returns messages to the queue. The attempt does not count.
 func (c *Client) Release(ctx context.Context, queue string, receipts ...string) (api.SettleResult, error) {
 	return call[api.SettleResult](ctx, c, post(queue, "release", api.SettleRequest{Receipts: receipts}))
+}
+
+// Snooze releases messages, and keeps them from being delivered until the delay is over. The attempt does not count.
+func (c *Client) Snooze(ctx context.Context, queue string, delay time.Duration, receipts ...string) (api.SettleResult, error) {
+	return call[api.SettleResult](ctx, c, post(queue, "release", api.ReleaseRequest{Receipts: receipts, Delay: api.Duration(delay)}))
 }
 
 // ReleaseConsumer releases all messages of a consumer, so that other consumers get them.

@@ -28,19 +28,28 @@ type settlementWriter struct {
 	session int
 	lease   time.Duration
 	flow    bool          // the server accepts FlowFrames
+	snooze  bool          // and a delay in a release
+	stacks  bool          // and a stack in a nack
 	gone    chan struct{} // closed when the connection has ended
 
 	// The consumer's mu protects these fields.
 	last       int64                // id of the last frame
 	unanswered map[int64]settlement // waiting for an answer, by frame id
+	extensions map[int64]extension  // likewise
 	notBefore  time.Time            // the pause after a refused settlement
 	paused     *bool                // as in the last FlowFrame; nil before the first
+}
+
+// extension is a request for new leases, which last at least until a time if the server grants them.
+type extension struct {
+	held  []*held
+	until time.Time
 }
 
 func newSettlementWriter(k *consumer, sock *socket, session int, lease time.Duration) *settlementWriter {
 	return &settlementWriter{
 		k: k, sock: sock, session: session, lease: positive(lease, 30*time.Second),
-		gone: make(chan struct{}), unanswered: map[int64]settlement{},
+		gone: make(chan struct{}), unanswered: map[int64]settlement{}, extensions: map[int64]extension{},
 	}
 }
 
@@ -64,7 +73,7 @@ func (c *settlementWriter) run(running context.Context) {
 		return
 	}
 	for {
-		if !c.write() {
+		if c.k.urgent.Swap(false) && !c.extend() || !c.write() {
 			c.sock.drop() // the reader returns the error
 			return
 		}
@@ -121,15 +130,21 @@ func (c *settlementWriter) next() any {
 		return nil
 	}
 	s := c.gather()
+	if s.delay > 0 && !c.snooze {
+		s = s.asRetry()
+	}
 	c.last++
 	c.unanswered[c.last] = s
 	switch {
 	case s.nack != nil:
 		frame := *s.nack
 		frame.ID, frame.Receipts = c.last, s.receipts()
+		if !c.stacks {
+			frame.Stack = ""
+		}
 		return frame
 	case s.back:
-		return api.SettleFrame{Type: api.FrameRelease, ID: c.last, Receipts: s.receipts()}
+		return api.SettleFrame{Type: api.FrameRelease, ID: c.last, Receipts: s.receipts(), Delay: api.Duration(s.delay)}
 	default:
 		return api.SettleFrame{Type: api.FrameAck, ID: c.last, Receipts: s.receipts()}
 	}
@@ -143,11 +158,11 @@ func (c *settlementWriter) gather() settlement {
 		c.k.outbox = c.k.outbox[1:]
 		return first
 	}
-	all := settlement{back: first.back}
+	all := settlement{back: first.back, delay: first.delay}
 	rest := make([]settlement, 0, len(c.k.outbox))
 	for _, s := range c.k.outbox {
 		room := maxReceipts - len(all.held)
-		if s.nack != nil || s.back != all.back || room == 0 {
+		if s.nack != nil || s.back != all.back || s.delay != all.delay || room == 0 {
 			rest = append(rest, s)
 			continue
 		}
@@ -165,12 +180,13 @@ func (c *settlementWriter) gather() settlement {
 // extend renews leases after a third of their time. So there are two more chances if a
 // frame is lost or the server is late.
 func (c *settlementWriter) extend() bool {
-	for receipts := range slices.Chunk(c.k.stale(c.session, c.lease/3), maxReceipts) {
+	for part := range slices.Chunk(c.k.stale(c.session, c.lease/3), maxReceipts) {
 		c.k.mu.Lock()
 		c.last++
 		id := c.last
+		c.extensions[id] = extension{part, time.Now().Add(c.lease)}
 		c.k.mu.Unlock()
-		if err := c.sock.write(api.ExtendFrame{Type: api.FrameExtend, ID: id, Receipts: receipts}); err != nil {
+		if err := c.sock.write(api.ExtendFrame{Type: api.FrameExtend, ID: id, Receipts: settlement{held: part}.receipts()}); err != nil {
 			return false
 		}
 	}
@@ -201,6 +217,13 @@ func (c *settlementWriter) settled(frame api.SettledFrame) {
 	s, settling := c.unanswered[frame.ID]
 	delete(c.unanswered, frame.ID)
 	c.k.failed(frame.Failed, settling)
+	if e, ok := c.extensions[frame.ID]; ok {
+		delete(c.extensions, frame.ID)
+		for _, h := range e.held { // those that have failed are lost by now
+			h.until.Store(e.until.UnixNano())
+		}
+		c.k.lanes.wake()
+	}
 	for _, h := range s.held {
 		c.k.forget(h)
 	}
@@ -214,6 +237,7 @@ func (c *settlementWriter) refused(id int64, problem *api.Problem) {
 	defer c.k.mu.Unlock()
 	s, settling := c.unanswered[id]
 	delete(c.unanswered, id)
+	delete(c.extensions, id)
 	if !settling {
 		return // an extension, which is repeated anyway
 	}
@@ -221,8 +245,10 @@ func (c *settlementWriter) refused(id int64, problem *api.Problem) {
 	case code.Temporary(), code == domain.ShuttingDown, code == domain.Internal:
 		c.notBefore = time.Now().Add(settleAgain)
 		c.k.outbox = append(c.k.outbox, s)
+	case s.delay > 0: // the retry is refused as well, and then counts as a failure
+		c.k.outbox = append(c.k.outbox, s.asRetry())
 	case s.nack != nil && (s.nack.Action != "retry" || s.nack.Delay != nil): // the handler's decision is invalid
-		s.nack = &api.NackFrame{Type: api.FrameNack, Action: "retry", Reason: s.nack.Reason + " (" + problem.Error() + ")", ErrorClass: s.nack.ErrorClass}
+		s.nack.Action, s.nack.Delay, s.nack.Reason = "retry", nil, s.nack.Reason+" ("+problem.Error()+")"
 		c.k.outbox = append(c.k.outbox, s)
 	default:
 		c.k.config.Logger.Warn("the server refused a settlement: the messages come again",

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"time"
 
@@ -219,6 +220,7 @@ type line struct {
 	// the request.
 	session func(s *socket) (began bool, err error)
 	lost    func(err error, retryIn time.Duration)
+	logger  *slog.Logger // gets the lost connections if lost is nil
 }
 
 // hold connects again after each lost connection. It returns nil when the context ends, or
@@ -253,6 +255,8 @@ func (c *Client) hold(ctx context.Context, l line) error {
 		}
 		if l.lost != nil {
 			l.lost(err, after)
+		} else {
+			l.logger.Warn("no connection to the broker: connecting again", "error", err, "in", after)
 		}
 		if !supervise.Sleep(ctx, after) {
 			return nil

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/url"
 	"time"
@@ -176,7 +177,7 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	defer ended()
 
 	l := line{
-		request: s.request, failFast: s.config.FailFast, silence: s.config.Silence, lost: s.config.OnLost,
+		request: s.request, failFast: s.config.FailFast, silence: s.config.Silence, lost: s.config.OnLost, logger: slog.With("stream", s.stream),
 		session: func(sock *socket) (bool, error) { return s.session(running, sock) },
 	}
 	err := c.hold(running, l)

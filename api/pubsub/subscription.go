@@ -3,6 +3,7 @@ package pubsub
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -65,6 +66,7 @@ func (s *subscription) consume(ctx context.Context) error {
 	return s.subscriber.leat.Consume(ctx, queue, client.ConsumeConfig{
 		Concurrency: config.Concurrency, Prefetch: config.Prefetch, Grace: config.CloseTimeout, FailFast: true,
 		OnConsuming: func(api.ConsumingFrame) { s.begun() }, OnLost: s.lost,
+		Logger: slog.New(slog.DiscardHandler), // Watermill logs the failures of handlers
 	}, func(ctx context.Context, d api.Delivery) error {
 		acked, err := s.offer(ctx, Received{
 			Topic: s.topic, RoutingKey: d.RoutingKey, Content: d.Content, MessageID: d.MessageID, CausedBy: d.CausedBy,

@@ -205,3 +205,19 @@ test('a dead letter is corrected, and both messages lead to each other', async (
   const { deliveries } = await broker.api('POST', '/v1/queues/life.taxes/poll', {})
   expect(deliveries).toMatchObject([{ routingKey: 'ann', headers: { shop: 7 }, payload: { country: 'GB' } }])
 })
+
+test('a message shows the stack of its failure, and can be snoozed', async ({ page, broker }) => {
+  const queue = '/v1/queues/stack.billing'
+  const poll = async () => (await broker.api('POST', `${queue}/poll`, { wait: '30s' })).deliveries[0]
+  await broker.api('PUT', '/v1/channels/stack.billing', { kind: 'queue', policy: { lease: '1h' } })
+  await broker.api('POST', '/v1/channels/stack.billing/messages', { messages: [{ payload: 1 }] })
+  await broker.api('POST', `${queue}/nack`, { receipts: [(await poll()).receipt], delay: '0s', stack: 'in <b>charge_account' })
+  await page.goto(`/messages/${(await poll()).messageId}`)
+  await expect(page.getByText('in <b>charge_account')).toBeVisible()
+  await page.getByRole('button', { name: 'Revoke lease' }).click()
+  await page.getByLabel('What becomes of the message').selectOption('snooze')
+  await page.getByLabel('Delay').fill('1h')
+  await page.getByRole('dialog').getByRole('button', { name: 'Revoke lease' }).click()
+  await page.getByRole('button', { name: 'Close' }).click()
+  await expect(page.getByText('Snoozed, without using an attempt')).toBeVisible()
+})

@@ -4,8 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"runtime"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -58,8 +60,8 @@ func (j *job) subscribe(ctx context.Context) error {
 
 // order is what the headers of a message ask of its handler.
 type order struct {
-	Do, Until string
-	Odd       int
+	Do, Until, Gate string
+	Odd             int
 }
 
 func orderOf(content api.Content) (o order) {
@@ -90,6 +92,12 @@ func (j *job) obey(ctx context.Context, d api.Delivery, o order) error {
 	switch o.Do {
 	case "throw":
 		return client.WithClass("NoSuchOrder", errors.New("no order 7"))
+	case "nested":
+		return fmt.Errorf("no order 7: %w", errors.New(strings.Repeat("ü", 9000)+"the first cause"))
+	case "snooze":
+		if _, err := os.Stat(o.Gate); err != nil {
+			return client.Snooze(50 * time.Millisecond)
+		}
 	case "odd":
 		return odd[o.Odd%len(odd)]()
 	case "crash":
@@ -115,6 +123,7 @@ var odd = []func() error{
 	func() error { runtime.Goexit(); return nil },
 	func() error { return (*client.NackError)(nil) },
 	func() error { return errors.New("") },
+	func() error { return client.Snooze(100_000 * time.Hour) },
 	func() error { return errors.New("\xff\x00") },
 	func() error { return &client.NackError{Action: "later"} },
 	func() error { return client.RetryAfter(-time.Second, errors.New("yesterday")) },

@@ -2,7 +2,7 @@
 
 from leat import types
 from leat._client import AsyncClient
-from leat._errors import BatchError, Error, Nack, Stop
+from leat._errors import BatchError, Error, Nack, Snooze, Stop
 from leat._history import EventData, History, Snapshot
 from leat._inbox import AsyncInbox, Inbox
 from leat._message import Message
@@ -22,6 +22,7 @@ __all__ = [
     "Nack",
     "PayloadError",
     "Snapshot",
+    "Snooze",
     "Stop",
     "types",
 ]

@@ -2,13 +2,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Mapping
 from contextlib import suppress
+from datetime import datetime
 from typing import Any
 
 import aiohttp
 
-from leat._errors import BatchError, Error, Nack, Stop, reason, refusal
+from leat._errors import BatchError, Error, Nack, Stop, reason, refusal, stack
 from leat._message import dumps, read
 from leat._reader import Item, Reader, Work
 from leat._transport import Transport
@@ -48,6 +50,15 @@ class Consumer(Reader):
         self.failed_keys: set[str] = set()
         """FIFO keys that failed in the latest delivery, more of which may come in later frames"""
         self.frames = 0
+        self.sent: list[str] = []
+        """receipts of the settlement that waits for its response"""
+        self.extensions: dict[int, tuple[list[Item], float]] = {}
+        """by frame id: the messages of an extension without a response yet, and the end of their new leases"""
+        self.urgent: list[str] = []
+        """receipts that arrived with little left of their leases"""
+        self.extend_now = asyncio.Event()
+        self.snooze = self.stacks = False
+        """whether the broker accepts a delay in a release, and a stack in a nack"""
         self.extend_every = 10.0
         self.extend_at = 0.0
         self.flow = False
@@ -65,14 +76,35 @@ class Consumer(Reader):
         self.extend_every = seconds("lease", frame["lease"]) / 3  # so there are two more chances
         self.working, self.finished = frame.get("working", False), []
         self.flow, self.paused, self.returning = frame.get("flow", False), None, False
-        self._wait_to_extend()
+        self.snooze, self.stacks = frame.get("snooze", False), frame.get("stacks", False)
+        self.sent, self.extensions, self.urgent = [], {}, []
+        self.extend_at = self.loop.time() + self.extend_every
         if self.expiry:
             self.expiry.cancel()
             self.expiry = None
 
-    def _wait_to_extend(self) -> None:
-        self.extend_at = self.loop.time() + self.extend_every
-        self.loop.call_at(self.extend_at, self.changed.set)
+    async def _serve(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        keeping = asyncio.create_task(self._keep_leases(socket))
+        try:
+            await super()._serve(socket)
+        finally:
+            keeping.cancel()
+
+    async def _keep_leases(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        """Extends leases beside the settlements, of which a busy consumer always has some."""
+        with suppress(OSError, aiohttp.ClientError):  # the listener notices a broken connection
+            while True:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(self.extend_at):
+                        await self.extend_now.wait()
+                self.extend_now.clear()
+                receipts, self.urgent = self.urgent, []
+                if self.loop.time() >= self.extend_at:
+                    self.extend_at = self.loop.time() + self.extend_every
+                    self._return_waiting()
+                    sent = set(self.sent)
+                    receipts = [r for r in self.held if r not in sent and self.settlements.get(r) is not RELEASE]
+                await self._extend(socket, receipts)
 
     def lose(self, error: Error) -> None:
         """The broker has taken back all messages of the connection. Only an ack may still be in time.
@@ -116,7 +148,8 @@ class Consumer(Reader):
         It releases all, and pauses until they are back in the queue, so that none overtakes another.
         """
         since = self.loop.time() - 3 * self.extend_every
-        if self.flow and any(item.received <= since and item not in self.running for item in self.held.values()):
+        unsettled = (item for receipt, item in self.held.items() if receipt not in self.settlements)
+        if self.flow and any(item.received <= since and item not in self.running for item in unsettled):
             self._release(self.drop())
             self.returning = True
 
@@ -135,6 +168,9 @@ class Consumer(Reader):
                 self._accept(frame)
             case "revoked":
                 self._revoke(frame["receipts"])
+                self.start()
+            case "settled" | "error" if frame.get("id") in self.extensions:
+                self._extended(frame)
             case "settled" | "error" if "id" in frame:
                 self.answer(frame["id"], frame)
 
@@ -144,6 +180,12 @@ class Consumer(Reader):
             # After a lost lease, a message may come again while its handler is still running.
             item = Item(message, message.key if self.fifo else str(message.id), undecodable, fields.get("alone", False))
             item.received = self.loop.time()
+            # The frame may have waited in the network, or for a frozen process.
+            now, lease = time.time(), 3 * self.extend_every
+            item.until = min(now + lease, datetime.fromisoformat(fields["leaseUntil"]).timestamp())
+            if item.until < now + lease / 2:
+                self.urgent.append(fields["receipt"])
+                self.extend_now.set()
             self.held[fields["receipt"]] = item
             if (delivery := delivery_of(item)) != self.delivery:
                 self.delivery, self.failed_keys = delivery, set()
@@ -188,11 +230,17 @@ class Consumer(Reader):
         else:
             if not isinstance(error, Nack):
                 log.warning("%s: message %d was not handled", self.name(), item.message.id, exc_info=error)
-            self.settlements[receipt] = settlement(error)
+            self.settlements[receipt] = self._accepted(settlement(error))
         if self.fifo:  # later messages of the routing key must not overtake it
             if delivery_of(item) == self.delivery:
                 self.failed_keys.add(item.message.key)
             self._release(self.drop(lambda other: other.lane == item.lane))
+
+    def _accepted(self, how: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Leaves out what an older broker refuses. There, a snooze is a retry, which counts an attempt."""
+        if how["type"] == "release":
+            return {**how, "type": "nack", "reason": "snoozed"} if "delay" in how and not self.snooze else how
+        return {field: value for field, value in how.items() if field != "stack" or self.stacks}
 
     async def report(self, socket: aiohttp.ClientWebSocketResponse) -> bool:
         self.returning = self.returning and RELEASE in self.settlements.values()
@@ -208,10 +256,6 @@ class Consumer(Reader):
         elif self.settlements:
             how = next(iter(self.settlements.values()))
             await self._settle(socket, how, [receipt for receipt, other in self.settlements.items() if other == how])
-        elif self.loop.time() >= self.extend_at:
-            self._wait_to_extend()
-            self._return_waiting()
-            await self._extend(socket, [receipt for receipt in self.held if receipt not in self.settlements])
         else:
             return False
         return True
@@ -219,15 +263,17 @@ class Consumer(Reader):
     async def _settle(
         self, socket: aiohttp.ClientWebSocketResponse, how: Mapping[str, Any], receipts: list[str]
     ) -> None:
-        receipts = receipts[:MOST_RECEIPTS]
+        self.sent = receipts = receipts[:MOST_RECEIPTS]
         answer = await self._ask(socket, {**how, "receipts": receipts})
+        self.sent = []
         if answer["type"] == "error":
             error = refusal(answer["problem"])
             if error.retryable or error.uncertain:
                 await asyncio.sleep(0.25)
                 return
             if how.get("action", "retry") != "retry" or "delay" in how:  # the Nack is invalid, but it is a failure
-                self.settlements.update(dict.fromkeys(receipts, failure(how["reason"] + f" ({error})", "Nack")))
+                invalid = failure(f"{how.get('reason', 'snoozed')} ({error})", "Nack")
+                self.settlements.update(dict.fromkeys(receipts, invalid))
                 return
             log.warning("%s: not settled, so the messages come again: %s", self.name(), error)
         else:
@@ -238,13 +284,25 @@ class Consumer(Reader):
             self.held.pop(receipt, None)
 
     async def _extend(self, socket: aiohttp.ClientWebSocketResponse, receipts: list[str]) -> None:
+        """Asks for new leases, and does not wait for the responses."""
         for start in range(0, len(receipts), MOST_RECEIPTS):
-            answer = await self._ask(socket, {"type": "extend", "receipts": receipts[start : start + MOST_RECEIPTS]})
-            self._revoke([failed["receipt"] for failed in answer.get("failed", ())])
+            part = receipts[start : start + MOST_RECEIPTS]
+            items = [self.held[receipt] for receipt in part if receipt in self.held]
+            self.frames += 1
+            self.extensions[self.frames] = items, time.time() + 3 * self.extend_every
+            await socket.send_str(dumps({"type": "extend", "id": self.frames, "receipts": part}))
 
     async def _ask(self, socket: aiohttp.ClientWebSocketResponse, frame: Mapping[str, Any]) -> Any:
         self.frames += 1
         return await self.ask(socket, self.frames, {**frame, "id": self.frames})
+
+    def _extended(self, frame: Any) -> None:
+        items, until = self.extensions.pop(frame["id"])
+        if frame["type"] == "settled":  # after an error, the next extension tries again
+            self._revoke([lost["receipt"] for lost in frame["failed"] if lost["receipt"] not in self.settlements])
+            for item in items:
+                item.until = until
+            self.start()
 
 
 def delivery_of(item: Item) -> str:
@@ -254,21 +312,24 @@ def delivery_of(item: Item) -> str:
 def settlement(error: BaseException) -> Mapping[str, Any]:
     """Returns the frame that settles a message whose handler has failed."""
     if not isinstance(error, Nack):
-        return failure(reason(error), type(error).__name__)
-    if error.action == "release":
+        return {**failure(reason(error), type(error).__name__), "stack": stack(error)}
+    if error.action == "release" and error.delay is None:
         return RELEASE
     try:
         valid = error.delay is None or abs(seconds("delay", error.delay)) < 1e9
     except (TypeError, ValueError, OverflowError):
         valid = False
-    if not valid or error.action not in ("retry", "deadLetter", "discard"):
+    if not valid or error.action not in ("retry", "deadLetter", "discard", "release"):
         return failure(f"{reason(error)} (the action or delay of the Nack is invalid)", "Nack")
+    if error.action == "release" and error.delay is not None:
+        return {"type": "release", "delay": duration("delay", max(seconds("delay", error.delay), 0))}
     frame = {
         "type": "nack",
         "action": error.action,
         "reason": reason(error) or "Nack",
         "errorClass": reason(Exception(error.error_class or "")),
         "delay": duration("delay", error.delay),
+        "stack": stack(error) if error.__cause__ is not None or error.__context__ is not None else "",
     }
     return {field: value for field, value in frame.items() if value}
 

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import dataclasses
+import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Literal
@@ -89,13 +90,25 @@ class Nack(Exception):
         """
         :param reason: for people. The log keeps it.
         :param action: release gives the message back, and does not count the attempt.
-        :param delay: the time until the retry. Default: as the queue's retry policy says.
+        :param delay: the time until the retry, or until a released message comes again. Default: as the queue's retry
+            policy says, and none for a release.
         :param error_class: a class in the queue's nonRetryable list makes the message a dead letter at once.
         """
         super().__init__(reason)
         self.action = action
         self.delay = delay
         self.error_class = error_class
+
+
+class Snooze(Nack):
+    """A handler of a queue raises it to get its message again later. The attempt does not count.
+
+    In a FIFO queue, the later messages of its key wait too.
+    """
+
+    def __init__(self, delay: Duration) -> None:
+        """:param delay: how long no consumer gets the message."""
+        super().__init__("snoozed", action="release", delay=delay)
 
 
 class BatchError(Exception):
@@ -113,3 +126,23 @@ def reason(error: BaseException) -> str:
         return str(error)[:4096].replace("\0", "\ufffd").encode(errors="replace").decode()
     except Exception:
         return ""
+
+
+MOST_STACK = 8192
+"""bytes that the broker keeps"""
+
+
+def stack(error: BaseException) -> str:
+    """Returns the traceback of any exception and of its causes. A long one loses its middle."""
+    frames = error.__traceback__
+    while frames and frames.tb_next and frames.tb_frame.f_globals.get("__package__") == __package__:
+        frames = frames.tb_next  # the client's call of the handler
+    try:
+        text = "".join(traceback.format_exception(type(error), error, frames))
+    except Exception:
+        return ""
+    data, gap = text.replace("\0", "\ufffd").encode(errors="replace"), "\n…\n".encode()
+    if len(data) > MOST_STACK:
+        half = (MOST_STACK - len(gap)) // 2
+        data = data[:half] + gap + data[-half:]
+    return data.decode(errors="ignore")

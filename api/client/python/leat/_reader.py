@@ -6,8 +6,10 @@ import functools
 import inspect
 import itertools
 import logging
+import math
 import signal
 import threading
+import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -49,6 +51,9 @@ class Item:
     cancelled: bool = False
     received: float = 0.0
     """by the clock of the event loop; only consumers set it"""
+    until: float = math.inf
+    """when its lease may end, by the wall clock, which goes on while a machine is suspended. From then on no handler
+    begins, unless the broker confirms an extension. So a wrong clock costs only that round trip"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -297,6 +302,8 @@ class Reader(ABC):
         while self.ready and self.handlers < self.work.concurrency and not self.stopped.done():
             if self.handlers and (self.alone or self.ready[0].alone):
                 return
+            if self.ready[0].until <= time.time():
+                return
             batch = self._take()
             task = asyncio.create_task(self.handle(batch))
             task.add_done_callback(functools.partial(self._done, batch))
@@ -311,7 +318,7 @@ class Reader(ABC):
         while len(batch) < most:
             lane = batch[-1].lane
             source = (lane is not None and self.behind[lane]) or self.ready
-            if not source or source[0].alone or source[0].undecodable:
+            if not source or source[0].alone or source[0].undecodable or source[0].until <= time.time():
                 break
             batch.append(source.popleft())
         return batch

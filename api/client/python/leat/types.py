@@ -59,6 +59,8 @@ class Archive(TypedDict):
     """how long an event normally waits for the archive at most"""
     lagSeconds: float
     """age of the oldest event that the archive lacks; 0 if it lacks none"""
+    lastErasureEnd: NotRequired[int]
+    """the greatest end of those erasures; one with a greater end is complete"""
     location: str
     """a directory, or s3://bucket/prefix"""
     pendingErasures: int
@@ -72,6 +74,14 @@ class ArchiveResult(TypedDict):
     """position of the log.archived event"""
     receipt: NotRequired[str]
     """with erased: a note that confirms the file to an archive which gets no further events; signed if the broker has a key"""
+
+
+class ArchivedMessage(TypedDict):
+    channel: NotRequired[str]
+    """of an effect"""
+    effect: NotRequired[bool]
+    """whether the selected messages have caused it, so that it is erased only with withEffects"""
+    messageId: int
 
 ArchivedRange = TypedDict(
     "ArchivedRange",
@@ -391,6 +401,10 @@ class ConsumingFrame(TypedDict):
     prefetch: int
     """how many deliveries may be outstanding"""
     queue: str
+    snooze: NotRequired[bool]
+    """true: the broker accepts a delay in a release"""
+    stacks: NotRequired[bool]
+    """true: the broker accepts a stack in a nack"""
     type: Literal["consuming"]
     working: NotRequired[bool]
     """true: the broker accepts WorkingFrames"""
@@ -583,6 +597,8 @@ class Empty(TypedDict):
 EraseRequest = TypedDict(
     "EraseRequest",
     {
+        # what leat erase --archive has found in an archive for the same request; they are erased or counted with the others
+        "archived": "NotRequired[list[ArchivedMessage] | None]",
         # only messages that were published or copied to this channel, which may be deleted; default: all channels
         "channel": "NotRequired[str]",
         # whether to count the messages only, and change nothing
@@ -606,6 +622,8 @@ EraseRequest = TypedDict(
 
 
 class Erasure(TypedDict):
+    archived: NotRequired[int]
+    """further messages that only an archive has: those of the request, or in a dry run those of the continuous archive"""
     effects: NotRequired[ErasureEffects]
     """of a dry run, or with withEffects: the messages that the selected ones have caused; absent until it has finished, and if there are none"""
     end: int
@@ -631,7 +649,7 @@ class ErasureEffects(TypedDict):
     complete: bool
     """false: there may be more, because a dry run without withEffects stops at about 10,000, or the projection causes is far behind"""
     count: int
-    """with withEffects, they are among the messages of the erasure"""
+    """with withEffects, they are among the messages of the erasure, or its archived ones"""
     messages: list[ErasureEffect]
     """the first 1000"""
 
@@ -1255,6 +1273,8 @@ class NackFrame(TypedDict):
     reason: NotRequired[str]
     """human-readable reason; the log keeps 1,024 bytes of it, and says if it was cut"""
     receipts: list[str]
+    stack: NotRequired[str]
+    """stack trace and chain of causes; the log keeps 8 KiB of it"""
     type: Literal["nack"]
 
 
@@ -1268,6 +1288,8 @@ class NackRequest(TypedDict):
     reason: NotRequired[str]
     """human-readable reason; the log keeps 1,024 bytes of it, and says if it was cut"""
     receipts: list[str]
+    stack: NotRequired[str]
+    """stack trace and chain of causes; the log keeps 8 KiB of it"""
 
 
 class ObservedFlow(TypedDict):
@@ -1976,6 +1998,12 @@ RelaySpec = TypedDict(
 )
 
 
+class ReleaseRequest(TypedDict):
+    delay: NotRequired[str]
+    """snoozes the messages, which are not delivered for this time; default 0s"""
+    receipts: list[str]
+
+
 class RelieveRequest(TypedDict):
     address: NotRequired[str]
     """only the connection with this client address; default: all connections, and what the consumer has polled"""
@@ -2250,6 +2278,8 @@ SettingChange = TypedDict(
 
 
 class SettleFrame(TypedDict):
+    delay: NotRequired[str]
+    """release: snoozes the messages, which are not delivered for this time"""
     id: NotRequired[int]
     """any number; the response repeats it"""
     receipts: list[str]

@@ -52,6 +52,7 @@ ODD: list[BaseException] = [
     ValueError("\ud800\0"),
     leat.Nack(action="later"),  # type: ignore[arg-type]
     leat.Nack("yesterday", delay=-1),
+    leat.Snooze("100000h"),
 ]
 
 
@@ -59,6 +60,10 @@ def fail(message: leat.Message) -> None:
     match message.headers.get("do"):
         case "throw":
             raise NoSuchOrder("no order 7")
+        case "nested":
+            raise NoSuchOrder("no order 7") from ValueError("ü" * 9000 + "the first cause")
+        case "snooze" if not os.path.exists(message.headers["gate"]):
+            raise leat.Snooze(0.05)
         case "odd":
             raise ODD[message.headers["odd"] % len(ODD)]
         case "crash":

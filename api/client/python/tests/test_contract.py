@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -138,7 +139,7 @@ class Stage:
 
 def any_failure_becomes_a_dead_letter(s: Stage) -> None:
     s.declare(maxDeliveries=2, lease="5m")
-    *odd, thrown, good = s.publish(*["odd"] * 7, "throw", "")
+    *odd, thrown, good = s.publish(*["odd"] * 8, "throw", "")
     worker = s.start("consume")
     dead = {letter["messageId"]: letter for letter in s.dead_letters()}
     assert sorted(dead) == [*odd, thrown]
@@ -217,6 +218,58 @@ def prefetched_messages_leave_a_hung_worker(s: Stage) -> None:
     [later] = s.publish("")
     s.gate.touch()
     assert hung.says(2, "end", "id") == [stuck, later]
+
+
+def a_snooze_uses_no_attempt(s: Stage) -> None:
+    s.declare(mode="fifo", maxDeliveries=1)
+    first, second = s.publish("snooze", "", gate=str(s.gate))
+    worker = s.start("consume")
+    assert set(worker.says(3, "begin", "id")) == {first}
+    s.gate.touch()
+    assert not s.dead_letters() and worker.said("end", "id") == [first, second]
+    assert set(worker.said("begin", "attempt")) == {1}
+
+
+def a_failure_keeps_its_causes(s: Stage) -> None:
+    s.declare(maxDeliveries=1)
+    [id] = s.publish("nested")
+    s.start("consume")
+    s.dead_letters()
+    stack = s.api.call("GET", f"/v1/messages/{id}/history")["events"][-1]["data"]["stack"]
+    assert "no order 7" in stack and "the first cause" in stack and 8000 < len(stack.encode()) <= 8192
+    assert s.client == "go" or "driver." in stack
+
+
+def a_thawed_worker_begins_nothing_that_it_has_lost(s: Stage) -> None:
+    def thaw_after_the_leases() -> None:
+        eventually(lambda: s.api.call("GET", f"/v1/messages/{last}")["attempts"])
+        eventually(lambda: not s.call("GET", "channels/{name}")["counts"]["inFlight"])
+        s.gate.touch()
+        worker.process.send_signal(signal.SIGCONT)
+        assert not s.dead_letters() and worker.said("begin", "id").count(last) == 1
+
+    s.declare(lease="3s")
+    _, last = s.publish("", "", until=str(s.gate))
+    worker = s.start("consume")
+    worker.says(1, "begin", "id")
+    worker.process.send_signal(signal.SIGSTOP)
+    thaw_after_the_leases()  # it was prefetched
+    worker.process.send_signal(signal.SIGSTOP)
+    [last] = s.publish("")
+    thaw_after_the_leases()  # it is still in the socket
+
+
+def a_shorter_lease_takes_no_message(s: Stage) -> None:
+    s.declare(lease="5m")
+    [id] = s.publish("", until=str(s.gate))
+    worker = s.start("consume", concurrency=2)
+    worker.says(1, "begin", "id")
+    s.call("PATCH", "channels/{name}", {"policy": {"lease": "3s"}})
+    [later] = s.publish("", until=str(s.gate))
+    worker.says(2, "begin", "id")
+    time.sleep(4)  # longer than the lease
+    s.gate.touch()
+    assert not s.dead_letters() and worker.said("begin", "id") == [id, later]
 
 
 def a_timeout_cancels_the_handler(s: Stage) -> None:
@@ -430,6 +483,10 @@ SCENARIOS = [
     nothing_overtakes_a_failure_of_its_key,
     a_stopping_worker_keeps_its_key,
     prefetched_messages_leave_a_hung_worker,
+    a_snooze_uses_no_attempt,
+    a_failure_keeps_its_causes,
+    a_thawed_worker_begins_nothing_that_it_has_lost,
+    a_shorter_lease_takes_no_message,
     a_timeout_cancels_the_handler,
     an_operator_relieves_a_worker,
     a_partition_moves_after_its_handlers,

@@ -1,5 +1,6 @@
 import { type LeatError, refusal } from './error.js'
-import { ack, BatchError, Nack, release, type Settlement, settlementOf } from './failure.js'
+import { accepted, ack, BatchError, Nack, release, type Settlement, settlementOf } from './failure.js'
+import { deliveryOf, type Held, milliseconds } from './held.js'
 import { type Received, received } from './payload.js'
 import { Reader } from './reader.js'
 import type { Transport } from './transport.js'
@@ -45,15 +46,7 @@ export function atLeastOne(name: string, value: number): void {
 const grace = 10_000
 const stallAfter = 100 // while all handlers are busy, before deliveries pause; faster ones benefit from prefetching
 const mostReceipts = 500 // in a frame
-const settling = 1 // the id of settlements; extensions have none
-
-/** A message that this connection has, and has not settled. */
-interface Held<T> {
-  message: Delivery<T>
-  received: number
-  /** Of the handler that has it. */
-  lost?: AbortController
-}
+const settling = 1 // the id of settlements; extensions have greater ones
 
 type Frame = Schemas['DeliveriesFrame'] | Schemas['SettledFrame'] | Schemas['RevokedFrame']
 
@@ -63,6 +56,11 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private readonly running = new Map<Held<T>, Promise<void>>()
   /** What the broker has not confirmed, by receipt. */
   private readonly settlements = new Map<string, Settlement>()
+  /** By id: the messages of an extension without a response yet, and the end of their new leases. */
+  private readonly extensions = new Map<number, { held: Held<T>[]; until: number }>()
+  private lastId = settling
+  /** Whether the broker accepts a delay in a release, and a stack in a nack. */
+  private accepts = { snooze: false, stacks: false }
   private handlers = 0
   /** Whether the last handler that began needs to run alone. */
   private alone = false
@@ -141,6 +139,9 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     this.flow = frame.flow ?? false
     this.paused = undefined
     this.returning = false
+    this.accepts = { snooze: frame.snooze ?? false, stacks: frame.stacks ?? false }
+    this.extensions.clear()
+    this.reported = []
     this.lease = milliseconds(frame.lease)
     this.extending = setInterval(() => this.extend(), this.lease / 3) // so there are two more chances
     clearTimeout(this.expiry)
@@ -194,26 +195,35 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   protected override hear(frame: Frame | Schemas['ErrorFrame']): void {
     switch (frame.type) {
       case 'deliveries':
-        for (const delivery of frame.deliveries) {
-          const message = received<T, Schemas['Delivery']>(delivery, this.client.options.bigints)
-          const held = { message, received: performance.now() }
-          this.held.set(delivery.receipt, held)
-          this.accept(held)
-        }
-        this.tell()
-        this.start()
+        this.delivered(frame)
         break
       case 'settled':
-        frame.id === settling ? this.settled(frame) : this.revoke(frame.failed.map(({ receipt }) => receipt))
+        frame.id === settling ? this.settled(frame) : this.extended(frame)
         break
       case 'revoked':
         this.revoke(frame.receipts)
+        this.start()
         break
       case 'error':
-        if (frame.id === settling) {
-          this.refused(refusal(frame.problem))
-        }
+        frame.id === settling ? this.refused(refusal(frame.problem)) : this.extensions.delete(frame.id ?? 0)
     }
+  }
+
+  private delivered({ deliveries }: Schemas['DeliveriesFrame']): void {
+    const now = Date.now()
+    const all = deliveries.map((delivery) => ({
+      // The frame may have waited in the network, or for a frozen process.
+      until: Math.min(now + this.lease, Date.parse(delivery.leaseUntil)),
+      message: received<T, Schemas['Delivery']>(delivery, this.client.options.bigints),
+      received: performance.now(),
+    }))
+    for (const held of all) {
+      this.held.set(held.message.receipt, held)
+      this.accept(held)
+    }
+    this.renew(all.filter(({ until }) => until < now + this.lease / 2))
+    this.tell()
+    this.start()
   }
 
   private accept(held: Held<T>): void {
@@ -285,7 +295,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       if (busy.has(lane(held))) {
         continue
       }
-      if (held.message.alone && this.handlers + batch.length > 0) {
+      if (held.until <= Date.now() || (held.message.alone && this.handlers + batch.length > 0)) {
         break
       }
       this.alone = held.message.alone ?? false
@@ -389,7 +399,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     }
     const receipts = [...this.settlements].flatMap(([receipt, other]) => (other === how ? receipt : [])).slice(0, mostReceipts)
     this.reported = receipts
-    return { frame: { ...how, id: settling, receipts }, answered: true }
+    return { frame: { ...accepted(how, this.accepts), id: settling, receipts }, answered: true }
   }
 
   private reported: string[] = []
@@ -409,7 +419,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     const how = this.settlements.get(this.reported[0] ?? '')
     if (how?.action || how?.delay) {
       // The Nack is invalid, but it is a failure.
-      const failure: Settlement = { type: 'nack', reason: `${how.reason} (${error.message})`, errorClass: 'Nack' }
+      const failure: Settlement = { type: 'nack', reason: `${how.reason ?? 'snoozed'} (${error.message})`, errorClass: 'Nack' }
       for (const receipt of this.reported) {
         this.settlements.set(receipt, failure)
       }
@@ -435,10 +445,28 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       this.returning = true
       this.tell()
     }
-    const receipts = [...this.held.keys()].filter((receipt) => !this.settlements.has(receipt))
-    for (let i = 0; i < receipts.length; i += mostReceipts) {
-      this.write({ type: 'extend', receipts: receipts.slice(i, i + mostReceipts) })
+    // A settlement that waits for its turn needs its lease too.
+    const sent = new Set(this.reported)
+    const needed = (receipt: string) => !sent.has(receipt) && this.settlements.get(receipt) !== release
+    this.renew([...this.held.values()].filter(({ message }) => needed(message.receipt)))
+  }
+
+  private renew(all: Held<T>[]): void {
+    for (let i = 0; i < all.length; i += mostReceipts) {
+      const held = all.slice(i, i + mostReceipts)
+      this.extensions.set(++this.lastId, { held, until: Date.now() + this.lease })
+      this.write({ type: 'extend', id: this.lastId, receipts: held.map(({ message }) => message.receipt) })
     }
+  }
+
+  private extended({ id, failed }: Schemas['SettledFrame']): void {
+    const { held = [], until = 0 } = this.extensions.get(id) ?? {}
+    this.extensions.delete(id)
+    this.revoke(failed.map(({ receipt }) => receipt))
+    for (const one of held) {
+      one.until = until
+    }
+    this.start()
   }
 
   /** Gives up messages that this connection has lost. In a FIFO queue, those behind them must not overtake. */
@@ -460,14 +488,4 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       this.tell()
     }
   }
-}
-
-function deliveryOf(receipt: string): string {
-  return receipt.slice(0, receipt.indexOf(':'))
-}
-
-/** Reads a duration such as 1m30s. */
-function milliseconds(duration: string): number {
-  const units: Record<string, number> = { h: 3_600_000, m: 60_000, s: 1000, ms: 1, µs: 1e-3, ns: 1e-6 }
-  return [...duration.matchAll(/([\d.]+)([a-zµ]+)/g)].reduce((sum, [, n, unit]) => sum + Number(n) * (units[unit ?? ''] ?? 0), 0)
 }

@@ -13,11 +13,23 @@ export class Nack extends Error {
   /**
    * @param reason for people. The log keeps it.
    * @param how what happens: retry (the default), deadLetter, discard, or release, which gives the message back and does not
-   * count the attempt. delay is the time until the retry, such as 5s.
+   * count the attempt. delay is the time until the message comes again, such as 5s.
+   * @param options the error that caused it, whose stack the log keeps.
    */
-  constructor(reason: string, how: Nack['how'] = {}) {
-    super(reason)
+  constructor(reason: string, how: Nack['how'] = {}, options?: { cause?: unknown }) {
+    super(reason, options)
     this.how = how
+  }
+}
+
+/**
+ * A handler of a queue throws it to get its message again later. The attempt does not count. In a FIFO queue, the later messages
+ * of its key wait too.
+ */
+export class Snooze extends Nack {
+  /** @param delay how long no consumer gets the message, such as 30s. */
+  constructor(delay: string) {
+    super('snoozed', { action: 'release', delay })
   }
 }
 
@@ -41,10 +53,10 @@ const duration = /^(0|(\s*[\d.]+\s*(ns|us|µs|ms|s|m|h|d|w))+)$/
 /** Returns the settlement for anything that a handler throws. */
 export function settlementOf(error: unknown): Settlement {
   if (!(error instanceof Nack)) {
-    return { type: 'nack', ...describe(error) }
+    return { type: 'nack', ...describe(error), stack: stackOf(error) }
   }
   const { action, delay, errorClass } = error.how
-  if (action === 'release') {
+  if (action === 'release' && delay === undefined) {
     return release
   }
   const { reason } = describe(error)
@@ -52,7 +64,46 @@ export function settlementOf(error: unknown): Settlement {
     // The broker would close the connection.
     return { type: 'nack', reason: `${reason} (the delay of the Nack is not a duration such as 5s)`, errorClass: 'Nack' }
   }
-  return { type: 'nack', action, delay, reason, errorClass: errorClass === undefined ? undefined : storable(errorClass) }
+  if (action === 'release') {
+    return { type: 'release', delay }
+  }
+  const stack = error.cause === undefined ? undefined : stackOf(error)
+  return { type: 'nack', action, delay, reason, errorClass: errorClass === undefined ? undefined : storable(errorClass), stack }
+}
+
+/** Leaves out what an older broker refuses. There, a snooze is a retry, which counts an attempt. */
+export function accepted(how: Settlement, broker: { snooze: boolean; stacks: boolean }): Settlement {
+  if (how.type === 'release' && how.delay && !broker.snooze) {
+    return { type: 'nack', delay: how.delay, reason: 'snoozed' }
+  }
+  return broker.stacks ? how : { ...how, stack: undefined }
+}
+
+const mostStack = 8192 // bytes that the broker keeps
+const mostCauses = 20
+
+/** Returns the stacks of an error and of its causes. A long text loses its middle. */
+function stackOf(error: unknown): string | undefined {
+  const parts: string[] = []
+  try {
+    for (const todo = error instanceof Error ? [error as unknown] : []; todo.length > 0 && parts.length < mostCauses; ) {
+      const next = todo.shift()
+      if (!(next instanceof Error)) {
+        parts.push(describe(next).reason)
+        continue
+      }
+      // Only V8 begins a stack with the message.
+      const stack = String(next.stack ?? '')
+      parts.push(stack.includes(next.message) && stack !== '' ? stack : `${next}\n${stack}`)
+      todo.unshift(...(next instanceof AggregateError ? next.errors : []), ...(next.cause === undefined ? [] : [next.cause]))
+    }
+  } catch {
+    // A value may throw when it is looked at.
+  }
+  const bytes = new TextEncoder().encode(parts.join('\ncaused by '))
+  const text = (from: number, to?: number) => new TextDecoder().decode(bytes.subarray(from, to))
+  const half = mostStack / 2 - 16 // leaves room for the gap, and for characters that are cut
+  return (bytes.length <= mostStack ? text(0) : `${text(0, half)}\n…\n${text(-half)}`) || undefined
 }
 
 /** Describes any value, even one that throws when it is looked at. */

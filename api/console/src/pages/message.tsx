@@ -228,11 +228,16 @@ function Waiting({ of, events }: { of: Message; events: Event[] }) {
   ).data
   const ahead = sameKey?.messages.find((m) => m.state !== 'dead' && m.messageId < of.messageId)
   const failed = events.findLast((e) => e.kind === 'message.retried')
+  const { snoozed } = dataOf(events.findLast((e) => e.kind.startsWith('message.')))
   return (
     <>
       {of.dueAt ? (
         <>
-          {of.attempts > 0 ? `Waits for its ${nth(of.attempts + 1)} attempt, ` : 'No consumer gets it yet: it is due '}
+          {snoozed
+            ? 'Snoozed, without using an attempt: it is due '
+            : of.attempts > 0
+              ? `Waits for its ${nth(of.attempts + 1)} attempt, `
+              : 'No consumer gets it yet: it is due '}
           <Ago at={of.dueAt} />.
         </>
       ) : (

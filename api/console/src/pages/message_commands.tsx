@@ -107,6 +107,7 @@ function Cancel({ of, over }: Props) {
 
 const outcomes = {
   release: 'Another consumer gets it now',
+  snooze: 'It is snoozed: a consumer gets it later',
   ack: 'It is done: ack it',
   deadLetter: 'It becomes a dead letter',
 }
@@ -115,6 +116,7 @@ const outcomes = {
 function TakeAway({ of, over }: Props) {
   const [outcome, setOutcome] = useState<keyof typeof outcomes>('release')
   const [reason, setReason] = useState('')
+  const [delay, setDelay] = useState('1m')
   return (
     <Command
       over={over}
@@ -126,7 +128,9 @@ function TakeAway({ of, over }: Props) {
         const { failed } =
           outcome === 'deadLetter'
             ? await call('post', '/v1/queues/{name}/nack', { path, body: { receipts, action: outcome, reason } })
-            : await call('post', `/v1/queues/{name}/${outcome}`, { path, body: { receipts } })
+            : outcome === 'snooze'
+              ? await call('post', '/v1/queues/{name}/release', { path, body: { receipts, delay } })
+              : await call('post', `/v1/queues/{name}/${outcome}`, { path, body: { receipts } })
         return failed[0] ? <Note kind="warn">Nothing has changed: {failed[0].detail}</Note> : `${outcomes[outcome]}.`
       }}
     >
@@ -143,6 +147,11 @@ function TakeAway({ of, over }: Props) {
           ))}
         </select>
       </Field>
+      {outcome === 'snooze' && (
+        <Field name="Delay" hint="Such as 30s or 1h. The attempt does not count.">
+          <input value={delay} required onInput={(e) => setDelay(e.currentTarget.value)} />
+        </Field>
+      )}
       {outcome === 'deadLetter' && (
         <Field name="Reason" hint="The log keeps it.">
           <input value={reason} required onInput={(e) => setReason(e.currentTarget.value)} />

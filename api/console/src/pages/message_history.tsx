@@ -5,7 +5,7 @@ import { count, many, moment } from '../format'
 import { write } from '../json'
 import { queries } from '../live'
 import { colourOf, dataOf, type Event, Happened } from '../ui/event'
-import { MessageLink } from '../ui/value'
+import { MessageLink, Stack } from '../ui/value'
 
 interface Rest {
   /** The events of the full pages, which do not change any more, and the cursor after them. */
@@ -91,6 +91,7 @@ export function Life({ of, parent }: { of: Event[]; parent?: number }) {
   const [head, setHead] = useState(edge)
   const steps = stepsOf(of)
   const hidden = steps.length - head - edge
+  const lastFailure = of.findLast((event) => dataOf(event).stack)
   const line = ({ event, times }: Step, i: number) => {
     const at = moment(event.at)
     const before = steps[i - 1]
@@ -108,6 +109,7 @@ export function Life({ of, parent }: { of: Event[]; parent?: number }) {
               from <MessageLink id={parent} />
             </>
           )}
+          <Stack of={dataOf(event).stack} open={event === lastFailure} />
         </span>
       </li>
     )

@@ -10,6 +10,8 @@ interface Data {
   reason?: string
   detail?: string
   errorClass?: string
+  stack?: string
+  snoozed?: boolean
   cause?: string
   to?: unknown
   paused?: string
@@ -50,6 +52,9 @@ function kindOf(event: Event): (typeof kinds)[string] {
   const data = dataOf(event)
   if (event.kind === 'channel.altered' && Object.keys(data).join() === 'paused') {
     return [data.paused ? 'queue paused' : 'queue resumed', 'by', 'delayed'] // so it is in the history of a message
+  }
+  if (data.snoozed) {
+    return ['snoozed', 'by', 'delayed']
   }
   if (data.correction) {
     return ['corrected', 'by', 'done']

@@ -131,6 +131,19 @@ export function Trace({ of = '' }: { of?: string }) {
   )
 }
 
+/** The stack trace and the causes that a consumer has sent with a failure. */
+export function Stack({ of, open }: { of?: string; open: boolean }) {
+  return of ? (
+    <details open={open}>
+      <summary>Stack</summary>
+      {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard can scroll only what has the focus */}
+      <pre class="note" tabIndex={0}>
+        {of}
+      </pre>
+    </details>
+  ) : null
+}
+
 const reasons: Record<string, string> = {
   rejected: 'rejected by its consumer',
   non_retryable: 'non-retryable error',

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strconv"
 	"strings"
 	"sync"
@@ -311,6 +312,7 @@ func (l *load) poll(ctx context.Context, connected func()) {
 // takePushed is a consumer by WebSocket.
 func (l *load) takePushed(ctx context.Context, connected func()) {
 	config := client.ConsumeConfig{OnConsuming: func(api.ConsumingFrame) { connected() }, FailFast: true, Prefetch: l.prefetch}
+	config.Logger = slog.New(slog.DiscardHandler)
 	if l.batch > 20 {
 		config.Prefetch = l.batch
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"os/exec"
 	"sync"
@@ -26,6 +27,7 @@ type consumeFlags struct {
 	count   int
 	noAck   bool
 	command string
+	snooze  time.Duration
 
 	noAutoCause bool
 }
@@ -40,6 +42,7 @@ func consumeCommand(c *cli) *cobra.Command {
 			"LEAT_ROUTING_KEY, LEAT_ATTEMPT, LEAT_CONTENT_TYPE and LEAT_HEADERS (JSON) in its environment.\n" +
 			"Exit code 0 acks the message. After any other exit code, the queue's retry policy applies, and the end of\n" +
 			"the command's stderr is recorded as the reason. The lease is extended while the command runs.\n" +
+			"With --snooze, exit code 75 (EX_TEMPFAIL) puts the message off for that time, without counting the attempt.\n" +
 			"What the command sends with leat publish or leat transact, to the same URL and with the same credentials,\n" +
 			"gets the message as its cause.\n" +
 			"If the connection is lost, leat says so on stderr and connects again.",
@@ -49,6 +52,7 @@ func consumeCommand(c *cli) *cobra.Command {
 	flags.IntVarP(&f.count, "count", "n", 0, "end after this many messages")
 	flags.BoolVar(&f.noAck, "no-ack", false, "only print the messages, and release them at the end")
 	flags.StringVar(&f.command, "exec", "", "run this command for each message")
+	flags.DurationVar(&f.snooze, "snooze", 0, "with --exec: delay of a message whose command exits with 75; the attempt does not count")
 	flags.BoolVar(&f.noAutoCause, "no-auto-cause", false, "with --exec: do not make the message the cause of what the command publishes")
 	flags.IntVar(&f.Concurrency, "concurrency", 1, "number of concurrent commands, 1 to 1000")
 	flags.IntVar(&f.Prefetch, "prefetch", 0, "maximum unacknowledged messages, 1 to 1000 (default: twice the concurrency, and at least 20)")
@@ -77,6 +81,8 @@ func (f *consumeFlags) check(cmd *cobra.Command) error {
 		return wrongUsage(cmd, "--concurrency needs --exec")
 	case f.noAutoCause && f.command == "":
 		return wrongUsage(cmd, "--no-auto-cause needs --exec")
+	case changed("snooze") && (f.command == "" || f.snooze <= 0):
+		return wrongUsage(cmd, "--snooze needs --exec, and must be more than 0")
 	case f.Concurrency < 1 || f.Concurrency > 1000:
 		return wrongUsage(cmd, "--concurrency must be from 1 to 1000")
 	case changed("prefetch") && (f.Prefetch < 1 || f.Prefetch > 1000):
@@ -115,6 +121,7 @@ func consume(c *call, f consumeFlags) error {
 	n := &notes{to: c.cmd.ErrOrStderr()}
 	f.FailFast = true
 	f.OnLost = n.lost
+	f.Logger = slog.New(slog.DiscardHandler) // the handlers report their own failures
 	ctx, enough := context.WithCancel(c.ctx())
 	defer enough()
 	e := &consumer{call: c, consumeFlags: f, enough: enough}
@@ -261,11 +268,19 @@ func (e *consumer) execute(ctx context.Context, d api.Delivery) error {
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
 	cmd.WaitDelay = 10 * time.Second
 	failure := runWithInput(cmd, d.Bytes())
-	if err = stderr.finish(failure); err != nil {
-		e.note("message %d: %v", d.MessageID, failure)
+	err = stderr.finish(failure)
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && e.snooze > 0 && exit.ExitCode() == exitTempFail {
+		return client.Snooze(e.snooze)
 	}
-	return err
+	if err != nil {
+		e.note("message %d: %v", d.MessageID, failure)
+		return errors.New(err.Error()) // its causes would be recorded as a stack, and say nothing more
+	}
+	return nil
 }
+
+// exitTempFail is EX_TEMPFAIL of sysexits.h.
+const exitTempFail = 75
 
 // runWithInput runs a command, which need not read its input.
 func runWithInput(cmd *exec.Cmd, input []byte) error {

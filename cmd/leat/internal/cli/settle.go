@@ -44,10 +44,11 @@ func nackCommand(c *cli) *cobra.Command {
 	delay := flags.Duration("delay", 0, "retry delay (default: the queue's backoff)")
 	reason := flags.String("reason", "", "human-readable reason, which the log keeps")
 	class := flags.String("error-class", "", "machine-readable reason; a non-retryable class of the queue dead-letters the messages")
+	stack := flags.String("stack", "", "stack trace, which leat trace shows")
 	cmd.RunE = c.settle(func(c *call, receipts []string) (api.SettleResult, error) {
 		return c.broker.Nack(c.ctx(), c.args[0], api.NackRequest{
 			Receipts: receipts, Action: *action, Delay: (*api.Duration)(given(cmd, "delay", delay)),
-			Reason: *reason, ErrorClass: *class,
+			Reason: *reason, ErrorClass: *class, Stack: *stack,
 		})
 	})
 	return cmd
@@ -75,16 +76,20 @@ func releaseCommand(c *cli) *cobra.Command {
 		Short: "Release messages without counting the attempt",
 		Long:  "Release messages without counting the attempt. --consumer takes the place of the receipts." + receiptsHelp,
 		Example: `  leat release orders 8:3
+  leat release orders 8:3 --delay 10m         # snooze it
   leat release orders --consumer worker-7     # all that it has, for the other consumers`,
 	}
 	var whose api.RelieveRequest
 	cmd.Flags().StringVar(&whose.Consumer, "consumer", "", "release all messages of this consumer, as leat consumers names it; needs the right recover")
+	delay := cmd.Flags().Duration("delay", 0, "snooze the messages: do not deliver them for this time")
 	selectors(cmd, "consumer")
 	addressFlag(cmd, &whose)
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		switch changed := cmd.Flags().Changed; {
 		case changed("address") && !changed("consumer"):
 			return wrongUsage(cmd, "--address needs --consumer")
+		case changed("consumer") && changed("delay"):
+			return wrongUsage(cmd, "--consumer cannot be given with --delay")
 		case changed("consumer") && len(args) > 1:
 			return wrongUsage(cmd, "--consumer cannot be given with receipts")
 		case changed("consumer") && len(args) == 1:
@@ -93,7 +98,7 @@ func releaseCommand(c *cli) *cobra.Command {
 		return positional(cmd, args)
 	}
 	byReceipts := c.settle(func(c *call, receipts []string) (api.SettleResult, error) {
-		return c.broker.Release(c.ctx(), c.args[0], receipts...)
+		return c.broker.Snooze(c.ctx(), c.args[0], *delay, receipts...)
 	})
 	byConsumer := c.remote(func(c *call) error { return releaseConsumer(c, whose) })
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

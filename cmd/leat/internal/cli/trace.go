@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/spf13/cobra"
 
@@ -156,6 +157,33 @@ func familyTable(t *table, family api.Lineage) {
 			t.row(fmt.Sprintf("there are more copies: leat trace %d --cursor %s", m.MessageID, m.NextCopies))
 		}
 	}
+	for _, m := range family.Messages {
+		lastStack(t, m)
+	}
+}
+
+// lastStack shows the latest stack that a consumer has sent for a message. JSON output has those of all attempts.
+func lastStack(t *table, m api.LineageMessage) {
+	for _, e := range slices.Backward(m.Events) {
+		if data, _ := dataOf(e); data.Stack != "" {
+			t.row("")
+			t.row(fmt.Sprintf("stack of message %d at %s:", m.MessageID, cellText(e.At)))
+			for line := range strings.Lines(data.Stack) {
+				t.row("  " + stackLine(line))
+			}
+			return
+		}
+	}
+}
+
+// stackLine keeps a line's indentation, and replaces what would control the terminal or the table.
+func stackLine(line string) string {
+	return strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return unicode.ReplacementChar
+		}
+		return r
+	}, strings.ReplaceAll(strings.TrimRight(line, "\r\n"), "\t", "    "))
 }
 
 // where returns the channel of an event. For the event that made the message, it adds the
@@ -195,6 +223,9 @@ func happened(m api.LineageMessage, e api.Event) string {
 	case eventstore.MessageCopied:
 		return fmt.Sprintf("%s %d%s", copied(m.Cause), m.ParentMessageID, times(e))
 	case eventstore.MessageAltered:
+		if data, _ := dataOf(e); data.Snoozed {
+			return "snoozed until " + cellText(e.DueAt)
+		}
 		return fmt.Sprintf("altered%s, priority %d", times(e), *cmp.Or(e.Priority, new(0)))
 	case eventstore.MessageDelivered:
 		return "delivered until " + cellText(e.DueAt)
@@ -261,9 +292,10 @@ func copied(cause string) string {
 // eventData has the fields of event data that this command uses.
 type eventData struct {
 	Reason, Detail, ErrorClass string
+	Stack                      string
 	Cause                      string
 	To                         any // a channel, or a list of positions
-	Admitted                   bool
+	Admitted, Snoozed          bool
 	Correction                 eventstore.MessageID
 	Paused                     string // why a queue was paused
 }

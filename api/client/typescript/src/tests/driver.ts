@@ -3,7 +3,17 @@
 import { existsSync, writeSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { BatchError, Client, type Database, type Delivery, Inbox, type LeatError, Nack, type StreamMessage } from '../index.js'
+import {
+  BatchError,
+  Client,
+  type Database,
+  type Delivery,
+  Inbox,
+  type LeatError,
+  Nack,
+  Snooze,
+  type StreamMessage,
+} from '../index.js'
 import { stringify } from '../json.js'
 import { callKey, type KeyCall } from './driver_sourcing.js'
 
@@ -53,6 +63,7 @@ const odd: unknown[] = [
   revoked.proxy,
   Object.assign(new Error(), { message: Symbol('\ud800\0') }),
   new Nack('soon', { delay: 'soon' }),
+  new Snooze('100000h'),
   new Nack('later', { action: 'later' as 'retry' }),
   new Nack('now', { action: 'deadLetter', delay: '1s' }),
 ]
@@ -66,6 +77,8 @@ async function handle(message: Delivery | StreamMessage, lost?: AbortSignal): Pr
   }
   const orders: Record<string, () => unknown> = {
     throw: () => Promise.reject(new NoSuchOrder('no order 7')),
+    nested: () => Promise.reject(new NoSuchOrder('no order 7', { cause: new Error(`${'ü'.repeat(9000)}the first cause`) })),
+    snooze: () => existsSync(String(headers.gate)) || Promise.reject(new Snooze('50ms')),
     odd: () => Promise.reject(odd[Number(headers.odd) % odd.length]),
     crash: () => process.kill(process.pid, 'SIGKILL'),
     slow: () => sleep(300),

@@ -1,0 +1,56 @@
+package client
+
+import (
+	"fmt"
+	"strings"
+)
+
+const (
+	maxStack  = 8 << 10 // what the broker keeps
+	maxCauses = 20
+)
+
+// stackOf describes where an error came from: by the stack of a panic, or by its chain of causes. It is empty if that
+// would only repeat the error's text.
+func stackOf(err error) string {
+	var lines []string
+	detailed := false
+	for todo := []error{err}; len(todo) > 0 && len(lines) < maxCauses; {
+		cause := todo[0]
+		todo = append(causesOf(cause), todo[1:]...)
+		switch cause := cause.(type) { //nolint:errorlint // this loop unwraps the chain itself
+		case nil, *NackError: // only a decision
+		case *panicError:
+			lines, detailed = append(lines, fmt.Sprintf("%v\n\n%s", cause, cause.stack)), true
+		default:
+			text := fmt.Sprintf("%+v", cause) // some libraries print a stack for this verb
+			lines, detailed = append(lines, fmt.Sprintf("%T: %s", cause, text)), detailed || text != fmt.Sprint(cause)
+		}
+	}
+	if len(lines) < 2 && !detailed {
+		return ""
+	}
+	return shortStack(strings.Join(lines, "\ncaused by "))
+}
+
+// causesOf returns the errors that one wraps directly.
+func causesOf(err error) (causes []error) {
+	defer func() { _ = recover() }() // a cause may be a nil pointer
+	switch err := err.(type) {       //nolint:errorlint // one step of the chain
+	case interface{ Unwrap() error }:
+		return []error{err.Unwrap()}
+	case interface{ Unwrap() []error }:
+		return append(causes, err.Unwrap()...)
+	}
+	return nil
+}
+
+// shortStack cuts the middle of a long stack, because its ends have the error and its first cause.
+func shortStack(text string) string {
+	const gap = "\n…\n"
+	if text = strings.ToValidUTF8(text, "\uFFFD"); len(text) <= maxStack {
+		return text
+	}
+	half := (maxStack - len(gap)) / 2
+	return strings.ToValidUTF8(text[:half]+gap+text[len(text)-half:], "")
+}
