@@ -34,6 +34,9 @@ type Config struct {
 
 	patience patience
 	probing  sync.Mutex
+
+	writes    bool     // it is for a primary
+	primaries sync.Map // see primaryOf
 }
 
 // Parse reads a URL or a keyword/value string, which may have the parameters of pgx and its pool. Of several hosts, it
@@ -41,6 +44,7 @@ type Config struct {
 func Parse(url string) (*Config, error) {
 	c, err := ParseStandby(url)
 	if err == nil {
+		c.writes = true
 		Writable(&c.Pool.ConnConfig.Config)
 	}
 	return c, err
@@ -107,9 +111,14 @@ func (c *Config) Set(name, value string) { c.pins[name] = value }
 
 // Connect opens a single connection with an application_name.
 func (c *Config) Connect(ctx context.Context, application string) (*pgx.Conn, error) {
+	return c.connect(ctx, application, c.Pool.ConnConfig.ConnectTimeout)
+}
+
+// connect is Connect with a timeout for each host.
+func (c *Config) connect(ctx context.Context, application string, timeout time.Duration) (*pgx.Conn, error) {
 	for {
 		config := c.Pool.ConnConfig.Copy()
-		config.RuntimeParams["application_name"] = application
+		config.RuntimeParams["application_name"], config.ConnectTimeout = application, timeout
 		c.adapt(config)
 		if conn, err := pgx.ConnectConfig(ctx, config); !errors.Is(err, errPooler) {
 			return conn, err

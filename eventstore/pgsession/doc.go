@@ -11,6 +11,8 @@
 //   - A request that is lost on its way fails, also without a deadline: usually within 30 s, and after 10 minutes if the
 //     server cannot be asked about it (TestSilentConnectionsFail, TestSilenceInOtherSetups_System). Long statements, slow
 //     uploads and listeners go on (TestQuietConnectionsStay, TestSlowUploadStays).
+//   - Once a new connection has reached another primary, the connections to the earlier one end, and new ones try its host
+//     first. Requests leave a hung primary within 30 s of the promotion (TestRequestsLeaveAHungPrimary_System).
 //   - Errors about a URL do not quote it (TestMalformedURLsKeepTheirPassword).
 //
 // # How it works

@@ -3,7 +3,6 @@ package pgsession
 import (
 	"context"
 	"net"
-	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -35,10 +34,7 @@ func Survive(config *pgconn.Config) {
 
 // Writable chooses the writable one of several hosts, unless the URL has target_session_attrs.
 func Writable(config *pgconn.Config) {
-	several := slices.ContainsFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool {
-		return f.Host != config.Host || f.Port != config.Port // otherwise the same server without TLS
-	})
-	if several && config.ValidateConnect == nil {
+	if len(endpoints(config)) > 1 && config.ValidateConnect == nil {
 		config.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
 	}
 }

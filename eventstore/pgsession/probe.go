@@ -1,6 +1,7 @@
 package pgsession
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -10,28 +11,23 @@ import (
 
 // session identifies the server's end of a connection, as far as that is known.
 type session struct {
-	pid     *int64  // nil behind a pooler, where any session of the login may serve a request
-	standby bool    // its address may lead a probe to another standby
-	server  *string // when that standby started; nil behind a pooler
+	pid     *int64 // nil behind a pooler, where any session of the login may serve a request
+	standby bool   // its address may lead a probe to another standby
+	started string // when the server started
 }
 
-const serverStart = `extract(epoch from pg_postmaster_start_time())::text`
+const (
+	serverStart = `extract(epoch from pg_postmaster_start_time())::text`
+	startedKey  = "leat.serverStart"
+)
 
-func sessionOf(ctx context.Context, conn *pgconn.PgConn, pooled bool) (session, error) {
+func sessionOf(conn *pgconn.PgConn, pooled bool) session {
 	s := session{standby: conn.ParameterStatus("in_hot_standby") == "on"}
-	if pooled {
-		return s, nil
+	s.started, _ = conn.CustomData()[startedKey].(string)
+	if !pooled {
+		s.pid = new(int64(conn.PID()))
 	}
-	if s.pid = new(int64(conn.PID())); !s.standby {
-		return s, nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, connectWithin)
-	defer cancel()
-	result := conn.ExecParams(ctx, `select `+serverStart, nil, nil, nil, nil).Read()
-	if result.Err == nil {
-		s.server = new(string(result.Rows[0][0]))
-	}
-	return s, result.Err
+	return s
 }
 
 // A verdict is what a probe has found out about a request.
@@ -46,7 +42,7 @@ const (
 // The probe reads only sessions of its own login, which it may do also where the view pg_stat_activity is revoked. Behind a
 // pooler, a request can only be in a session that has been at work for a while.
 const workingSQL = `-- pgsession.working
-select case when $2 then ` + serverStart + ` = $3 is true else not pg_is_in_recovery() end, exists (
+select case when $2 then ` + serverStart + ` = $3 and $1::bigint is not null else not pg_is_in_recovery() end, exists (
     select from pg_catalog.pg_stat_get_activity(null) a
     where a.usesysid = (select r.oid from pg_catalog.pg_roles r where r.rolname = session_user)
       and a.wait_event_type is distinct from 'Client'
@@ -55,21 +51,23 @@ select case when $2 then ` + serverStart + ` = $3 is true else not pg_is_in_reco
           and a.datid = (select d.oid from pg_catalog.pg_database d where d.datname = current_database())
           and least(a.xact_start, a.query_start) > clock_timestamp() - $4::interval is not true))`
 
-// probe asks the server about a session, over a new connection.
+// probe asks the server about a session, over a new connection. If that reaches a new primary, the connections to the old
+// one end.
 func (c *Config) probe(s session) verdict {
-	ctx, cancel := context.WithTimeout(context.Background(), connectWithin)
-	defer cancel()
-	conn, err := c.Connect(ctx, "leat probe")
+	// Each host has its own timeout, so that one which hangs does not use up the time of the others.
+	conn, err := c.connect(context.Background(), "leat probe", min(cmp.Or(c.Pool.ConnConfig.ConnectTimeout, connectWithin), connectWithin))
 	if err != nil {
 		return unknown
 	}
+	ctx, cancel := context.WithTimeout(context.Background(), connectWithin)
+	defer cancel()
 	defer conn.Close(ctx)
 	var (
 		batch              pgx.Batch
 		sameServer, atWork bool
 	)
 	batch.Queue(`select set_config('role', 'none', true)`) // a role that the login acts as cannot see its wait events
-	batch.Queue(workingSQL, s.pid, s.standby, s.server, c.patience.probeEvery/2).QueryRow(func(row pgx.Row) error {
+	batch.Queue(workingSQL, s.pid, s.standby, s.started, c.patience.probeEvery/2).QueryRow(func(row pgx.Row) error {
 		return row.Scan(&sameServer, &atWork)
 	})
 	switch err := conn.SendBatch(ctx, &batch).Close(); {

@@ -98,9 +98,11 @@ where s.name = 'synchronous_commit'`
 // A standby refuses queries under a serializable default.
 const inspection = `-- pgsession.inspect
 set local statement_timeout = 0; ` + readCommitted + `;
-select pg_backend_pid(), current_setting('transaction_timeout', true), current_setting('session_replication_role'), ` + durability
+select pg_backend_pid(), current_setting('transaction_timeout', true), current_setting('session_replication_role'),
+    ` + serverStart + `, ` + durability
 
-// resolve completes the settings for the server of conn, and reports whether a pooler is in between.
+// resolve completes the settings for the server of conn, and reports whether a pooler is in between. It leaves the
+// server's start time in the connection, for sessionOf.
 func (s settings) resolve(ctx context.Context, conn *pgconn.PgConn) (pins settings, pooled bool, err error) {
 	results, err := conn.Exec(ctx, inspection).ReadAll()
 	if err != nil {
@@ -110,7 +112,8 @@ func (s settings) resolve(ctx context.Context, conn *pgconn.PgConn) (pins settin
 		return nil, false, fmt.Errorf("read session settings: unexpected response from server version %q", conn.ParameterStatus("server_version"))
 	}
 	row := results[2].Rows[0]
-	pins = settings{"synchronous_commit": string(row[3])}
+	conn.CustomData()[startedKey] = string(row[3])
+	pins = settings{"synchronous_commit": string(row[4])}
 	maps.Copy(pins, s)
 	if row[1] == nil { // before PostgreSQL 17
 		delete(pins, "transaction_timeout")

@@ -25,6 +25,7 @@ func (silenceError) Temporary() bool { return false }
 const (
 	errAbandoned silenceError = "although the server responds: check proxies and firewalls"
 	errOverdue   silenceError = "and no other connection could find out whether the server still works on the request"
+	errReplaced  silenceError = "and another server has become the primary, or this one has restarted"
 )
 
 // watchSilence makes one new connection fail its request if the request or the response was lost. A proxy can drop a
@@ -32,31 +33,32 @@ const (
 // applies while the server cannot be asked.
 func (c *Config) watchSilence(config *pgconn.Config, pooled bool) {
 	var wire *watchedWire
+	link, established := c.followPrimary(config)
 	build, pin := config.BuildFrontend, config.AfterConnect
 	config.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
-		wire = &watchedWire{r: r, w: w, config: c}
+		wire = &watchedWire{r: r, w: w, config: c, link: link}
 		wire.checking.Store(true) // the deadlines of connecting apply so far
 		return build(wire, wire)
 	}
-	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) (err error) {
+	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
 		if err := pin(ctx, conn); err != nil {
 			return err
 		}
 		wire.conn = conn.Conn()
-		wire.session, err = sessionOf(ctx, conn, pooled)
+		established(conn, sessionOf(conn, pooled))
 		wire.checking.Store(false)
-		return err
+		return nil
 	}
 }
 
 // watchedWire sits between pgx and the server. A Read only counts itself. While requests go on, a timer looks at that
 // count every few seconds, and closes the connection if one Read has waited for a response in vain.
 type watchedWire struct {
-	r       io.Reader
-	w       io.Writer
-	config  *Config
-	conn    net.Conn
-	session session
+	r      io.Reader
+	w      io.Writer
+	config *Config
+	conn   net.Conn
+	link   *link
 
 	sent     atomic.Int64  // bytes of a request that has no ReadyForQuery yet; 0: a Read waits for notifications
 	reads    atomic.Uint64 // counts the starts and ends of watched reads, so it is odd during one
@@ -86,8 +88,12 @@ func (w *watchedWire) Read(into []byte) (int, error) {
 		w.reads.Add(1)
 	}
 	w.follow(into[:n])
-	if err != nil && w.silent.Load() != nil {
+	switch {
+	case err == nil:
+	case w.silent.Load() != nil:
 		err = *w.silent.Load()
+	case w.link.replaced.Load():
+		err = errReplaced
 	}
 	return n, err
 }
@@ -167,10 +173,10 @@ func (w *watchedWire) check(last wait) {
 func (w *watchedWire) probe(last wait) verdict {
 	w.config.probing.Lock() // one extra connection at a time
 	defer w.config.probing.Unlock()
-	if w.reads.Load() != last.read {
+	if w.reads.Load() != last.read || w.link.replaced.Load() {
 		return unknown
 	}
-	return w.config.probe(w.session)
+	return w.config.probe(w.link.session)
 }
 
 func (w *watchedWire) fail(cause silenceError) {

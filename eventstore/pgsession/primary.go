@@ -1,0 +1,187 @@
+package pgsession
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// endpoint is one of the hosts of a URL.
+type endpoint struct {
+	host string
+	port uint16
+}
+
+// endpoints returns the hosts of a configuration. pgx lists a host twice if it tries it with and without TLS.
+func endpoints(config *pgconn.Config) []endpoint {
+	all := []endpoint{{config.Host, config.Port}}
+	for _, f := range config.Fallbacks {
+		all = append(all, endpoint{f.Host, f.Port})
+	}
+	return slices.Compact(all)
+}
+
+// place is where a connection has found its server.
+type place struct {
+	endpoint
+	ip string // that the host resolved to; "" for a Unix socket
+}
+
+// primary follows the server that accepts writes. A hung server closes no connection, and its machine may still
+// acknowledge packets. So the only sign that it was replaced is a new connection that reaches another primary.
+type primary struct {
+	mu      sync.Mutex
+	started string    // the start time of the server, which identifies it
+	since   time.Time // when a connection first reached it
+	place   place     // of the latest connection to it
+	links   []*link   // the connections to it, and to earlier primaries
+}
+
+// primaryOf returns the state for the hosts of a connection. Copies of a pool's configuration share their Config, and
+// may have been given other hosts.
+func (c *Config) primaryOf(config *pgconn.Config) *primary {
+	known, _ := c.primaries.LoadOrStore(fmt.Sprint(endpoints(config), config.Database), &primary{})
+	return known.(*primary)
+}
+
+// link is one connection with its sockets, which include those of its cancel requests.
+type link struct {
+	began    time.Time
+	sever    context.CancelFunc // closes the sockets, and refuses new ones
+	replaced atomic.Bool        // it was severed, because another server has become the primary
+	open     atomic.Bool        // the connection is established, and the fields below no longer change
+
+	place   place
+	session session
+	closed  <-chan struct{}
+}
+
+// followPrimary makes a new connection try the last known primary first, and notes where it arrives.
+func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func(*pgconn.PgConn, session)) {
+	alive, sever := context.WithCancel(context.Background())
+	l = &link{began: time.Now(), sever: sever}
+	known, hosts := c.primaryOf(config), endpoints(config)
+	var last place
+	if c.writes { // among replicas, the order of the URL is a preference
+		last = known.lastPlace()
+		tryFirst(config, last.endpoint)
+	}
+	resolved := map[string][]string{}
+	lookup, dial, timeout := config.LookupFunc, config.DialFunc, config.ConnectTimeout
+	config.LookupFunc = func(ctx context.Context, host string) ([]string, error) {
+		ctx, cancel := context.WithTimeout(ctx, max(timeout, connectWithin)) // pgx resolves all hosts before it tries one
+		defer cancel()
+		ips, err := lookup(ctx, host)
+		resolved[host] = ips
+		return moveToFront(ips, func(ip string) bool { return ip == last.ip }), err
+	}
+	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		switch {
+		case alive.Err() != nil:
+			return nil, errReplaced
+		case !l.open.Load():
+			l.place = placeOf(address, hosts, resolved)
+		case len(hosts) > 1:
+			time.AfterFunc(connectWithin, func() { c.checkCancel(l) })
+		}
+		conn, err := dial(ctx, network, address)
+		if err == nil {
+			context.AfterFunc(alive, func() { _ = conn.Close() }) // it may be closed already
+		}
+		return conn, err
+	}
+	return l, func(conn *pgconn.PgConn, s session) {
+		l.session, l.closed = s, conn.CleanupDone()
+		l.open.Store(true)
+		if !s.standby {
+			known.reached(l)
+		}
+	}
+}
+
+// checkCancel looks for another primary if a cancel request has got no response. Requests with short deadlines, such as
+// the pool's pings, never wait long enough to cause a probe themselves.
+func (c *Config) checkCancel(l *link) {
+	if l.isClosed() || !c.probing.TryLock() {
+		return
+	}
+	defer c.probing.Unlock()
+	c.probe(l.session)
+}
+
+func (l *link) isClosed() bool {
+	select {
+	case <-l.closed:
+		return true
+	default:
+		return false
+	}
+}
+
+func (p *primary) lastPlace() place {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.place
+}
+
+// reached notes a new connection to a primary, and severs those to the primaries before it.
+func (p *primary) reached(l *link) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.links = append(slices.DeleteFunc(p.links, (*link).isClosed), l)
+	if l.session.started != p.started {
+		if l.began.Before(p.since) {
+			return // a slow connection may have reached the earlier primary
+		}
+		p.started, p.since = l.session.started, time.Now()
+	}
+	p.place = l.place
+	for _, old := range p.links {
+		// A pooler that now leads to the new primary does so for its old clients too.
+		if old.session.started != p.started && (old.session.pid != nil || old.place != p.place) {
+			old.replaced.Store(true)
+			old.sever()
+		}
+	}
+}
+
+// placeOf finds the host that an address belongs to.
+func placeOf(address string, hosts []endpoint, resolved map[string][]string) place {
+	for _, e := range hosts {
+		if _, socket := pgconn.NetworkAddress(e.host, e.port); socket == address && resolved[e.host] == nil {
+			return place{endpoint: e}
+		}
+		for _, ip := range resolved[e.host] {
+			if _, a := pgconn.NetworkAddress(ip, e.port); a == address {
+				return place{e, ip}
+			}
+		}
+	}
+	return place{}
+}
+
+// tryFirst moves a host to the front of a configuration.
+func tryFirst(config *pgconn.Config, first endpoint) {
+	all := append([]*pgconn.FallbackConfig{{Host: config.Host, Port: config.Port, TLSConfig: config.TLSConfig}}, config.Fallbacks...)
+	all = moveToFront(all, func(f *pgconn.FallbackConfig) bool { return first == endpoint{f.Host, f.Port} })
+	config.Host, config.Port, config.TLSConfig, config.Fallbacks = all[0].Host, all[0].Port, all[0].TLSConfig, all[1:]
+}
+
+// moveToFront returns a copy of a list that begins with the chosen items, and otherwise keeps their order.
+func moveToFront[T any](list []T, chosen func(T) bool) []T {
+	var front, rest []T
+	for _, item := range list {
+		if chosen(item) {
+			front = append(front, item)
+		} else {
+			rest = append(rest, item)
+		}
+	}
+	return append(front, rest...)
+}
