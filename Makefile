@@ -40,6 +40,9 @@ RATE ?= 200
 EVENTS ?= 10000000
 VERIFY ?= true
 
+# How many messages wait in the databases that make upgrade upgrades.
+MESSAGES ?= 100000,2000000
+
 # How many random calls make amqp compares, and the rounds of the seed that it replays instead, as in ROUNDS=10,19.
 CALLS  ?= 3000
 ROUNDS ?=
@@ -170,6 +173,10 @@ soak: postgres ## run a broker under steady load, and compare the end of the run
 .PHONY: history
 history: postgres ## measure questions about the past in a long log: make history EVENTS=1000000 VERIFY=false
 	$(GO_TEST) -count=1 -timeout=0 -v -run '^TestHistory$$' $(SYSTEM) -history.events=$(EVENTS) -history.verify=$(VERIFY)
+
+.PHONY: upgrade
+upgrade: postgres ## measure the pause of an upgrade from the last release under traffic: make upgrade MESSAGES=100000
+	$(GO_TEST) -count=1 -timeout=0 -v -run '^TestUpgradePause$$' $(SYSTEM) -upgrade.messages=$(MESSAGES)
 
 .PHONY: test-full
 test-full: wal2json ## run both tiers with long random runs and the race detector, which takes most of an hour

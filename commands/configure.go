@@ -3,6 +3,9 @@ package commands
 import (
 	"context"
 
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/catalog"
 	"leat/commands/internal/configure"
 	"leat/eventstore/spec"
 )
@@ -14,6 +17,11 @@ type ConfigureRequest = configure.Request
 // that a later one has replaced, instead is the catalog with that later configuration.
 func (b Broker) Configure(ctx context.Context, req ConfigureRequest) (plan spec.Plan, instead *spec.Catalog, err error) {
 	return configure.Run(ctx, b.Declarations, req)
+}
+
+// ConfigureTx is Configure within a transaction of the caller.
+func (b Broker) ConfigureTx(ctx context.Context, tx pgx.Tx, req ConfigureRequest) (plan spec.Plan, instead *spec.Catalog, err error) {
+	return configure.Run(ctx, catalog.InTx(b.Declarations, tx), req)
 }
 
 // Amend applies the partial configuration that edit derives from the current one, without recording it as an applied file.

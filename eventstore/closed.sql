@@ -9,14 +9,17 @@
 
 -- Closes the partitions that are due, and returns their number. What it stores follows from the
 -- partitions alone, so it also catches up with those that were dropped, compacted or attached again.
--- Like leat_core.make_partitions, it waits for no transaction, and none waits for it.
-create function leat_core.close_partitions() returns integer
+-- Like leat_core.make_partitions, it waits for no transaction, and none waits for it. With a budget,
+-- it begins no further partition after that time, and leaves the newer ones to the next call.
+create function leat_core.close_partitions(budget interval default null) returns integer
 language plpgsql security definer set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
     due  leat.partitions[];
     part leat.partitions;
     upto bigint;
     seen record;
+    done integer := 0;
+    ends timestamptz := clock_timestamp() + budget;
 begin
     if current_setting('transaction_isolation') <> 'read committed' -- an old snapshot may lack settled events
         or exists (select from leat.archive_restore) -- the partitions are still being loaded
@@ -40,10 +43,12 @@ begin
         insert into leat.closed_partitions (low, high, partition, bytes, began, ended, origin, rare, late)
         values (part.low, part.high, part.oid, pg_total_relation_size(part.oid), seen.began, seen.ended, seen.origin, seen.rare, seen.late);
         insert into leat.stream_spans select * from unnest(seen.spans);
+        done := done + 1;
+        exit when clock_timestamp() >= ends;
     end loop;
     -- This changes nothing, but makes all sessions plan again, with the new leat_core.active_from().
     alter table only leat.events alter payload set statistics 0;
-    return cardinality(due);
+    return done;
 exception
     when lock_not_available or object_in_use then -- object_in_use: a query of the caller reads the log
         return 0;

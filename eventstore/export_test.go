@@ -9,7 +9,7 @@ import (
 // Statements returns all SQL statements of the package.
 func Statements() []string {
 	return []string{
-		makePartitionsSQL, endPartitionSQL, logSizeSQL, databaseSizeSQL, usersSQL, oldestUserSQL, noticeRestoreSQL, durablePositionSQL, trimGapsSQL, settledPositionSQL, openAppendSQL, behindSettledSQL,
+		makePartitionsSQL, extendLogSQL, closePartitionsSQL, endPartitionSQL, logSizeSQL, databaseSizeSQL, usersSQL, oldestUserSQL, noticeRestoreSQL, durablePositionSQL, trimGapsSQL, settledPositionSQL, openAppendSQL, behindSettledSQL,
 		readRangeSQL, logSettingsSQL, trySealSQL, unsealedSQL, appendSealSQL, sealsSQL, keepLogSQL, lastSealSQL,
 		appendResealedSQL, sealOfSQL, format1EndSQL, insertSealSQL, markFormat1SQL, notResealedSQL, renumberSQL, resealedBlockSQL, transactionsSQL,
 		segmentsSQL, segmentsOfSQL, segmentOfLeafSQL, lastSegmentSQL, channelNamesSQL, insertSegmentSQL, readEventsSQL, unsaltedSQL, recordRewritesSQL,

@@ -8,6 +8,8 @@
 //     (TestRunConcurrently).
 //   - A database of a newer release, or of none, is refused and stays unchanged
 //     (TestRunRefusesNewerDatabase, TestUnknownSchemaIsRefused).
+//   - What an unreleased migration does under lock grows with neither the log nor the backlog
+//     (TestNewMigrationsReadNoLargeTable).
 //   - Released migrations never change (TestReleasedMigrationsAreFrozen).
 //
 // # How it works
@@ -17,7 +19,8 @@
 //	               add enum values   committed first, so that migrations can use them
 //	                    │
 //	               one transaction   lock tables, convert format 1, apply migrations,
-//	                                 replace functions, call after_migration_N()
+//	                                 replace functions, call after_migration_N(),
+//	                                 run the broker's check (UpgradeIf)
 //
 // Both transactions hold an advisory lock. A schema is identified by the checksums of its
 // migrations. Formats 1 and 2 recorded none, and are identified by the fingerprints in releases/.
@@ -59,5 +62,5 @@
 // release also changes the name in pgsession. There are no down migrations.
 //
 // Reading order: migrations.go, state.go, releases.go, upgrade.go, functions.go, dependents.go,
-// rights.go, format1.go.
+// rights.go, format1.go, plan.go, statements.go.
 package migrations

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
@@ -47,11 +48,18 @@ func Run(ctx context.Context, pool *pgxpool.Pool, functions ...fs.FS) (Result, e
 
 // Upgrade is Run with a logger for the progress of long steps.
 func Upgrade(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, functions ...fs.FS) (Result, error) {
-	return run(ctx, pool, logger, files, functions)
+	return UpgradeIf(ctx, pool, logger, nil, functions...)
 }
 
-func run(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, numbered fs.FS, functions []fs.FS) (Result, error) {
-	want, res, err := inspect(ctx, pool, numbered, functions)
+// UpgradeIf is Upgrade with a last check before it shuts out the brokers of earlier releases. check sees the new schema,
+// and what it changes is undone. If it fails, the upgrade is rolled back. It must use only tx, because the tables are
+// locked. It is not called for a new database, or if there is nothing to upgrade.
+func UpgradeIf(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, check func(ctx context.Context, tx pgx.Tx) error, functions ...fs.FS) (Result, error) {
+	return run(ctx, upgrade{pool: pool, logger: logger, check: check}, files, functions)
+}
+
+func run(ctx context.Context, u upgrade, numbered fs.FS, functions []fs.FS) (Result, error) {
+	want, _, res, err := inspect(ctx, u.pool, numbered, functions)
 	if err != nil {
 		return res, err
 	}
@@ -60,47 +68,54 @@ func run(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, numbered 
 		if res.Owner != "" {
 			return res, nil // brokers of both versions can run together
 		}
-		u := upgrade{pool: pool, logger: logger, want: want, result: &res}
+		u.want, u.result = want, &res
 		if err := u.run(ctx); err != nil {
 			return res, err
 		}
 	}
-	res.Missing, err = mendRights(ctx, pool)
+	res.Missing, err = mendRights(ctx, u.pool)
 	return res, err
 }
 
 // Inspect returns what Run would change, and changes nothing. Functions then says whether Run would replace the
 // functions, or whether their owner has to. The errors are those of Run.
 func Inspect(ctx context.Context, pool *pgxpool.Pool, functions ...fs.FS) (Result, error) {
-	_, res, err := inspect(ctx, pool, files, functions)
-	if err != nil || res.From != res.To {
-		return res, err // the roles need the schema
+	_, _, res, err := inspect(ctx, pool, files, functions)
+	if err != nil {
+		return res, err
+	}
+	return withRights(ctx, pool, res)
+}
+
+// withRights adds the state of the roles to a result of inspect.
+func withRights(ctx context.Context, pool *pgxpool.Pool, res Result) (Result, error) {
+	if res.From != res.To {
+		return res, nil // the roles need the schema
 	}
 	rights, err := readRights(ctx, pool)
 	res.Missing, res.Rights = rights.missing, rights.wrong
 	return res, err
 }
 
-func inspect(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions []fs.FS) (want target, res Result, err error) {
+func inspect(ctx context.Context, pool *pgxpool.Pool, numbered fs.FS, functions []fs.FS) (want target, have found, res Result, err error) {
 	if want, err = wanted(numbered, functions); err != nil {
-		return want, res, err
+		return want, have, res, err
 	}
 	if err := checkServer(ctx, pool); err != nil {
-		return want, res, err
+		return want, have, res, err
 	}
-	have, err := identify(ctx, pool, &want)
-	if err != nil {
-		return want, res, err
+	if have, err = identify(ctx, pool, &want); err != nil {
+		return want, have, res, err
 	}
 	res = Result{From: have.version, To: want.version, Functions: have.state != want.state}
 	if !res.Functions {
-		return want, res, nil
+		return want, have, res, nil
 	}
 	if err := pool.QueryRow(ctx, otherOwnerSQL).Scan(&res.Owner); err != nil {
-		return want, res, fmt.Errorf("look for the owner of schema leat: %w", err)
+		return want, have, res, fmt.Errorf("look for the owner of schema leat: %w", err)
 	}
 	if res.Owner != "" && have.version != want.version {
-		return want, res, &OwnerError{Owner: res.Owner, Database: have.version, Binary: want.version}
+		return want, have, res, &OwnerError{Owner: res.Owner, Database: have.version, Binary: want.version}
 	}
-	return want, res, nil
+	return want, have, res, nil
 }

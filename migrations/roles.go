@@ -111,11 +111,19 @@ func createRoles(ctx context.Context, tx pgx.Tx, prefix string) (missing []strin
 	return nil, nil
 }
 
+// CheckRolePrefix returns an error unless SetRolePrefix accepts the form of a prefix.
+func CheckRolePrefix(prefix string) error {
+	if !rolePrefixPattern.MatchString(prefix) {
+		return fmt.Errorf("role prefix %q must be leat, or leat_ and up to 48 lower-case letters, digits and underscores", prefix)
+	}
+	return nil
+}
+
 // SetRolePrefix moves the privileges of a migrated database to the roles with another prefix, which it creates if
 // necessary. Members of the previous roles lose their access. Databases with the same prefix share their roles.
 func SetRolePrefix(ctx context.Context, pool *pgxpool.Pool, prefix string) error {
-	if !rolePrefixPattern.MatchString(prefix) {
-		return fmt.Errorf("role prefix %q must be leat, or leat_ and up to 48 lower-case letters, digits and underscores", prefix)
+	if err := CheckRolePrefix(prefix); err != nil {
+		return err
 	}
 	tx, err := lockTx(ctx, pool)
 	if err != nil {

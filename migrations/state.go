@@ -72,6 +72,12 @@ type found struct {
 	format    *format          // set by identify for a release that recorded no checksums
 }
 
+// inUse reports whether a broker may have written to the database, which it cannot without functions.
+func (f found) inUse() bool { return f.digest != "" }
+
+// locksTables reports whether an upgrade has to keep other sessions out.
+func (f found) locksTables(pending []migration) bool { return f.inUse() && len(pending) > 0 }
+
 // identify reads the state of a database, and refuses one that this binary cannot upgrade.
 func identify(ctx context.Context, db querier, want *target) (found, error) {
 	have, err := readState(ctx, db)
@@ -144,6 +150,9 @@ type migration struct {
 }
 
 func (m migration) checksum() string { return fmt.Sprintf("%x", sha256.Sum256([]byte(m.text))) }
+
+// hook returns the call that finishes the migration, if a function file defines it.
+func (m migration) hook() string { return fmt.Sprintf("leat_core.after_migration_%d()", m.version) }
 
 // sqlFile is one file of SQL.
 type sqlFile struct {

@@ -18,6 +18,7 @@ import (
 type upgrade struct {
 	pool   *pgxpool.Pool
 	logger *slog.Logger
+	check  func(context.Context, pgx.Tx) error // see UpgradeIf; may be nil
 	want   target
 	result *Result
 
@@ -122,22 +123,20 @@ func (u *upgrade) addEnumValues(ctx context.Context) error {
 
 // All locks are taken first, so that no long step has to be repeated because a later one found a
 // table in use. Commands read views_alive and channels before they touch other tables.
-const lockTablesSQL = `-- migrations.lockTables
-do $$
-begin
-    execute (
-        select 'lock table ' || string_agg(c.oid::regclass::text, ', ' order by c.relname not in ('views_alive', 'channels'), c.oid)
-        from pg_catalog.pg_class c
-        where c.relnamespace = 'leat'::regnamespace and c.relkind in ('r', 'p') and not c.relispartition
-          and pg_has_role(c.relowner, 'usage'));
-end
-$$`
+const lockedTablesSQL = `-- migrations.lockedTables
+select array_agg(format('leat.%I', c.relname) order by c.relname not in ('views_alive', 'channels'), c.oid)
+from pg_catalog.pg_class c
+where c.relnamespace = 'leat'::regnamespace and c.relkind in ('r', 'p') and not c.relispartition
+  and pg_has_role(c.relowner, 'usage')`
 
 func (u *upgrade) change(ctx context.Context) error {
 	pending := u.want.after(u.have.version)
-	inUse := u.have.digest != "" // without functions, no broker has written to it
-	if inUse && len(pending) > 0 {
-		if err := u.exec(ctx, "lock the tables", lockTablesSQL); err != nil {
+	if u.have.locksTables(pending) {
+		var tables []string
+		if err := u.tx.QueryRow(ctx, lockedTablesSQL).Scan(&tables); err != nil {
+			return fmt.Errorf("list the tables: %w", err)
+		}
+		if err := u.exec(ctx, "lock the tables", "lock table "+strings.Join(tables, ", ")); err != nil {
 			return err
 		}
 	}
@@ -148,10 +147,25 @@ func (u *upgrade) change(ctx context.Context) error {
 		return err
 	}
 	u.result.Functions = true
-	if !inUse {
+	if !u.have.inUse() {
 		return nil
 	}
-	return u.finish(ctx, pending)
+	if err := u.finish(ctx, pending); err != nil || u.check == nil {
+		return err
+	}
+	return u.step(ctx, "check the start of the broker", func() error { return u.rehearse(ctx) })
+}
+
+// rehearse runs the caller's check in a savepoint.
+func (u *upgrade) rehearse(ctx context.Context) error {
+	trial, err := u.tx.Begin(ctx)
+	if err != nil {
+		return err
+	}
+	if err := u.check(ctx, trial); err != nil {
+		return err
+	}
+	return trial.Rollback(ctx)
 }
 
 const recordMigrationSQL = `-- migrations.recordMigration
@@ -201,7 +215,7 @@ func (u *upgrade) apply(ctx context.Context, pending []migration) error {
 // finish runs the parts of migrations that need the new functions.
 func (u *upgrade) finish(ctx context.Context, applied []migration) error {
 	for _, m := range applied {
-		hook := "leat_core." + fmt.Sprintf("after_migration_%d()", m.version)
+		hook := m.hook()
 		var exists bool
 		if err := u.tx.QueryRow(ctx, `select to_regprocedure($1) is not null`, hook).Scan(&exists); err != nil {
 			return err

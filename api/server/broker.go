@@ -180,8 +180,8 @@ func (b *broker) run(ctx context.Context, config Config, maintenance []task) err
 	group.Go(func() error { return b.async.Run(failed) })
 	group.Go(func() error { return b.access.Run(failed) })
 	group.Go(func() error { return migrations.Watch(failed, b.pool) })
-	if config.MetricsListen != "" {
-		group.Go(func() error { return b.serveMetrics(failed, config.MetricsListen) })
+	if config.metricsListener != nil {
+		group.Go(func() error { return b.serveMetrics(failed, config.metricsListener) })
 	}
 
 	// The end of commands.Run ends waiting polls, so that the HTTP server can finish. Before that,
@@ -259,7 +259,7 @@ func (b *broker) prepare(ctx context.Context, config Config) error {
 	if durable := config.Durable; durable != nil && !*durable {
 		b.logger.Warn("--durable-views=false has no effect: the queue views always survive a crash of PostgreSQL")
 	}
-	if err := b.store.MakePartitions(ctx); err != nil {
+	if err := b.store.ExtendLog(ctx); err != nil {
 		return fmt.Errorf("make partitions of the log: %w", err)
 	}
 	if err := b.prepareArchive(ctx, config); err != nil {

@@ -62,6 +62,9 @@ type Config struct {
 
 	file      *api.Configuration // what Configuration says; nil: nothing
 	unarchive bool               // Archive was ArchiveOff
+	upgraded  bool               // this start has shut out the brokers of an earlier release
+
+	metricsListener net.Listener // on MetricsListen
 }
 
 func (c Config) withDefaults() Config {

@@ -46,16 +46,19 @@ func (b *broker) configure(ctx context.Context, config Config) error {
 	if config.file == nil {
 		return nil
 	}
-	host, _ := os.Hostname() // the log has just leat@ without it
 	for {
-		plan, instead, err := b.api.ApplyOnce(ctx, "leat@"+host, *config.file)
+		plan, instead, err := b.api.ApplyOnce(ctx, configuringActor(), *config.file)
 		if err == nil {
 			b.tell(config.Configuration, plan, instead)
 			return b.access.Refresh(ctx)
 		}
-		e, ok := errors.AsType[*eventstore.Error](err)
-		if !ok || !e.Code.Temporary() {
-			return fmt.Errorf("apply the configuration %s: %w", config.Configuration, all(err))
+		if !temporary(err) {
+			if !config.upgraded || ctx.Err() != nil {
+				return fmt.Errorf("apply the configuration %s: %w", config.Configuration, all(err))
+			}
+			// The database has changed since rehearseStart, and no earlier broker is left to serve.
+			b.logger.Error("the configuration is refused, and the broker serves without it, because it has upgraded the database", "file", config.Configuration, "error", all(err))
+			return nil
 		}
 		b.logger.Warn("the start waits until the configuration can be applied", "file", config.Configuration, "error", err)
 		select {
@@ -64,6 +67,17 @@ func (b *broker) configure(ctx context.Context, config Config) error {
 		case <-time.After(time.Second):
 		}
 	}
+}
+
+// configuringActor names the broker in the events of its configuration.
+func configuringActor() string {
+	host, _ := os.Hostname() // the log has just leat@ without it
+	return "leat@" + host
+}
+
+func temporary(err error) bool {
+	e, ok := errors.AsType[*eventstore.Error](err)
+	return ok && e.Code.Temporary()
 }
 
 // tell logs what became of the file.

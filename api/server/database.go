@@ -8,10 +8,12 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/commands"
 	"leat/eventstore"
+	"leat/eventstore/archive"
 	"leat/eventstore/pgsession"
 	"leat/migrations"
 	"leat/projections"
@@ -28,6 +30,20 @@ func Connect(ctx context.Context, url string) (*pgxpool.Pool, error) {
 	return pgsession.Open(ctx, url)
 }
 
+// checkDatabases checks the settings that are first used after the upgrade.
+func (c *Config) checkDatabases() error {
+	if c.Decoder != replication.PgOutput && c.Decoder != replication.Wal2JSON {
+		return fmt.Errorf("the decoder must be %s or %s, not %q", replication.PgOutput, replication.Wal2JSON, c.Decoder)
+	}
+	if c.ReplicaURL == "" {
+		return nil
+	}
+	if _, err := pgsession.ParseStandby(c.ReplicaURL); err != nil {
+		return fmt.Errorf("prepare the replica: %w", err)
+	}
+	return nil
+}
+
 // openReplica prepares the connections to the replica. It may be away: the broker starts without it.
 func openReplica(ctx context.Context, primary *pgxpool.Pool, config Config) (*eventstore.Replica, error) {
 	standby, err := pgsession.ParseStandby(config.ReplicaURL)
@@ -37,8 +53,8 @@ func openReplica(ctx context.Context, primary *pgxpool.Pool, config Config) (*ev
 	return eventstore.NewReplica(ctx, primary, standby.Pool, config.Logger)
 }
 
-// openPool opens the pool of a broker.
-func openPool(ctx context.Context, config Config, gate *restoreGate) (*pgxpool.Pool, error) {
+// poolConfig connects once, and returns the configuration of the broker's pool.
+func poolConfig(ctx context.Context, config Config, gate *restoreGate) (*pgxpool.Config, error) {
 	database, err := pgsession.Parse(config.DatabaseURL)
 	if err != nil {
 		return nil, err
@@ -55,20 +71,24 @@ func openPool(ctx context.Context, config Config, gate *restoreGate) (*pgxpool.P
 		database.Pool.MinConns = size // so that brokers which start later count them as taken
 	}
 	database.Pool.AfterConnect = gate.check
-	return pgxpool.NewWithConfig(ctx, database.Pool)
+	return database.Pool, nil
 }
 
-// upgrade brings the schema to the version of this binary.
-func upgrade(ctx context.Context, config Config) error {
+// upgrade brings the schema to the version of this binary, unless the broker could not serve afterwards. It reports
+// whether it has shut out the brokers of an earlier release.
+func upgrade(ctx context.Context, config Config) (alone bool, err error) {
 	logger := config.Logger
 	pool, err := Connect(ctx, config.DirectURL)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer pool.Close()
-	result, err := Migrate(ctx, pool, logger)
+	if err := archive.CheckFinished(ctx, pool); err != nil {
+		return false, err
+	}
+	result, err := migrateIf(ctx, pool, logger, func(ctx context.Context, tx pgx.Tx) error { return rehearseStart(ctx, config, pool, tx) })
 	if err != nil {
-		return err
+		return false, err
 	}
 	if len(result.Applied) > 0 || result.Functions {
 		logger.Info("schema brought up to date", "from", result.From, "to", result.To)
@@ -76,13 +96,18 @@ func upgrade(ctx context.Context, config Config) error {
 	if result.Owner != "" {
 		logger.Warn("the SQL functions in the database are those of another leat: run leat migrate as their owner", "owner", result.Owner)
 	}
-	return nil
+	return result.From > 0 && result.From < result.To, nil
 }
 
 // Migrate brings the schema to the version of this binary.
 func Migrate(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger) (result migrations.Result, err error) {
+	return migrateIf(ctx, pool, logger, nil)
+}
+
+// migrateIf is Migrate with the check of migrations.UpgradeIf.
+func migrateIf(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, check func(context.Context, pgx.Tx) error) (result migrations.Result, err error) {
 	err = untilUnused(ctx, pool, logger, func() (err error) {
-		result, err = migrations.Upgrade(ctx, pool, logger, Functions()...)
+		result, err = migrations.UpgradeIf(ctx, pool, logger, check, Functions()...)
 		return err
 	})
 	if err != nil {

@@ -37,14 +37,22 @@ func (b *broker) prepareAccess(ctx context.Context, config Config) error {
 	return b.access.Refresh(ctx)
 }
 
+// draftTokenFile creates a file with mode 0600, which can be renamed to the token file.
+func draftTokenFile(file string) (*os.File, error) {
+	if info, err := os.Stat(file); err == nil && info.IsDir() {
+		return nil, fmt.Errorf("the token file %s is a directory", file)
+	}
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return nil, err
+	}
+	return os.CreateTemp(filepath.Dir(file), ".admin.token-")
+}
+
 // makeAdmin makes an administrator with a token. The token is on the disk before the user exists, and gets the
 // name of the file after that. So another broker, which makes the user at the same time, keeps its file.
 func (b *broker) makeAdmin(ctx context.Context, file string) (made bool, err error) {
-	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
-		return false, err
-	}
 	secret := commands.NewSecret()
-	draft, err := os.CreateTemp(filepath.Dir(file), ".admin.token-") // with mode 0600
+	draft, err := draftTokenFile(file)
 	if err != nil {
 		return false, err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"time"
 
@@ -35,11 +36,7 @@ func (b *broker) collectors(pool *pgxpool.Pool, config Config) []prometheus.Coll
 }
 
 // serveMetrics serves GET /metrics, and nothing else, until ctx ends.
-func (b *broker) serveMetrics(ctx context.Context, address string) error {
-	listener, err := listen(ctx, "--metrics-listen", address)
-	if err != nil {
-		return err
-	}
+func (b *broker) serveMetrics(ctx context.Context, listener net.Listener) error {
 	routes := http.NewServeMux()
 	routes.Handle("GET /metrics", b.api.Metrics())
 	server := b.newServer(routes)

@@ -15,11 +15,11 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
 	"golang.org/x/sync/errgroup"
 
 	"leat/api/internal/manualtasks"
 	"leat/eventstore"
-	"leat/eventstore/archive"
 	"leat/migrations/pgserver"
 )
 
@@ -45,7 +45,7 @@ func Run(ctx context.Context, config Config) error {
 		debug.SetMemoryLimit(heapLimit(os.DirFS("/")))
 	}
 	config = config.withDefaults()
-	if err := errors.Join(config.Issuer.Check(), config.checkKey(), config.checkArchive()); err != nil {
+	if err := errors.Join(config.Issuer.Check(), config.checkKey(), config.checkArchive(), config.checkDatabases()); err != nil {
 		return err
 	}
 	if config.Configuration != "" {
@@ -74,6 +74,14 @@ func Run(ctx context.Context, config Config) error {
 	}
 	if config.AMQPListener != nil {
 		defer func() { _ = config.AMQPListener.Close() }()
+	}
+	if config.MetricsListen != "" {
+		listener, err := listen(ctx, "--metrics-listen", config.MetricsListen)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = listener.Close() }()
+		config.metricsListener = listener
 	}
 	if config.TLSCert != "" || config.TLSKey != "" || config.TLSClientCA != "" {
 		secure, err := newCertificates(config)
@@ -192,19 +200,32 @@ func runWithin(ctx context.Context, config Config, private *pgserver.Server) err
 	}
 }
 
+// runOn starts the broker and runs it. An upgrade shuts out the brokers of earlier releases for good, so whatever can
+// refuse the start comes before it, or is part of rehearseStart.
 func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
-	if err := startStep(ctx, config, "migrate the schema", func() error { return upgrade(ctx, config) }); err != nil {
+	telemetry, err := newTelemetry(ctx, config)
+	if err != nil {
 		return err
 	}
-	var gate restoreGate
-	pool, err := openPool(ctx, config, &gate)
+	defer telemetry.stop(context.WithoutCancel(ctx))
+	var (
+		gate     restoreGate
+		database *pgxpool.Config
+	)
+	err = startStep(ctx, config, "migrate the schema", func() (err error) {
+		if database, err = poolConfig(ctx, config, &gate); err == nil {
+			config.upgraded, err = upgrade(ctx, config)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	pool, err := pgxpool.NewWithConfig(ctx, database)
 	if err != nil {
 		return err
 	}
 	defer pool.Close()
-	if err := archive.CheckFinished(ctx, pool); err != nil {
-		return err
-	}
 	var replica *eventstore.Replica
 	if config.ReplicaURL != "" {
 		if replica, err = openReplica(ctx, pool, config); err != nil {
@@ -212,11 +233,6 @@ func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
 		}
 		defer replica.Close()
 	}
-	telemetry, err := newTelemetry(ctx, config)
-	if err != nil {
-		return err
-	}
-	defer telemetry.stop(context.WithoutCancel(ctx))
 	b := newBroker(pool, replica, config, private, telemetry)
 	b.tasks.Manual = manualtasks.From(ctx)
 	if err := b.continueIntoArchive(ctx, config.Archive); err != nil {

@@ -53,7 +53,7 @@ const lockTopologySQL = `-- commands.lockTopology
 select leat_core.lock_topology()
 from set_config('lock_timeout', '10s', true)`
 
-// Together runs f in one transaction that holds the topology lock.
+// Together runs f in one transaction that holds the topology lock. After InTx, that is a savepoint.
 func Together(ctx context.Context, d Declarations, f func(tx pgx.Tx, d Declarations) error) error {
 	leave, err := d.host.Enter()
 	if err != nil {
@@ -61,7 +61,13 @@ func Together(ctx context.Context, d Declarations, f func(tx pgx.Tx, d Declarati
 	}
 	defer leave()
 	defer d.host.Outdate("")
-	return eventstore.FromPg(pgx.BeginFunc(ctx, d.host.Pool, func(tx pgx.Tx) error {
+	var db interface {
+		Begin(ctx context.Context) (pgx.Tx, error)
+	} = d.host.Pool
+	if outer, ok := d.db.(pgx.Tx); ok {
+		db = outer
+	}
+	return eventstore.FromPg(pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 		if err := stmt.QueryRow(ctx, tx, lockTopologySQL, nil); err != nil {
 			return err
 		}

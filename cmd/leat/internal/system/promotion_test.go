@@ -5,15 +5,21 @@ package system
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"net/url"
+	"os"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"leat/api"
@@ -37,16 +43,22 @@ func eitherOf(t *testing.T, servers ...*pgserver.Server) string {
 	return "postgres:///leat?" + query.Encode()
 }
 
-// G2, F28: the primary dies again and again in the middle of its work, and its synchronous standby is promoted. Nothing
+// G2, F28: the primary dies or hangs again and again in the middle of its work, and its synchronous standby is promoted. Nothing
 // that was answered is lost, nothing that a subscriber has read changes, and brokers and clients go on by themselves.
 // make test-full promotes fifty times.
 func TestG2F28Promotions(t *testing.T) {
 	t.Parallel()
+	torturePromotions(t, 1, dbtest.Rounds(2, 50))
+}
+
+// torturePromotions is a round of torture in which the primary is lost, by turns through a crash and a hang.
+func torturePromotions(t *testing.T, seed uint64, promotions int) {
+	t.Helper()
 	small := map[string]string{"fsync": "off"} // a kill of processes loses nothing that was written
 	primary := dbtest.Cluster(t, small)
 	standby := dbtest.Standby(t, primary, small)
 	require.Contains(t, command(t.Context(), "", "doctor", "--database-url", standby.URL()).Out, "is a standby")
-	h := newTorture(t, 1, primary, standby)
+	h := newTorture(t, seed, primary, standby)
 	var following sync.WaitGroup
 	reading, stop := context.WithCancel(t.Context())
 	defer following.Wait()
@@ -63,9 +75,9 @@ func TestG2F28Promotions(t *testing.T) {
 	}
 	var outages []time.Duration
 	h.run(func() {
-		for range dbtest.Rounds(2, 50) {
+		for i := range promotions {
 			pauseFor(t.Context(), time.Second)
-			outages = append(outages, h.failOver()...)
+			outages = append(outages, h.failOver(i%2 == 1)...)
 		}
 	})
 	for i, r := range readers {
@@ -77,7 +89,7 @@ func TestG2F28Promotions(t *testing.T) {
 		}
 	}
 	slices.Sort(outages)
-	fmt.Fprintf(t.Output(), "brokers stored messages again %v after the death of the primary, at most %v\n", outages[len(outages)/2], outages[len(outages)-1])
+	fmt.Fprintf(t.Output(), "brokers stored messages again %v after the loss of the primary, at most %v\n", outages[len(outages)/2], outages[len(outages)-1])
 }
 
 // follower reads a stream from its beginning.
@@ -102,19 +114,27 @@ func (f *follower) count() int {
 	return len(f.payloads)
 }
 
-// failOver kills the primary, promotes the standby, and lets the endpoint lead there. It returns how long each broker
+// failOver kills the primary or makes it hang, promotes the standby, and lets the endpoint lead there. It returns how long each broker
 // stored nothing. Then the killed server follows as the new standby.
-func (t *torture) failOver() []time.Duration {
+func (t *torture) failOver(hangs bool) []time.Duration {
 	t.Helper()
-	t.note("the primary dies")
-	died := time.Now()
-	t.postgres.Kill()
+	var asking sync.WaitGroup
+	died, lost := time.Now(), t.postgres
+	if hangs {
+		t.note("the primary hangs")
+		t.hang(lost)
+		for i := range t.clients {
+			asking.Go(func() { t.readThroughHang(i) })
+		}
+	} else {
+		t.note("the primary dies")
+		lost.Kill()
+	}
 	t.postgres, t.standby = t.standby, t.postgres
 	dbtest.Promote(t, t.postgres)
 	t.note("the standby is promoted")
 	t.database.PointAt(addressOf(t.T, t.postgres))
 	outages := make([]time.Duration, len(t.clients))
-	var asking sync.WaitGroup
 	for i, c := range t.clients {
 		asking.Go(func() {
 			m := &publication{name: fmt.Sprintf("%q", fmt.Sprint(died.UnixNano(), "-", i)), channel: "jobs", key: "k"}
@@ -136,9 +156,50 @@ func (t *torture) failOver() []time.Duration {
 	t.note(fmt.Sprintf("the brokers stored nothing for %v", outages))
 	t.ready()
 	t.note("the brokers are ready")
+	if hangs {
+		lost.Kill()
+	}
 	dbtest.Follow(t, t.standby, t.postgres)
 	t.note("the killed server follows")
 	return outages
+}
+
+// hang stops all processes of a server. Its sockets stay open, and still accept connections.
+func (t *torture) hang(server *pgserver.Server) {
+	t.Helper()
+	data := filepath.Join(server.DataDir(), "pgdata")
+	file, err := os.ReadFile(filepath.Join(data, "postmaster.pid"))
+	require.NoError(t, err)
+	stop := func(pid string) {
+		number, err := strconv.Atoi(pid)
+		require.NoError(t, err)
+		_ = syscall.Kill(number, syscall.SIGSTOP) // a session may have ended
+	}
+	postmaster, _, _ := strings.Cut(string(file), "\n")
+	stop(postmaster) // first, so that it starts no further process
+	for _, pid := range left(data) {
+		stop(pid)
+	}
+}
+
+// readThroughHang reads a stream at a broker whose primary hangs. The read has no deadline in the broker, so it only ends
+// if the broker gives up that server.
+func (t *torture) readThroughHang(broker int) {
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	began := time.Now()
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+t.brokers[broker].way.Addr()+"/v1/streams/events/messages?from=earliest&limit=1", nil)
+	if !assert.NoError(t, err) {
+		return
+	}
+	request.Close = true
+	response, err := http.DefaultClient.Do(request)
+	if !assert.NoError(t, err, "a read at broker %d does not leave the hung primary", broker) {
+		return
+	}
+	defer response.Body.Close()
+	assert.Contains(t, []int{http.StatusOK, http.StatusServiceUnavailable}, response.StatusCode)
+	fmt.Fprintf(t.Output(), "a read at broker %d left the hung primary after %v\n", broker, time.Since(began).Round(time.Millisecond))
 }
 
 func addressOf(t *testing.T, server *pgserver.Server) (network, address string) {

@@ -63,7 +63,8 @@ const (
 )
 
 // TestTorture holds G1 to G7 and G9 while everything breaks: see type torture. In CI it is one
-// round, with each kind of fault once. make torture SEED=… TIME=… goes on for longer.
+// round, with each kind of fault once. make torture SEED=… TIME=… goes on for longer,
+// and adds promotions after a crash and a hang of the primary.
 func TestTorture(t *testing.T) {
 	t.Parallel()
 	seed, until := *tortureSeed, time.Now().Add(*tortureTime)
@@ -81,8 +82,13 @@ func TestTorture(t *testing.T) {
 				debug.SetTraceback("all")
 				panic("the round " + name + " hangs")
 			}).Stop()
-			h := newTorture(t, seed, randomServer(t, seed))
-			h.run(h.breakThings)
+			passed := t.Run("faults", func(t *testing.T) {
+				h := newTorture(t, seed, randomServer(t, seed))
+				h.run(h.breakThings)
+			})
+			if passed && *tortureTime > 0 { // short runs have TestG2F28Promotions
+				t.Run("promotions", func(t *testing.T) { torturePromotions(t, seed, 2) })
+			}
 		}) {
 			return
 		}

@@ -66,6 +66,14 @@ func TestUpgradeDatabase(t *testing.T) {
 		application := old.SQL(`select application_name from pg_stat_activity where datname = current_database() and application_name ~ '^leat(/|$)'`)
 
 		before := old.SQL(schemaLinesSQL)
+		planned := command(t.Context(), "", "migrate", "--dry-run", "--database-url", url)
+		require.Equal(t, exitOK, planned.Code, planned.Errs)
+		if strings.Contains(planned.Out, "would go from") { // otherwise the release has the current schema
+			require.Regexp(t, `(?s)\.sql\n.*tables would be locked.* leat\.events`, planned.Out)
+		}
+		refused := filepath.Join(t.TempDir(), "refused.yml")
+		clitest.WriteFile(t, refused, `channels: {jobs: {kind: stream}}`)
+		require.Contains(t, command(t.Context(), "", clitest.ServeArgs("--database-url", url, "--config", refused)...).Errs, "channels.jobs.kind")
 		killUpgrade(t, url)
 		require.Equal(t, before, old.SQL(schemaLinesSQL))
 		old.cli("verify")

@@ -1,0 +1,84 @@
+package migrations
+
+import (
+	"regexp"
+	"strings"
+)
+
+var (
+	// tokenPattern finds what begins a comment, a string or a function body, and what ends a statement.
+	tokenPattern = regexp.MustCompile(`--|/\*|'|\$[a-z_]*\$|;`)
+	// subjectPattern matches the beginning of a statement, up to the object that it is about.
+	subjectPattern = regexp.MustCompile(`^.*?\bleat(?:_core)?\.\w+`)
+
+	definitionPattern = regexp.MustCompile(`^(comment|grant|revoke|drop|create (or replace )?(function|procedure|view|(constraint )?trigger|type))\b`)
+	// alterPattern captures the table and the actions.
+	alterPattern = regexp.MustCompile(`^alter table (?:if exists )?(?:only )?(leat\.\w+) (.*)`)
+	// scanPattern matches the actions that rewrite a table or check its rows. Other ones change only the catalog.
+	scanPattern = regexp.MustCompile(`\b(set (un)?logged|set not null|alter (column )?\w+ (set data )?type|validate constraint|check|unique|` +
+		`primary key|references|generated|(big|small)?serial|default (nextval|clock_timestamp|gen_random_uuid|random))\b`)
+	rowsPattern = regexp.MustCompile(`\b(?:from|join|using|update|index (?:\w+ )*?on) (?:only )?(leat\.\w+)`)
+)
+
+// splitStatements returns the statements of a script in lower case and on one line, without comments and the content
+// of strings. Function bodies stay.
+func splitStatements(script string) (statements []string) {
+	var statement strings.Builder
+	body := "" // the tag that ends the current function body
+	for rest := strings.ToLower(script) + "\n;"; ; {
+		at := tokenPattern.FindStringIndex(rest)
+		if at == nil {
+			return statements
+		}
+		token := rest[at[0]:at[1]]
+		statement.WriteString(rest[:at[0]] + " ")
+		rest = rest[at[1]:]
+		switch {
+		case token == "--":
+			_, rest, _ = strings.Cut(rest, "\n")
+		case token == "/*":
+			_, rest, _ = strings.Cut(rest, "*/")
+		case token == "'":
+			_, rest, _ = strings.Cut(rest, "'")
+		case token == body:
+			body = ""
+		case body != "":
+		case token != ";":
+			body = token
+		default:
+			if words := strings.Fields(statement.String()); len(words) > 0 {
+				statements = append(statements, strings.Join(words, " "))
+			}
+			statement.Reset()
+		}
+	}
+}
+
+// subjectOf shortens a statement to its kind and object, such as "create index runs_key on leat.queue_runs". It returns
+// "" for one that changes nothing of interest.
+func subjectOf(statement string) string {
+	switch verb, _, _ := strings.Cut(statement, " "); verb {
+	case "comment", "select", "set":
+		return ""
+	case "do", "with":
+		return "run a script"
+	}
+	return subjectPattern.FindString(statement)
+}
+
+// tablesReadBy returns the tables whose rows a statement may read or rewrite. It errs on the side of naming one.
+func tablesReadBy(statement string) (tables []string) {
+	if definitionPattern.MatchString(statement) {
+		return nil
+	}
+	if alter := alterPattern.FindStringSubmatch(statement); alter != nil {
+		if scanPattern.MatchString(alter[2]) && !strings.HasSuffix(statement, " not valid") {
+			return alter[1:2]
+		}
+		return nil
+	}
+	for _, match := range rowsPattern.FindAllStringSubmatch(statement, -1) {
+		tables = append(tables, match[1])
+	}
+	return tables
+}
