@@ -249,3 +249,18 @@ func TestArchiveFailuresAreNotTheDatabases(t *testing.T) {
 	}
 	require.True(t, eventstore.Unreachable(ofArchive(eventstore.FromPg(refused))))
 }
+
+// No broker lives through this failover, so only the server can tell that it was a standby.
+func TestArchiveAfterFailover_System(t *testing.T) {
+	t.Parallel()
+	primary := dbtest.Cluster(t, nil)
+	standby := dbtest.Standby(t, primary, nil)
+	s := &tiers{T: t}
+	s.start(connected(t, primary.URL()), t.TempDir())
+	s.exec(`select leat_core.declare_channel('q', 'queue', 'fifo', '{}', 'test')`)
+	s.add("Ada")
+	dbtest.Promote(t, standby)
+	s.start(connected(t, standby.URL()), s.dir)
+	s.add("Bob")
+	require.Regexp(t, `(?s)Ada wrote.*log.restored.*Bob wrote`, s.archived())
+}
