@@ -67,6 +67,50 @@
 // ("late_arrivals"): they are never delivered, and the Sweeper moves them to the dead letters. The Sweeper also
 // names the probe after the cool-down, which a claim then recovers, and recovers the rest if the probe is acked.
 //
+// # Rounds
+//
+// Acks and claims of all queues share transactions, called rounds. A round runs one statement for all its acks, including
+// those that polls carry, and then one claim for each of up to 64 queues.
+//
+// Two rounds can run at once, but a broker runs only one claim per queue at a time. These rules make the most of that:
+//
+//   - A small claim costs about the same for eight polls as for four. So while a queue has a backlog, the next claim waits
+//     up to 2 ms for the polls that carried their acks in the last one.
+//   - In a FIFO queue, acks cost almost as much as claims, because both change a lane for each key. So while its claims
+//     deliver 100 messages or more, polls that find the queue busy send their acks ahead, to run beside the current claim.
+//   - Push consumers that keep up with their queue get their messages in turns, so each of their acks would have a round to
+//     itself. Acks that nothing depends on therefore commit at most every 10 ms (linger.go).
+//
+// A claim that shares a round may wait 100 ms for a lock, and run for 500 ms. If it fails, the round is repeated without it,
+// and the claim runs in a transaction of its own, without these limits. So do polls by routing key, and the full scans of a
+// queue whose last one took more than 50 ms. Acks never join such a transaction. After four failures, all claims leave the
+// round, so that its acks do not wait for one timeout after another. An ack that meets a lock likewise leaves its round. It
+// then shares a transaction only with acks of its own queue, and the queues take turns of 500 ms on two connections
+// (ack_held.go).
+//
+// # Causes
+//
+//   - Leat sorts the IDs of causes and removes repeats. Copies, redrives, republished messages and corrections carry the causes of the
+//     original.
+//   - An ID that the log has not reached yet is refused, so a cause is always older than its effect. Leat does not look up
+//     the others, because retention may have dropped the message. An ID without a message appears in no flow.
+//   - A user with limited permissions needs the right read or consume on the channel of each cause. Leat does look those up,
+//     and refuses the whole request if a cause is foreign or no longer in the log. Over AMQP, it stores the message without
+//     those causes instead.
+//   - Causes do not count in deduplication. A duplicate may name others, and those of the first message stay.
+//
+// # Timeouts
+//
+//   - No lease is extended beyond a queue's processing timeout, so leaseUntil can be earlier than you asked for.
+//   - In a FIFO queue, prefetched messages of the same key are released with one that times out, so that they do not overtake it.
+//   - A new timeout reaches messages in flight with their next extension. A message that is overdue by then keeps the rest
+//     of its lease, but no more than one timeout. So does a message whose delivery took longer than the timeout to commit.
+//   - A WebSocket keeps its lease duration while it is connected. If a queue's lease is shortened, Leat's clients reconnect
+//     within 15 s.
+//   - A channel with deleteAfter may be deleted a quarter of that time and a few seconds late. An outage does not count as
+//     idle time. After a database restart, a rebuild or a stalled broker, clients get the full deleteAfter, up to a minute,
+//     to come back. After a database crash, or if all brokers were down, the timer starts again.
+//
 // # Reading order
 //
 // broker.go, then publish.go, deliver.go and settle.go, which document the commands that internal/publish and

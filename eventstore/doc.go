@@ -1,7 +1,7 @@
 // Package eventstore is the root of the domain. It has the event log, positions, kinds of
 // events, receipts, and the list of all errors.
 //
-// docs/internals/log.md explains the settled position, partitions, compaction, seals and erasure. What operators see is
+// docs/internals/architecture.md explains the settled position and the Merkle tree. What operators see is
 // in docs/operations: archives.md, backup.md and postgresql.md.
 //
 // Every action of the broker is a row of leat.events. A published message has a row of its own, with the payload. Any
@@ -81,6 +81,67 @@
 // The number of the epoch is a time. A position would not be unique, because the same dump can
 // be restored twice. Offsets of an older epoch stay valid up to the beginning of the next epoch
 // (leat.past_epochs, TestNoticeRestore, TestRestoredFromDump).
+//
+// # Partitions
+//
+// The log is one wide table, since a null costs one bit. Every insert pays for each index, even a partial one that excludes
+// the row, so infrequent kinds (leat_core.is_rare) share the index events_rare.
+//
+// Each partition covers a range of positions, and is created ahead of need. The range starts at 8,388,608 and doubles with
+// every 16 partitions that retention has not reached, up to 2^31. So that a quiet log can also expire by age, the broker
+// rolls over by skipping the rest of a range; no bounds change and no rows move. For a large partition, leat_core.leap waits
+// up to 50 ms for the sequence, so publishing transactions that always overlap for longer delay the rollover. There is no
+// default partition, because attaching a new one would have to lock it, behind every reader.
+//
+// PostgreSQL locks every partition that it cannot exclude while planning, along with its six indexes. A cached plan cannot
+// exclude any by its parameters, and run-time pruning comes after the locks. A plain where position = $1 therefore costs
+// 7,000 locks in a log of 1,000 partitions. Leat divides the log instead:
+//
+//   - Active partitions begin at leat_core.active_from(). The planner folds that function into a constant, so cached plans
+//     cover only these few. Closing a partition invalidates the plans; a stale plan covers more partitions, but gives the
+//     same result.
+//   - Closed partitions are settled, and never get another event. leat.closed_partitions lists them, and leat.stream_spans
+//     says where each stream lies in them. A reader plans for one partition at a time, in a subtransaction whose rollback
+//     releases the locks.
+//
+// New statements should read the log through lookup.sql, whose functions cover both parts. Those that may need any partition
+// use walk.sql, which plans for one part of the log at a time (TestAgeCostsNothing, TestWholeLogTakesFewLocks).
+//
+// Standbys cannot see the primary's locks, so brokers write the watermark to leat.settled; WAL replay delivers that row
+// after the events it covers. Streams and FIFO keys need no fence, because their append lock makes position order equal
+// commit order.
+//
+// # The key index
+//
+// A B-tree on the routing key would slow down every publish, and could not be added to an existing partition without
+// blocking it. So Leat keeps an index of its own, which the maintenance task key index writes after the commits, up to the
+// settled position. key_index.sql describes its layout. Readers scan whatever it does not cover yet, and check each event,
+// because hashes may collide. The empty routing key is not indexed. If a partition is dropped by hand, the hashes of its
+// keys stay out of an erasure's reach until leat rebuild.
+//
+// # Compaction
+//
+// Retention copies needed events unchanged into a table that replaces their partition. Only the swap locks the log. It
+// checks their seals first, records their digests in log.dropped, and keeps the tree hashes that their proofs need.
+// Neighbours are merged until a table has 10,000 events, so the number of compacted partitions follows what they hold, and
+// not how long the log has run.
+//
+// # Erasure
+//
+// A seal's salts derive from one seed through a GGM tree. Erasure destroys single salts, so no guess can be confirmed, and
+// records the old and new commitments in log.resealed. Seals of 1.1.0 and earlier cover unsalted digests, which
+// message.erased keeps.
+//
+// An erasure searches the log outside of any transaction, 16 partitions at a time. It then takes the messages page by page.
+// One transaction purges a page from the queues. The next reads the page's events again, and only then takes the locks that
+// hold up publishers. The time that it holds them decides the size of the next page. It aims at a quarter of a second. If
+// another transaction holds a message, it lets publishers pass, and tries again for up to 15 minutes.
+//
+// A record in log.resealed would let any value pass, so the verifiers share two further rules. The value has to be one that
+// an erasure leaves in an event of that kind (eventstore/internal/tree/erased.go), and a message.erased event has to account
+// for it. An archive rewrites its files by itself, so a log.archived event has to confirm what remains of an edited data
+// object. The new values of a published message take spare salts of its leaf, which the log and its archives share. So one
+// record proves the rewrite in all of them. If the log has dropped the message, the continuous archiver appends that record.
 //
 // # Reading order
 //

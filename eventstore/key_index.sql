@@ -1,5 +1,5 @@
 -- The key index finds the events of a routing key, a dedup id or a channel without a scan of the log. This file
--- writes it, and key_search.sql reads it. docs/internals/log.md explains the design.
+-- writes it, and key_search.sql reads it. doc.go explains the design.
 --
 -- A term is a hash of something that an event can be searched by, and an entry says that an event has a term. A span is a
 -- range of the log. Its entries are stored in sorted order, many to a row (a page), which costs a fraction of a row for each.

@@ -17,7 +17,7 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// leafOf follows docs/internals/log.md, without the product's code.
+// leafOf follows docs/internals/architecture.md, without the product's code.
 func leafOf(p *evidence.ProofEvent) []byte {
 	e, b := &p.Event, []byte{1}
 	number := func(n int64) { b = binary.BigEndian.AppendUint64(b, uint64(n)) }

@@ -74,7 +74,7 @@ language sql immutable as $$
 $$;
 
 -- Returns what a duplicate has in common with the first message; null without a payload. Each attempt to
--- publish has its own trace context, in the headers of some propagator: docs/guides/publishing.md lists them.
+-- publish has its own trace context, in the headers of some propagator, so these are ignored.
 create function leat_core.content(key text, content_type text, headers jsonb, payload bytea) returns bytea
 language sql stable as $$
     select convert_to(jsonb_build_array(key, coalesce(content_type, 'application/json'), coalesce(headers, '{}') - array(

@@ -1,5 +1,5 @@
 -- View snapshots bound the part of the log that a query about the past has to replay. They cut the log into spans of
--- a fixed weight, and record what the queues held at the end of each span. docs/internals/snapshots.md has the design.
+-- a fixed weight, and record what the queues held at the end of each span. doc.go has the design.
 --
 -- A snapshot is computed from the previous one and its span, never from the live views. So the same code serves a new
 -- log and an old one, and it stores only what has changed. This file writes snapshots, snapshots_replay.sql and

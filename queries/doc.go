@@ -1,6 +1,6 @@
 // Package queries answers questions about channels, messages and the log. It only reads.
 //
-// docs/guides/audit.md describes searches, traces, point-in-time queries and reads of the log.
+// In docs/guides, causes.md, republish.md and audit.md describe searches, traces, point-in-time queries and reads of the log.
 // docs/operations/postgresql.md says which queries a standby answers (fromLog), and when the primary takes over.
 //
 // # Guarantees beyond the manual
@@ -85,6 +85,32 @@
 //
 // Queries do not wait for new events. To read a stream as it grows, subscribe to it (package
 // replication). To follow the log, wait at eventstore.Head.
+//
+// # Moments of the past
+//
+//   - A name refers to the channel that had it at that moment.
+//   - A lease or a message that had just expired still appears, until the broker recorded its expiry about a second later.
+//   - A circuit that was being closed appears as open.
+//   - A position in the middle of a transaction shows only part of that transaction.
+//
+// # Flows
+//
+// A flow lists the message, then its ancestors, its descendants and its other relatives, the nearest first. Each page is
+// sorted by ID. A dropped message that had causes of its own splits the flow, because only it named them.
+//
+// The projection causes indexes the effects of each message. A flow searches the newest 100,000 events itself, so it has a
+// message as soon as that is published. If the projection is further behind, the flow is truncated too. A wait then stays
+// pending. It counts the messages that the user may not read, without naming them. Discarded, purged, skipped and expired
+// messages are finished, but a dead letter that retention has removed stays a failure.
+//
+// # Beyond retention
+//
+//   - Questions about recent messages never touch the archive, so their traces lack a pause that began before the oldest
+//     event of the log.
+//   - At most two requests per broker read the archive at a time. Others wait up to 30 s, and then fail with overloaded.
+//   - If the archive cannot be read, has lost its files or belongs to another log, a request that needs it fails. That
+//     includes the trace of an old dead letter, whose copies may be there.
+//   - Between an erasure and the rewrite of its file, a request for that message fails with busy, and searches skip it.
 //
 // Reading order: queries.go, replica.go, channels.go, messages.go, dead_letters.go, stream.go, durable.go,
 // beginning.go, history.go, message.go, lineage.go, family.go, flow.go, flow_walk.go, pauses.go, events.go, log_reader.go, chunk.go,

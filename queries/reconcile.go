@@ -67,7 +67,7 @@ type ReconciledApart struct {
 }
 
 // Reconcile returns a page of the check that each message of one channel has caused exactly one message in another.
-// docs/guides/reconcile.md has the rules. All pages judge the log as it was at the first one.
+// docs/guides/reconcile.md and the CLI help have the rules. All pages judge the log as it was at the first one.
 func (q *Queries) Reconcile(ctx context.Context, f ReconcileFilter) (page Reconciliation, err error) {
 	selects, err := f.check()
 	if err != nil {

@@ -1,6 +1,6 @@
 // Package replication sends the messages of streams to their subscribers.
 //
-// docs/internals/wal.md explains the tail of the write-ahead log and its failures. docs/guides/streams.md describes
+// docs/internals/architecture.md explains the tail of the write-ahead log. docs/guides/streams.md describes
 // subscriptions, replication points and consumer groups as clients see them.
 //
 // # The tail
@@ -118,6 +118,37 @@
 //
 // The hub cannot notice this for a consumer that was not connected at that time and resumes
 // from an offset of its own.
+//
+// # Merged commits
+//
+// A commit costs a transaction and a point.committed event, which is more than the delivery of a message to ten subscribers.
+// So commits are merged at three places:
+//
+//  1. A client has one commit in flight, and the next one covers everything that it has handled meanwhile. While its commits
+//     cover several messages each, the Go client also waits for the next multiple of 25 ms on the wall clock. Busy
+//     subscribers thus commit at the same moment, and with their newest offsets.
+//  2. A connection (api/ws/commit.go) passes on only the last of the commits that have arrived for a lease.
+//  3. The broker (replication/commits.go) writes the waiting commits of all points in one transaction. If that had several
+//     callers, it gathers commits for at least 10 ms before the next one. If none has come by then, it waits 2 ms after the
+//     first.
+//
+// A commit is confirmed only when it is durable. A projector does not wait for the clock, because readers of a read model
+// wait for its point to see their own writes.
+//
+// A key's partition in a consumer group is its 64-bit FNV-1a hash modulo the number of partitions. The lag of a point with a
+// filter examines the next 1,000 messages, and counts any beyond them as matching.
+//
+// # Idle checks
+//
+// Once a second, a broker checks its waiting queues, consumers, subscribed streams and leases against the tables. A check of
+// more than eight items first reads the log's position (eventstore/quiet). If no position was drawn since the last check,
+// and all were settled by then, nothing can have changed, and the check is skipped. It still runs every 10 s, which finds
+// manual edits of the tables.
+//
+// So whatever makes a message deliverable has to draw a position behind the fence. The end of a delay has no event, and the
+// sweep draws one for it. Consumer registrations, requests for partitions and lease heartbeats draw none, so a count of
+// their rows is compared every second. A broker that shares a group with other brokers, or has single consumers, always
+// checks those in full.
 //
 // # Reading order
 //

@@ -34,5 +34,18 @@
 // It knows no routes: package httpapi says which right each needs, and for which channel. Users and tokens
 // are changed by package commands.
 //
+// # Single sign-on
+//
+//   - List claims match on any element. Nested claims use dots: realm_access.roles=leat.
+//   - An email marked unverified is ignored.
+//   - Tokens are verified with 30 s of tolerance for clock skew.
+//   - Entra's v1.0 access tokens and the audience api://CLIENT are accepted. As an actor name, email falls back to
+//     preferred_username or upn.
+//
+// /v1/session/oidc?next=/page logs in through the issuer and sets a session cookie (404 without an issuer). The session
+// lasts an hour, or until its claims grant nothing. New claims and account locks take effect at the next login. DELETE
+// /v1/session logs out of Leat only. A login whose groups scope is rejected is retried without it; --oidc-scopes sets the
+// scopes.
+//
 // Reading order: rights.go, guard.go, visibility.go, identify.go, hold.go, issuer.go, log_in.go, denials.go, limiter.go.
 package access

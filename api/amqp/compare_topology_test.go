@@ -7,7 +7,7 @@ import (
 	rabbit "github.com/rabbitmq/amqp091-go"
 )
 
-// What is drawn stays clear of the differences that docs/guides/rabbitmq.md lists. Comments with "Differs" name them.
+// What is drawn stays clear of the differences that docs/guides/rabbitmq.md and doc.go list. Comments with "Differs" name them.
 
 const (
 	streamQueue = "log"

@@ -1,6 +1,6 @@
 // Package archive writes ranges of the log to files, reads them back, and restores a log from them.
 //
-// docs/operations/archives.md describes the formats and their integrity, and docs/operations/backup.md the restore.
+// docs/operations/archives.md describes the formats, and docs/operations/backup.md the restore.
 //
 // # Guarantees beyond the manual
 //
@@ -54,6 +54,35 @@
 // defaults, and the original seals then prove that the rows are the original ones. Each step
 // commits, and leat.archive_restore keeps brokers away until the last one (TestRestoreResumes).
 // Memory holds two chunks, and an entry for each channel that ever existed.
+//
+// # The manifest and the indexes
+//
+//   - When the manifest of a continuous archive passes 256 KiB, its entries move to immutable files manifest-*.json. It
+//     lists these under parts with their digests, and has the format leat-archive-2.
+//   - An index holds positions, message IDs, times, channel names, checksums and the filters. A filter can confirm a guess
+//     of a key, so an erasure replaces the index together with its file.
+//   - An index is a file with the further extension .index, and a short summary under index in the manifest. The summary has a
+//     filter too, unless the file has more than 2,048 keys and causes. Both are bound to the file's SHA-256, and a reader
+//     ignores them if they are stale or damaged. Each block is checked before it is decoded.
+//   - Someone who can write to the archive could forge an index that hides events, also from an erasure. leat verify
+//     --archive finds that: it builds each index again.
+//   - A proof from an archive withholds the fields of an erased message if the log cannot continue the archive, or if the
+//     log had dropped the message and the archive is not the broker's own. A dedup ID is sealed together with the causes, so
+//     a flow's proof cannot connect such a message.
+//
+// # When a broker writes
+//
+// Besides its interval, a run starts after a million positions, at the end of a partition, and after an erasure. A young
+// archive waits only a second for each file that it has, so that an operator sees at once whether it works. The background
+// check reads all files once in 720 intervals, at no more than 1 MiB/s.
+//
+//   - While an erasure is pending, the table leat.archive_erasures holds its selector. Messages that only the archive has
+//     stay readable until the broker has found them there.
+//   - Interrupting an erasure does not withdraw it: the broker may still complete it.
+//   - Pending erasures share the rewrite of a file. New events wait for their turn meanwhile.
+//   - An erasure stays pending while a damaged file may hold something of it. Other erasures and archiving go on. If the log
+//     has already recorded some of its messages, retention waits too, and requests for archived messages that are erased
+//     later fail with busy.
 //
 // Reading order: manifest.go, manifest_parts.go, write.go, read.go, lock.go, follower.go, follower_erase.go, format.go, ndjson.go,
 // parquet.go, parquet_file.go, parquet_footer.go, tree.go, erase.go, erase_closed.go, redact.go, find.go, verify.go; then restore.go,

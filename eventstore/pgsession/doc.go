@@ -21,4 +21,18 @@
 // and pins the settings once. Otherwise a pooler may give each transaction another session: the connection is replaced
 // by one that uses no named prepared statements, and sends transaction-local settings along with the first request of
 // each transaction (pooler.go). Neither adds a round trip to a statement.
+//
+// Connections have no statement, lock, transaction or idle-session timeout, because commands set their own.
+// idle_in_transaction_session_timeout is 15 s unless the URL sets it, so that a frozen broker releases its locks.
+// session_replication_role = replica becomes origin.
+//
+// # Silent connections
+//
+// A proxy or firewall can drop a connection silently, and a timeout alone cannot tell that from a long statement. So while a
+// response is overdue, Leat asks the server about the session every 10 s, over one extra connection. The request fails if
+// the session is idle or gone twice in a row.
+//
+// A large request gets one more second for each 32 KiB, up to 16 MiB, because it may still be on its way. Behind a pooler
+// the session is not known, so a request goes on while any session of the broker's login is in a long statement.
+// default_query_exec_mode=exec in the URL means cache_describe, because Leat could not watch its batches.
 package pgsession

@@ -42,5 +42,5 @@ func archiveStep(cmd *cobra.Command, err error) string {
 	if _, ok := errors.AsType[*net.OpError](err); ok {
 		return "the object store does not respond: check AWS_ENDPOINT_URL and the network"
 	}
-	return "docs/operations/archives.md lists the settings of object storage"
+	return "docs/reference/settings.md lists the settings of object storage"
 }

@@ -39,7 +39,11 @@ func configPlanCommand(c *cli) *cobra.Command {
 		Use:   "plan [file]",
 		Short: "Show what apply would change; without a file, the drift from the last applied file",
 		Long: "Show what apply would change. Without a file, show the drift from the last applied file.\n" +
-			"The exit code is 0 if there is nothing to change, 3 if there are changes, and 5 if one is impossible.",
+			"The exit code is 0 if there is nothing to change, 3 if there are changes, and 5 if one is impossible.\n\n" +
+			"A plan also shows links that were added by hand between the file's channels, because they send messages where\n" +
+			"the file does not. They do not count as differences, and --prune keeps them. Add such a link to the file, or\n" +
+			"remove it with leat link delete. The link to an AMQP alternate exchange follows from its exchange: the file need\n" +
+			"not list it, and apply restores it if it is missing.",
 	}
 	options := addConfigFlags(cmd)
 	cmd.RunE = c.remote(func(c *call) error {
@@ -236,7 +240,11 @@ func configImportCommand(c *cli) *cobra.Command {
 		Use:   "import <definitions.json>",
 		Short: "Convert the definitions of RabbitMQ, or the init.json of Sintropy Engine, into a configuration",
 		Long: "Convert the definitions that RabbitMQ exports, or the init.json of Sintropy Engine, and print the configuration.\n" +
-			"What has no equivalent is reported on standard error. The broker is not asked, and nothing changes.",
+			"What has no equivalent is reported on standard error. The broker is not asked, and nothing changes.\n\n" +
+			"Sintropy Engine is another message broker on PostgreSQL. Its channels become queues and streams. Its\n" +
+			"channelLinks become links that match sourceRoutingKey exactly, and rewrite it to targetRoutingKey. A producer\n" +
+			"joins the allowlist of the channel that it names, and is left out if it names none. So are the routingKeys of a\n" +
+			"channel, because Leat accepts any key. The command reports both on stderr.",
 	}
 	vhost := cmd.Flags().String("vhost", "", "put all queues, exchanges and policies into this virtual host, and leave out users")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

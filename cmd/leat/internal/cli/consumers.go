@@ -70,7 +70,9 @@ func disconnectCommand(c *cli) *cobra.Command {
 		Short: "Disconnect a consumer, and release its messages for the others",
 		Long: "Disconnect a consumer at all brokers, and release its messages for the others. The attempts do not count.\n" +
 			"Leat's clients cancel their handlers, and end with consumer_disconnected instead of connecting again.\n" +
-			"An AMQP consumer is cancelled. leat consumers lists the names.",
+			"An AMQP consumer is cancelled. leat consumers lists the names.\n\n" +
+			"If several workers share a name, leat consumers --connections shows which connection holds old messages, and\n" +
+			"--address selects it.",
 	}
 	var whose api.RelieveRequest
 	addressFlag(cmd, &whose)

@@ -18,7 +18,12 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 		Use:   "correct <queue> <message-id> [payload|-]",
 		Short: "Replace a dead letter with a corrected message",
 		Long: "Publish a corrected version of a dead letter as a new message, and remove the dead letter from its queue.\n" +
-			"The log keeps both, and leat trace shows them together. What you do not give stays as it was.",
+			"The log keeps both, and leat trace shows them together. What you do not give stays as it was.\n\n" +
+			"  - You need the recover right on the queue, and publish on the channel that gets the correction. That channel's\n" +
+			"    producers and length limit apply.\n" +
+			"  - In its own queue, the correction is not copied along the queue's links again. With --to CHANNEL, it follows\n" +
+			"    that channel's links.\n" +
+			"  - A correction has its own originMessageId, so an inbox does not take it for a duplicate.",
 		Example: `  leat dead-letters correct orders 4711 '{"order":17,"country":"DE"}'
   leat dead-letters correct orders 4711 --file order.json
   leat dead-letters correct orders 4711 --key customer-2`,

@@ -18,7 +18,9 @@ func doctorCommand(c *cli) *cobra.Command {
 		Long: "Examine a database, its server, and the rights of the role in its URL. There is a line for each check: ok, or what\n" +
 			"is wrong, why it matters, and the SQL or the command that fixes it. The exit code is 0 only if nothing is wrong.\n\n" +
 			"It also evaluates the alert rules, and so finds stuck queues, replication points and mirrors.\n\n" +
-			"With --database-url, the command needs no broker. A broker also knows its disk and its maintenance tasks.",
+			"With --database-url, the command needs no broker. A broker also knows its disk and its maintenance tasks.\n\n" +
+			"The check 'views' compares only a sample of up to 1,500 recent messages with the log; leat verify compares all.\n" +
+			"With a large backlog, the check 'queues' reads only the front of each queue, and reports a lower bound.",
 	}
 	c.onViews(cmd, func(ctx context.Context, k keeper, p printer) error {
 		found, err := k.Examine(ctx)

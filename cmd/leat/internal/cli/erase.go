@@ -19,7 +19,12 @@ func eraseCommand(c *cli) *cobra.Command {
 			"streams. Messages that wait in a queue are removed from it. The log keeps their events, and names the user that erased them.\n" +
 			"The command counts the messages and asks first. Without a terminal it needs --yes. After an error, repeat it.\n" +
 			"At the end it lists what it could not reach. With --archive alone, it repeats the erasures that the archive records:\n" +
-			"do that after restoring a database backup.",
+			"do that after restoring a database backup.\n\n" +
+			"Messages that were nacked together with an erased one lose their shared reason. Former schedules that match, or\n" +
+			"that published an erased message, lose their payloads.\n\n" +
+			"With --archive, the command also erases the messages that only the archive has, and keeps up to 1 GiB of its\n" +
+			"files in TMPDIR meanwhile. Name the broker's continuous archive to wait for the erasure there. An archive that\n" +
+			"the log can no longer continue does not get the log's earlier erasures.",
 		Example: `  leat erase --key customer-4711 --reason 'request of the customer' --dry-run
   leat erase --header customer=4711 --archive /backup/leat --yes
   leat erase --id 1234 --with-effects

@@ -22,7 +22,26 @@ func reconcileCommand(c *cli) *cobra.Command {
 		Long: "Check that each message of the source has caused exactly one message in the target, directly or through copies and\n" +
 			"other channels, and list those whose effect is missing, repeated or late. A message is due when it is finished, or older\n" +
 			"than --within. Dead, cancelled and expired messages, and those still under way, are counted apart.\n" +
-			"Exit code 3: there are differences.",
+			"Exit code 3: there are differences.\n\n" +
+			"  - An effect that names several messages counts for each of them.\n" +
+			"  - A correction of an effect is no second effect, and neither is a publish that was deduplicated.\n" +
+			"  - A dead letter that was recovered, redriven or corrected is judged by what happened next. If a copy or a\n" +
+			"    correction comes back to the source, that message is checked too.\n" +
+			"  - Erased messages keep their causes, so they count as before. They have lost their keys and headers, so no\n" +
+			"    filter selects them by those.\n" +
+			"  - Each copy of a publish descends from the published message, also along a chain of links. So to check links,\n" +
+			"    take the channel to which messages are published as the source. If the source has copies, handlers must name\n" +
+			"    their messageId, as the clients do.\n" +
+			"  - A name stands for all channels that have had it.\n" +
+			"  - If retention has dropped the beginning of the period, the command checks the rest and says so.\n" +
+			"  - Only settled and indexed events are judged. The line 'as of' says how far that is. It falls behind, with a\n" +
+			"    warning, while a transaction that has published is open, or if the projection causes lags by more than\n" +
+			"    100,000 events.\n" +
+			"  - You need the read right on the channels that you name. Other channels are followed too, but the result shows\n" +
+			"    neither their names nor the states of their messages, apart from whether these have finished.\n" +
+			"  - A message is undecided if it has more than 100,000 descendants or 1,000 generations of them, unless those\n" +
+			"    that were followed settle the matter. --via helps here too. So is a copy whose headers the filter needs, if\n" +
+			"    retention has dropped its origin.",
 		Example: `  leat reconcile orders invoices
   leat reconcile orders invoices --since 24h --within 15m --pattern 'order.placed.#'
   leat reconcile orders mails --at-least-one --archive s3://acme-audit/leat`,

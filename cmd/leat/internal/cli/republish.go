@@ -39,7 +39,18 @@ func republishStartCommand(c *cli) *cobra.Command {
 		Use:   "start <source> <target>",
 		Short: "Republish past messages from the source to the target",
 		Long: "Republish past messages from the source to the target. Without flags, these are all messages up\n" +
-			"to now. The source may be deleted. The target may be the source.",
+			"to now. The source may be deleted. The target may be the source.\n\n" +
+			"An interrupted republish holds back log retention for one day. After that, resuming may fail with events_gone.\n\n" +
+			"With --archive, the command publishes the archived messages as new ones, because a copy needs its origin in the\n" +
+			"log:\n\n" +
+			"  - Each new message names the archived one as its cause, if the archive is of this broker's log. So it appears\n" +
+			"    in that message's flow and not in its lineage, and an erasure of the old message reaches it only with\n" +
+			"    --with-effects.\n" +
+			"  - The user needs the right to publish to the target, and to read the whole log. The command looks there for\n" +
+			"    erasures that have not reached the archive yet, and skips those messages. It looks once, when it starts.\n" +
+			"  - The target's limits and rules for producers apply. A dry run does not follow its links.\n" +
+			"  - The broker keeps no progress, so leat republish list does not show it. After a failure, the error names the\n" +
+			"    --from with which to continue. That can repeat the messages of the last request, and of one batch of copies.",
 		Example: `  leat republish start orders orders-check --since 24h --until 12h --dry-run
   leat republish start orders orders-check --since 24h --until 12h --rate 500
   leat republish start prices prices-copy --from-offset 1000 --key 'eu.#'`,

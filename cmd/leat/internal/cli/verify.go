@@ -18,7 +18,9 @@ func verifyCommand(c *cli) *cobra.Command {
 			"command finds events that were changed, removed or added since, and says where. An attacker could rewrite\n" +
 			"the whole chain. To find this too, keep a checkpoint or a digest in another system, and give it later.\n" +
 			"--proof and --archive need no broker and no database.\n" +
-			"Exit code 3: the verification has failed. Exit code 4: there are no seals (leat serve --seal makes them).",
+			"Exit code 3: the verification has failed. Exit code 4: there are no seals (leat serve --seal makes them).\n\n" +
+			"The comparison of read models leaves out mirror positions, latencies, the totals behind metrics, statistics\n" +
+			"after retention or a skipped event, and the catalog while the log has gaps.",
 		Example: `  leat verify
   leat verify --chain --expect 5e0c8c…
   leat verify --chain --key leat.pub --checkpoint january.txt
