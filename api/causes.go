@@ -45,7 +45,7 @@ type FlowStep struct {
 	Point     string           `json:"point,omitempty"`
 	Status    string           `json:"status" enum:"failed,pending,delayed" doc:"failed: a dead letter, or the point has stopped or parked the message; delayed: on purpose, so it is not awaited. A message in backoff is pending"`
 	State     string           `json:"state,omitempty" doc:"of the message in its queue"`
-	Error     string           `json:"error,omitempty" doc:"why it has failed, or why its point is paused"`
+	Error     string           `json:"error,omitempty" doc:"why it or its last attempt has failed, or why its point is paused"`
 }
 
 // FlowMessage is a message of a flow.

@@ -37,9 +37,9 @@ type relative struct {
 
 	correction eventstore.MessageID // the message that replaces this dead letter, or 0
 
-	folded   Message   // as the events that were read have left it
-	changed  time.Time // when its state changed last
-	backsOff bool      // a failure, and not a publisher or an operator, has set its due time
+	folded  Message   // as the events that were read have left it
+	changed time.Time // when its state changed last
+	trouble trouble
 }
 
 // list visits a member and all members below it.
@@ -207,8 +207,7 @@ func (r *relative) take(events []familyEvent, limit int, known effects) {
 			r.changed = e.At
 		}
 		if _, moves := known[e.Kind]; moves {
-			// kinds: fails - message.dead_lettered
-			r.backsOff = e.Kind == eventstore.MessageRetried || e.Kind == eventstore.MessageLeaseExpired
+			r.trouble.note(&e.Event.Event)
 		}
 		r.last = e.Position
 		if len(r.Events) < familyEvents {

@@ -4,8 +4,11 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"leat/eventstore"
 )
@@ -33,7 +36,7 @@ type FlowStep struct {
 	Point   string
 	Status  string
 	State   State  // of the message in its queue; "" for a point
-	Error   string // why it has failed, or why its point is paused
+	Error   string // why it or its last attempt has failed, or why its point is paused
 }
 
 func (p *FlowProgress) settled() bool {
@@ -70,18 +73,19 @@ func (q *Queries) flowProgress(
 		}
 		progress, found, streamed = FlowProgress{Unconfirmed: w.indexLags, TooLarge: w.exhausted}, w.found, nil
 		for _, r := range members {
-			m := r.folded
+			m, t := r.folded, r.trouble
 			if r.State == "" { // the walk has read only the beginning of a long history
 				if m, err = q.message(ctx, r.ID, nil); err != nil {
 					return err
 				}
+				t = trouble{backsOff: m.Attempts > 0, failure: failureText(m.Reason, m.ErrorClass, m.Detail)}
 				progress.TooLarge = progress.TooLarge || m.State == Redriven // the walk has missed its successor
 			} else {
 				m.State = r.State
 			}
 			if m.State == Streamed || m.State == Trimmed {
 				streamed = append(streamed, r.begun)
-			} else if step, open := stepInQueue(&m, r.backsOff || r.State == "" && m.Attempts > 0); open {
+			} else if step, open := stepInQueue(&m, t); open {
 				progress.Steps = append(progress.Steps, step)
 			}
 		}
@@ -108,38 +112,70 @@ func (w *flowWalk) descendants(ctx context.Context, start *beginning) ([]*relati
 	return w.visit(ctx, slices.Sorted(maps.Keys(w.found)))
 }
 
-func stepInQueue(m *Message, backsOff bool) (step FlowStep, open bool) {
-	step = FlowStep{ID: m.ID, Channel: m.Channel, Status: StepPending, State: m.State}
-	switch m.State {
-	case Ready, InFlight:
-	case Delayed:
-		if !backsOff {
-			step.Status = StepDelayed
-		}
-	case Dead:
-		step.Status, step.Error = StepFailed, m.Reason
-		for _, part := range []string{m.ErrorClass, m.Detail} {
-			if part != "" {
-				step.Error += ": " + part
-			}
-		}
-	default:
+// trouble is what the history of a message says about its failures, beyond its state.
+type trouble struct {
+	failure  string    // of its last failed attempt, or its death
+	backsOff bool      // a failure, and not a publisher, a snooze or an operator, has set its due time
+	due      time.Time // the end of that backoff
+	outlived bool      // it was a dead letter until deadLetterRetention removed it
+}
+
+// note takes the next event that changes the message.
+func (t *trouble) note(e *eventstore.Event) {
+	reason, detail, class := death(e.Data)
+	switch e.Kind {
+	case eventstore.MessageRetried:
+		t.backOff(e, failureText(class, detail))
+	case eventstore.MessageLeaseExpired:
+		t.backOff(e, failureText("its lease expired", class, detail))
+	case eventstore.MessageDeadLettered:
+		*t = trouble{failure: failureText(reason, class, detail)}
+	case eventstore.MessagePurged:
+		t.outlived = reason == "retention"
+	default: // a change of only the priority keeps the due time
+		t.backsOff = t.backsOff && e.DueAt != nil && e.DueAt.Equal(t.due)
+	}
+}
+
+func (t *trouble) backOff(e *eventstore.Event, failure string) {
+	if *t = (trouble{failure: failure}); e.DueAt != nil {
+		t.backsOff, t.due = true, *e.DueAt
+	}
+}
+
+func failureText(parts ...string) string {
+	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), ": ")
+}
+
+func stepInQueue(m *Message, t trouble) (step FlowStep, open bool) {
+	step = FlowStep{ID: m.ID, Channel: m.Channel, Status: StepPending, State: m.State, Error: t.failure}
+	switch {
+	case m.State == Dead || t.outlived:
+		step.Status = StepFailed
+	case m.State == Delayed && !t.backsOff:
+		step.Status = StepDelayed
+	case m.State != Ready && m.State != InFlight && m.State != Delayed:
 		return step, false
 	}
 	return step, true
 }
 
-// A point whose filter omits a message has nothing to do for it, however far behind it is.
+// A point whose filter omits a message has nothing to do for it, however far behind it is. The log is searched for a
+// reason only if the point has parked the message, or one of its partitions has last failed at it.
 const stepsOfPointsSQL = `-- queries.stepsOfPoints
 select m.n::integer,
        p.name,
        o.outcome = 'parked',
-       case when o.outcome = 'pending' then p.paused else coalesce((
+       p.paused,
+       case when o.outcome = 'parked' or jsonb_path_exists(p.failures, '$.** ? (@.offset == $place && @.generation == $generation)',
+           jsonb_build_object('place', m.place, 'generation', p.generation))
+       then (
            select e.data ->> 'reason'
            from leat_core.rare_events('{point.altered}', array[m.channel], m.position) e
-           where e.data ->> 'point' = p.name and e.data ->> 'outcome' = 'parked' and (e.data #>> '{failures,offset}')::bigint = m.place
+           where e.data ->> 'point' = p.name and e.data ->> 'outcome' in ('retry', 'parked', 'stopped')
+             and (e.data #>> '{failures,offset}')::bigint = m.place
            order by e.position desc
-           limit 1), '') end
+           limit 1) end
 from unnest($1::integer[], $2::bigint[], $3::bigint[]) with ordinality m (channel, place, position, n)
 join leat.points p on p.channel_id = m.channel
 cross join lateral (select leat_core.outcome_at(p, m.place) offset 0) o (outcome)
@@ -159,15 +195,22 @@ func (q *Queries) stepsOfPoints(ctx context.Context, list []beginning) ([]FlowSt
 		var (
 			n      int
 			parked bool
+			point  eventstore.Point
+			reason pgtype.Text
 		)
-		if err := row.Scan(&n, &step.Point, &parked, &step.Error); err != nil {
+		if err := row.Scan(&n, &step.Point, &parked, &point.Paused, &reason); err != nil {
 			return step, err
 		}
 		step.ID, step.Channel, step.Status = list[n-1].ID, list[n-1].Channel, StepPending
-		if parked {
-			step.Status, step.Error = StepFailed, "parked: "+step.Error
-		} else if _, stopped := (eventstore.Point{Paused: step.Error}).StoppedAt(); stopped {
-			step.Status = StepFailed
+		switch _, stopped := point.StoppedAt(); {
+		case parked:
+			step.Status, step.Error = StepFailed, failureText("parked", reason.String)
+		case stopped:
+			step.Status, step.Error = StepFailed, point.Paused
+		case point.Paused != "":
+			step.Error = failureText("paused", point.Paused)
+		case reason.Valid:
+			step.Error = failureText("retrying", reason.String)
 		}
 		return step, nil
 	}, stepsOfPointsSQL, channels, offsets, positions)

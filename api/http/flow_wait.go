@@ -100,18 +100,24 @@ func stepSummary(step api.FlowStep) string {
 	case step.Point != "" && failed:
 		return fmt.Sprintf("%s was not processed by point %s: %s", message, step.Point, step.Error)
 	case step.Point != "" && step.Error != "":
-		return fmt.Sprintf("%s waits for point %s, which is paused: %s", message, step.Point, step.Error)
+		return fmt.Sprintf("%s waits for point %s, which is %s", message, step.Point, step.Error)
 	case step.Point != "":
 		return fmt.Sprintf("%s waits for point %s.", message, step.Point)
+	case failed && step.State != stateOf(queries.Dead):
+		return fmt.Sprintf("%s was a dead letter until its retention ended: %s", message, step.Error)
 	case failed:
 		return fmt.Sprintf("%s is a dead letter: %s", message, step.Error)
 	case step.State == stateOf(queries.Ready):
-		return message + " waits for a consumer."
+		message += " waits for a consumer."
 	case step.State == stateOf(queries.InFlight):
-		return message + " is in flight."
+		message += " is in flight."
 	default:
-		return message + " has failed, and waits for its next attempt."
+		message += " has failed, and waits for its next attempt."
 	}
+	if step.Error != "" {
+		message += " Last error: " + step.Error
+	}
+	return message
 }
 
 // flowWait returns the parameter wait, or 0.

@@ -31,6 +31,7 @@ func TestWaitingForAFlow(t *testing.T) {
 	s.must(201, "PUT", "/v1/links", `{"source":"orders","target":"billing"}`)
 	const totals = "/v1/streams/orders/points/totals"
 	s.must(201, "PUT", totals, `{}`)
+	s.must(200, "PATCH", totals, `{"maxAttempts":5}`)
 	s.must(201, "PUT", "/v1/streams/orders/points/others", `{"match":{"pattern":"other"}}`)
 	settle := func(verb, queue string, d api.Delivery, more string) {
 		s.must(200, "POST", "/v1/queues/"+queue+"/"+verb, `{"receipts":`+receipts(d)+more+`}`)
@@ -44,12 +45,14 @@ func TestWaitingForAFlow(t *testing.T) {
 	mail := s.effect("mails", bill.MessageID)
 	reminder := s.publish("mails", fmt.Sprintf(`{"payload":1,"delay":"1h","causedBy":[%d]}`, bill.MessageID))
 	settle("ack", "billing", bill, "")
-	settle("nack", "mails", s.poll("mails", 1)[0], `,"delay":"1h"`)
+	settle("nack", "mails", s.poll("mails", 1)[0], `,"delay":"1h","reason":"no route","errorClass":"SMTP"`)
+	s.must(200, "PATCH", fmt.Sprintf("/v1/queues/mails/messages/%d", mail), `{"priority":3}`) // it stays in backoff
+	s.must(200, "POST", totals+"/fail", `{"offset":0,"reason":"deadlock"}`)
 	require.Equal(t, []api.FlowStep{
-		{MessageID: mail, Channel: "mails", Status: "pending", State: "delayed"},
-		{MessageID: order, Channel: "orders", Point: "totals", Status: "pending"},
+		{MessageID: mail, Channel: "mails", Status: "pending", State: "delayed", Error: "SMTP: no route"},
+		{MessageID: order, Channel: "orders", Point: "totals", Status: "pending", Error: "retrying: deadlock"},
 		{MessageID: reminder, Channel: "mails", Status: "delayed", State: "delayed"},
-	}, s.awaited(order, "pending", "waits for its next attempt").Unfinished)
+	}, s.awaited(order, "pending", "waits for its next attempt. Last error: SMTP: no route").Unfinished)
 	s.must(200, "POST", totals+"/commit", `{"offset":0}`)
 	require.Empty(t, reader.awaited(order, "pending", "a channel that the user may not read").Unfinished)
 	reader.must(403, "GET", fmt.Sprintf("/v1/messages/%d/flow?wait=30s", mail), "")
@@ -67,6 +70,17 @@ func TestWaitingForAFlow(t *testing.T) {
 	require.Equal(t, "finished", flow.Outcome, flow.Summary)
 	require.Equal(t, []api.FlowStep{{MessageID: reminder, Channel: "mails", Status: "delayed", State: "delayed"}}, flow.Unfinished)
 	require.Equal(t, "acked", flow.Messages[len(flow.Messages)-1].State)
+
+	// A snooze is a delay on purpose, even after a failure. Retention does not turn a failure into a success.
+	s.declare("brief", `{"policy":{"deadLetterRetention":"1s"}}`)
+	snoozed := s.effect("brief")
+	settle("nack", "brief", s.poll("brief", 1)[0], `,"delay":"0s"`)
+	settle("release", "brief", s.poll("brief", 1)[0], `,"delay":"1h"`)
+	require.Equal(t, "delayed", s.awaited(snoozed, "finished", "").Unfinished[0].Status)
+	removed := s.effect("brief")
+	settle("nack", "brief", s.poll("brief", 1)[0], `,"action":"deadLetter","reason":"no stock"`)
+	s.sql(`select leat_core.sweep_dead(clock_timestamp() + interval '1 s', '-infinity', 10)`)
+	s.awaited(removed, "failed", "was a dead letter until its retention ended: rejected: no stock")
 
 	s.must(200, "PATCH", totals, `{"maxAttempts":1,"parkIn":"parked"}`)
 	parked, poison, behind := s.effect("orders"), s.effect("orders"), s.effect("orders")

@@ -856,7 +856,7 @@ class FlowMessage(TypedDict):
 class FlowStep(TypedDict):
     channel: str
     error: NotRequired[str]
-    """why it has failed, or why its point is paused"""
+    """why it or its last attempt has failed, or why its point is paused"""
     messageId: int
     point: NotRequired[str]
     state: NotRequired[str]
