@@ -86,7 +86,8 @@ func upgrade(ctx context.Context, config Config) (alone bool, err error) {
 	if err := archive.CheckFinished(ctx, pool); err != nil {
 		return false, err
 	}
-	result, err := migrateIf(ctx, pool, logger, func(ctx context.Context, tx pgx.Tx) error { return rehearseStart(ctx, config, pool, tx) })
+	mismatch := compareURLs(ctx, config, pool)
+	result, err := migrateIf(ctx, pool, logger, func(ctx context.Context, tx pgx.Tx) error { return rehearseStart(ctx, config, pool, tx, mismatch) })
 	if err != nil {
 		return false, err
 	}

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,14 +15,44 @@ import (
 )
 
 // rehearseStart tries the steps of a start that depend on the new schema, in the transaction of the upgrade. While that
-// has not committed, a refusal leaves the database to the running brokers.
-func rehearseStart(ctx context.Context, config Config, pool *pgxpool.Pool, tx pgx.Tx) error {
-	err := rehearseFirstAdmin(ctx, config, tx)
+// has not committed, a refusal leaves the database to the running brokers. mismatch is the result of compareURLs.
+func rehearseStart(ctx context.Context, config Config, pool *pgxpool.Pool, tx pgx.Tx, mismatch error) error {
+	err := cmp.Or(mismatch, rehearseFirstAdmin(ctx, config, tx))
 	if err == nil {
 		err = rehearseConfiguration(ctx, config, pool, tx)
 	}
 	if err != nil {
 		return fmt.Errorf("the upgrade is rolled back, because this broker could not serve: %w", err)
+	}
+	return nil
+}
+
+const destinationSQL = `-- server.destination
+select current_database() || ' ' || extract(epoch from pg_postmaster_start_time()),
+       coalesce(has_schema_privilege(to_regnamespace('leat')::oid, 'usage'), false)`
+
+// compareURLs checks that the broker's pool can use the database that the direct URL upgrades. It has to run before the
+// tables are locked, when waiting brokers may occupy all sessions of a pooler.
+func compareURLs(ctx context.Context, config Config, direct *pgxpool.Pool) error {
+	if config.DatabaseURL == config.DirectURL {
+		return nil
+	}
+	pool, err := Connect(ctx, config.DatabaseURL)
+	if err != nil {
+		return err
+	}
+	defer pool.Close()
+	var (
+		upgraded, served string
+		allowed          bool
+	)
+	switch err := errors.Join(direct.QueryRow(ctx, destinationSQL).Scan(&upgraded, nil), pool.QueryRow(ctx, destinationSQL).Scan(&served, &allowed)); {
+	case err != nil:
+		return fmt.Errorf("compare --database-url with --direct-url: %w", err)
+	case served != upgraded:
+		return errors.New("--database-url and --direct-url lead to different databases or servers")
+	case !allowed:
+		return errors.New("the role of --database-url may not use schema leat: grant it leat_broker")
 	}
 	return nil
 }

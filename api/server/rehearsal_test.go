@@ -49,11 +49,13 @@ func TestBrokerThatCannotServeDoesNotUpgrade(t *testing.T) {
 		config.DatabaseURL = cmp.Or(config.DatabaseURL, url)
 		return Run(ctx, config)
 	}
+	_, other := dbtest.NewURL(t)
 	for fault, config := range map[string]Config{
 		"channels.orders.mode":         {Configuration: file(`channels: {more: {}, orders: {mode: fifo}}`)},
 		"--metrics-listen":             {MetricsListen: listener().Addr().String()},
 		"prepare the replica":          {ReplicaURL: "mysql://replica"},
 		"parse database URL":           {DatabaseURL: "mysql://pooler"},
+		"lead to different databases":  {DatabaseURL: other},
 		"the decoder must be":          {Decoder: "other"},
 		"make the first administrator": {Listener: reachable{listener()}, TokenFile: filepath.Join(file(""), "token")},
 	} {
@@ -61,7 +63,7 @@ func TestBrokerThatCannotServeDoesNotUpgrade(t *testing.T) {
 		require.Equal(t, "earlier", value(`select digest from leat.sql_functions`), fault)
 	}
 
-	require.NoError(t, start(Config{Configuration: file(`channels: {more: {}}`)}))
+	require.NoError(t, start(Config{DatabaseURL: url + "&pool_max_conns=8", Configuration: file(`channels: {more: {}}`)}))
 	require.NotEqual(t, "earlier", value(`select digest from leat.sql_functions`))
 	require.Equal(t, "1", value(`select count(*)::text from leat.events where kind = 'config.applied'`))
 
