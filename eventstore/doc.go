@@ -94,7 +94,7 @@
 // default partition, because attaching a new one would have to lock it, behind every reader.
 //
 // PostgreSQL locks every partition that it cannot exclude while planning, along with its six indexes. A cached plan cannot
-// exclude any by its parameters, and run-time pruning comes after the locks. A plain where position = $1 therefore costs
+// exclude any by its parameters, and run-time pruning comes after the locks. A plain lookup by position therefore costs
 // 7,000 locks in a log of 1,000 partitions. Leat divides the log instead:
 //
 //   - Active partitions begin at leat_core.active_from(). The planner folds that function into a constant, so cached plans
@@ -107,14 +107,14 @@
 // New statements should read the log through lookup.sql, whose functions cover both parts. Those that may need any partition
 // use walk.sql, which plans for one part of the log at a time (TestAgeCostsNothing, TestWholeLogTakesFewLocks).
 //
-// Standbys cannot see the primary's locks, so brokers write the watermark to leat.settled; WAL replay delivers that row
+// Standbys cannot see the primary's locks, so brokers write the settled position to leat.settled; WAL replay delivers that row
 // after the events it covers. Streams and FIFO keys need no fence, because their append lock makes position order equal
 // commit order.
 //
 // # The key index
 //
 // A B-tree on the routing key would slow down every publish, and could not be added to an existing partition without
-// blocking it. So Leat keeps an index of its own, which the maintenance task key index writes after the commits, up to the
+// blocking it. So Leat keeps an index of its own, which the maintenance task "key index" writes after the commits, up to the
 // settled position. key_index.sql describes its layout. Readers scan whatever it does not cover yet, and check each event,
 // because hashes may collide. The empty routing key is not indexed. If a partition is dropped by hand, the hashes of its
 // keys stay out of an erasure's reach until leat rebuild.

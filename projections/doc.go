@@ -61,7 +61,7 @@
 //
 // A snapshot stores only what its span has changed. A message that arrives and leaves within one span takes no space, and
 // one that waits for a month is stored once. leat.snapshot_chunks has rows of up to 1,000 messages of one queue in one
-// state. Each message is valid from the snapshot since to the one before its until, which a later span sets when it changes
+// state. Each message is valid from the snapshot "since" to the one before "until", which a later span sets when it changes
 // the message. A GiST index finds the chunks of a queue by snapshot and range of IDs, so a page of messages reads only its
 // own chunks, and a quiet queue none of a busy one.
 //
@@ -74,7 +74,7 @@
 //
 // Retention takes the missing snapshots of a partition before it drops it, and afterwards removes those before the log's new
 // beginning. The first one that remains knows which messages were waiting there, even those whose events are gone. While
-// retention replaces partitions, it holds the advisory lock, so that a backfill cannot keep it from locking the log.
+// retention replaces partitions, it holds the snapshots' advisory lock, so that a backfill cannot keep it from locking the log.
 //
 // If events were dropped before there were snapshots, the first is computed from the events that retention has kept. It
 // lacks the messages that had left their queues by then, so it is complete only from the last log.dropped event on

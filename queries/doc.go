@@ -86,7 +86,7 @@
 // Queries do not wait for new events. To read a stream as it grows, subscribe to it (package
 // replication). To follow the log, wait at eventstore.Head.
 //
-// # Moments of the past
+// # Point-in-time queries
 //
 //   - A name refers to the channel that had it at that moment.
 //   - A lease or a message that had just expired still appears, until the broker recorded its expiry about a second later.
@@ -98,9 +98,9 @@
 // A flow lists the message, then its ancestors, its descendants and its other relatives, the nearest first. Each page is
 // sorted by ID. A dropped message that had causes of its own splits the flow, because only it named them.
 //
-// The projection causes indexes the effects of each message. A flow searches the newest 100,000 events itself, so it has a
-// message as soon as that is published. If the projection is further behind, the flow is truncated too. A wait then stays
-// pending. It counts the messages that the user may not read, without naming them. Discarded, purged, skipped and expired
+// The projection "causes" indexes the effects of each message. A flow searches the newest 100,000 events itself, so it has a
+// message as soon as that is published. If the projection is further behind, the flow is truncated, and a wait for it stays
+// pending. A wait counts the messages that the user may not read, without naming them. Discarded, purged, skipped and expired
 // messages are finished, but a dead letter that retention has removed stays a failure.
 //
 // # Beyond retention

@@ -12,7 +12,7 @@
 // sealed together with theirs, the proof withholds it: it has the field's hash instead of its value, and leat trace says so.
 // That applies to the keys of a batch of copies, and to a failure reason that the erasure of another message has changed.
 //
-// A proof covers the 1,000 nearest messages. If that is not all, it is marked as truncated, and the verifier says so. The
+// A flow's proof covers the 1,000 nearest messages. If that is not all, it is marked as truncated, and the verifier says so. The
 // mark is not signed, but causes are: the verifier also names the ancestors that the sealed events refer to and the proof
 // lacks.
 //
@@ -45,8 +45,8 @@
 //   - An erasure receipt is weak evidence. The broker signs the checksum of a file that it has not seen, for any user who
 //     may archive. Such a file may have any data in its catalog.snapshot, config.applied and log.dropped events.
 //
-// In an archive that the log can no longer continue, the broker signs an erasure receipt for each changed file instead. It
-// stands in for these events, and counts as one erasure. Only --key checks such a receipt. Without it, leat verify and leat
+// In an archive that the log can no longer continue, the broker signs an erasure receipt for each changed file. It
+// stands in for message.erased, and counts as one erasure. Only --key checks such a receipt. Without it, leat verify and leat
 // restore name the files whose receipts they have not checked, and a verification with --checkpoint exits with 4.
 //
 // # What is not verified

@@ -35,7 +35,7 @@ func reconcileCommand(c *cli) *cobra.Command {
 			"  - A name stands for all channels that have had it.\n" +
 			"  - If retention has dropped the beginning of the period, the command checks the rest and says so.\n" +
 			"  - Only settled and indexed events are judged. The line 'as of' says how far that is. It falls behind, with a\n" +
-			"    warning, while a transaction that has published is open, or if the projection causes lags by more than\n" +
+			"    warning, while a transaction that has published is open, or if the projection 'causes' lags by more than\n" +
 			"    100,000 events.\n" +
 			"  - You need the read right on the channels that you name. Other channels are followed too, but the result shows\n" +
 			"    neither their names nor the states of their messages, apart from whether these have finished.\n" +
