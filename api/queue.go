@@ -105,6 +105,16 @@ type PurgeResult struct {
 	Purged int64 `json:"purged" doc:"number of messages that were removed"`
 }
 
+// CancelRequest names the routing key whose waiting messages are cancelled.
+type CancelRequest struct {
+	RoutingKey string `json:"routingKey" doc:"must not be empty"`
+}
+
+// CancelResult is the response to a CancelRequest.
+type CancelResult struct {
+	Cancelled int64 `json:"cancelled" doc:"number of messages that were removed; 0 if none was waiting"`
+}
+
 // RelieveRequest names a consumer whose messages are to go to other consumers.
 type RelieveRequest struct {
 	Consumer string `json:"consumer" doc:"name of the consumer, as the list of consumers has it"`

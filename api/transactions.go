@@ -2,11 +2,12 @@ package api
 
 import "leat/eventstore/domain"
 
-// Transaction publishes, acks and commits atomically. It has 1 to 100 parts.
+// Transaction publishes, acks, commits and cancels atomically. It has 1 to 100 parts.
 type Transaction struct {
 	Publish []TransactionPublish `json:"publish,omitempty" nullable:"false"`
 	Ack     []TransactionAck     `json:"ack,omitempty" nullable:"false"`
 	Commit  []TransactionCommit  `json:"commit,omitempty" nullable:"false"`
+	Cancel  []TransactionCancel  `json:"cancel,omitempty" nullable:"false" doc:"runs before the publishes, which can so replace a key's waiting messages"`
 
 	NoAutoCause bool `json:"noAutoCause,omitempty" doc:"by default, a transaction that acks or commits exactly one message makes it the cause of the messages without causedBy; true: it does not"`
 }
@@ -23,6 +24,12 @@ type TransactionAck struct {
 	Receipts []string `json:"receipts" nullable:"false"`
 }
 
+// TransactionCancel cancels the waiting messages of a routing key.
+type TransactionCancel struct {
+	Queue      string `json:"queue"`
+	RoutingKey string `json:"routingKey"`
+}
+
 // TransactionCommit moves a replication point by compare-and-set.
 type TransactionCommit struct {
 	Stream string         `json:"stream"`
@@ -35,4 +42,5 @@ type TransactionCommit struct {
 type TransactionResult struct {
 	Duplicate bool            `json:"duplicate" doc:"true: all acks and commits were done before, so nothing was published now"`
 	Publish   []PublishResult `json:"publish" nullable:"false" doc:"in the order of the request; empty for a duplicate"`
+	Cancel    []CancelResult  `json:"cancel,omitempty" nullable:"false" doc:"in the order of the request; absent for a duplicate"`
 }

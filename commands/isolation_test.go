@@ -44,6 +44,7 @@ var isolationCalls = map[string]string{
 	"reject":       `select leat.nack('@q', ` + itsReceipts + `, 'deadLetter')`,
 	"release":      `select leat.release('@q', ` + itsReceipts + `)`,
 	"extend":       `select leat.extend('@q', ` + itsReceipts + `, '2 h')`,
+	"cancel":       `select leat.cancel('@q', 'k')`,
 	"recover":      `select leat.recover_all('@q')`,
 	"redrive":      `select leat.recover_all('@q', target => '@t')`,
 	"open":         `select leat.open_circuit('@q', 'k'), leat.open_circuit('@q', 'd')`,

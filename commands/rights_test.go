@@ -101,6 +101,7 @@ func TestRights(t *testing.T) {
 		{`select leat.point_outcome('s', 'p', 0)`, []string{publisher, consumer}},
 		{`select leat.skip_point('s', 'p', 0)`, []string{consumer}},
 		{`select leat.fail_point('s', 'p', 0, 'bad')`, []string{consumer}},
+		{`select leat.cancel('q', 'k')`, []string{operator}},
 		{`select leat.recover('q', '{1}')`, []string{operator}},
 		{`select leat.recover_all('q')`, []string{operator}},
 		{`select leat.redrive('q', 'r', '{1}')`, []string{operator}},

@@ -22,6 +22,7 @@ type Transaction struct {
 	Publish []PublishRequest // Partial is ignored
 	Ack     []SettleRequest
 	Commit  []PointCommit
+	Cancel  []CancelRequest // before the publishes, which can so replace the messages
 	// A transaction that acks or commits exactly one message makes it the cause of the messages without CausedBy.
 	// NoAutoCause switches that off.
 	NoAutoCause bool
@@ -31,17 +32,18 @@ type Transaction struct {
 type TransactionResult struct {
 	Duplicate bool            // all acks and commits were done before, so nothing was published
 	Publish   []PublishResult // in the order of the request; nil for a duplicate
+	Cancel    []int64         // the numbers of cancelled messages, likewise
 }
 
 // Transact runs a transaction. The Field of an error begins with its part, such as publish[0].
 //
 // The inputs of a transaction, its receipts and offsets, can be consumed only once. So they identify it: if all of
 // them were consumed before, the transaction is a duplicate and publishes nothing. A transaction without acks and
-// commits is idempotent if its messages have a DedupID.
+// commits is idempotent if its messages have a DedupID. The key of a duplicate message is not cancelled.
 func (b Broker) Transact(ctx context.Context, t Transaction) (result TransactionResult, err error) {
-	switch parts := len(t.Publish) + len(t.Ack) + len(t.Commit); {
+	switch parts := len(t.Publish) + len(t.Ack) + len(t.Commit) + len(t.Cancel); {
 	case parts == 0:
-		return result, eventstore.NewError(eventstore.BatchEmpty, "The transaction has no publish, ack or commit.")
+		return result, eventstore.NewError(eventstore.BatchEmpty, "The transaction has no publish, ack, commit or cancel.")
 	case parts == 1 && len(t.Publish) == 1: // it can share a group commit
 		published, err := b.publisher.Publish(ctx, whole(t.Publish[0]))
 		return TransactionResult{Publish: []PublishResult{published}}, inPart("publish", 0, err)
@@ -51,10 +53,21 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 		return result, err
 	}
 	defer leave()
+	queues := make([]eventstore.ChannelID, len(t.Cancel))
+	for i, req := range t.Cancel {
+		if queues[i], err = b.checkCancel(ctx, req); err != nil {
+			return result, inPart("cancel", i, err)
+		}
+	}
 	staged := make([]*publish.Staged, 0, len(t.Publish))
 	defer func() {
 		for _, s := range staged {
 			s.Finish(err == nil && !result.Duplicate, err)
+		}
+		for i, cancelled := range result.Cancel {
+			if cancelled > 0 { // claims may have skipped the runs that these messages shared with others
+				b.env.Notifier.Committed(queues[i])
+			}
 		}
 	}()
 	for i, req := range t.Publish {
@@ -98,7 +111,7 @@ func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*pub
 		if in, err = b.consumeInputs(ctx, tx, t); err != nil || in.repeated != nil {
 			return stmt.NotExecuted(err)
 		}
-		result.Publish, err = writeAll(ctx, tx, t.Publish, staged, in.cause)
+		result, err = cancelAndWrite(ctx, tx, t, staged, in.cause)
 		return err
 	})
 	if err != nil {
@@ -111,13 +124,24 @@ func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*pub
 	return result, nil
 }
 
+// allDuplicates reports whether there are messages, and all of them were stored before.
+func allDuplicates(results []PublishResult) (repeated bool) {
+	for _, result := range results {
+		for _, m := range result.Messages {
+			if repeated = m.Duplicate; !repeated {
+				return false
+			}
+		}
+	}
+	return repeated
+}
+
 // writeAll writes the publishes of a transaction. A part that only checks versions does not refuse a transaction whose
 // messages are all duplicates: the versions were right when these were stored.
 func writeAll(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged []*publish.Staged, cause eventstore.MessageID) ([]PublishResult, error) {
 	var (
-		results         = make([]PublishResult, len(staged))
-		conflict        error
-		fresh, repeated bool
+		results  = make([]PublishResult, len(staged))
+		conflict error
 	)
 	for _, i := range lockOrder(requests, staged) {
 		result, err := staged[i].Write(ctx, tx, cause)
@@ -127,12 +151,9 @@ func writeAll(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged 
 		case err != nil:
 			return nil, err
 		}
-		for _, m := range result.Messages {
-			fresh, repeated = fresh || !m.Duplicate, repeated || m.Duplicate
-		}
 		results[i] = result
 	}
-	if repeated && !fresh {
+	if allDuplicates(results) {
 		return results, nil
 	}
 	return results, conflict

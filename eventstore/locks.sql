@@ -14,7 +14,8 @@
 --                                     exclusive: deletes the channel or a link, or erases a dedup id
 --   keys         id of the channel,   shared: takes a lock of the class key; exclusive: would take too
 --                modulo 1,024         many of them, and so takes all at once
---   key          append_lock, below   adds messages to a FIFO key or a stream, or changes a circuit
+--   key          append_lock, below   adds messages to a FIFO key or a stream, changes a circuit, or
+--                                     cancels the messages of a key
 --   filter       id of the queue      claims by routing key from a standard queue, for a broker
 --   fence        last position,       appends events; the lock is always shared, so no transaction
 --                modulo 2^31          waits for it (leat_core.fence)

@@ -4,7 +4,7 @@
 --
 --   leat_publisher  publishes messages
 --   leat_consumer   polls and settles messages, and reads streams
---   leat_operator   lists messages, recovers dead letters, and changes circuits and links
+--   leat_operator   lists and cancels messages, recovers dead letters, and changes circuits and links
 --   leat_auditor    reads the log with all payloads
 --   leat_broker     runs leat serve: it changes all data, but no table, function or right
 --
@@ -31,7 +31,7 @@ begin
         from (values
             ('_publisher', '{publish,publish_batch,append_message,append_messages,check_versions,key_version,key_offset,wait_for_point,point_outcome}'::text[]),
             ('_consumer', '{poll,ack,nack,extend,release,key_version,key_offset,read_key,create_point,read_point,commit_point,fail_point,skip_point,wait_for_point,point_outcome}'),
-            ('_operator', '{recover,recover_all,redrive,redrive_all,open_circuit,close_circuit,declare_link,alter_link,delete_link,sweep,make_partitions}')
+            ('_operator', '{cancel,recover,recover_all,redrive,redrive_all,open_circuit,close_circuit,declare_link,alter_link,delete_link,sweep,make_partitions}')
         ) g (role, names)
         join pg_catalog.pg_proc p on p.proname = any (g.names) and p.pronamespace = 'leat'::regnamespace
         union all

@@ -11,7 +11,7 @@ import (
 )
 
 const indexKeysSQL = `-- projections.indexKeys
-select leat_core.index_keys()`
+select leat_core.index_keys() or leat_core.find_wide_runs()`
 
 // indexSteps bounds one call of IndexKeys to some seconds, so that a backfill pauses now and then.
 const indexSteps = 64

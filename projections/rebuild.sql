@@ -15,6 +15,7 @@ begin
     perform setval('leat.rebuild_seq', 1, false);
     delete from leat.queue_runs;
     delete from leat.lanes;
+    delete from leat.wide_runs;
     delete from leat.queue_floors; -- the new runs and lanes do not say when they returned
     by_key := array(select c.id from leat.channels c where c.key_concurrency > 0 and c.deleted_at is null);
     with placed as (
@@ -55,7 +56,8 @@ begin
             case when bool_or(n.origin is not null) then array_agg(coalesce(n.origin, n.id) order by n.id) end,
             (array_agg(n.headers))[1]
         from numbered n
-        group by n.channel_id, n.own_key, n.rank, n.state = 3, n.island, (n.before - n.island) / 1600 -- as large as a publish makes them
+        group by n.channel_id, n.own_key, n.rank, n.state = 3, n.island, (n.before - n.island) / 1600, -- as large as a publish makes them
+            case when n.own_key is null then n.id / leat_core.mixed_width() end
         returning cardinality(ids) as size
     )
     select coalesce(sum(f.size), 0) into held from filled f;

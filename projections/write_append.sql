@@ -16,6 +16,8 @@ language sql stable as $$
     select row(channel, mode, case
             when keys[1] = all (keys) then case when origins is null then 200 else 100 end
             when key_concurrency > 0 then 1
+            when ids[cardinality(ids)] - ids[1] >= leat_core.mixed_width()
+                then leat_core.narrow_size(ids, 1600 / (16 + pg_column_size(keys) / cardinality(keys)))
             else 1600 / (16 + pg_column_size(keys) / cardinality(keys)) end,
         null, null, null, null, null, actor, headers, case when keys[1] = all (keys) then keys[1] end, keys, ids, origins, parents)::leat.parcel
 $$;

@@ -68,6 +68,13 @@ func (c *Client) CancelMessage(ctx context.Context, queue string, id domain.Mess
 	return err
 }
 
+// Cancel removes the ready and delayed messages of a routing key, and returns their number, which may be 0. Messages in
+// flight and dead letters stay. To replace the messages, cancel and publish with Transact.
+func (c *Client) Cancel(ctx context.Context, queue, key string) (int64, error) {
+	result, err := call[api.CancelResult](ctx, c, post(queue, "cancel", api.CancelRequest{RoutingKey: key}))
+	return result.Cancelled, err
+}
+
 func messagePath(queue string, id domain.MessageID) []string {
 	return []string{"v1", "queues", queue, "messages", id.String()}
 }

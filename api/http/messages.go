@@ -89,6 +89,23 @@ func (s *server) cancelMessage(c *call) error {
 	return nil
 }
 
+var cancelDoc = operation{
+	id: "cancel", summary: "Cancel the ready and delayed messages of a routing key; messages in flight and dead letters stay",
+	bodies: takes[api.CancelRequest](), answers: ok[api.CancelResult]("The number of cancelled messages."),
+}
+
+func (s *server) cancel(c *call) error {
+	var req api.CancelRequest
+	if err := c.decode(&req); err != nil {
+		return err
+	}
+	cancelled, err := s.Commands.Cancel(c.ctx(), commands.CancelRequest{Queue: c.name(), Actor: c.actor, RoutingKey: req.RoutingKey})
+	if err != nil {
+		return err
+	}
+	return c.answer(http.StatusOK, api.CancelResult{Cancelled: cancelled})
+}
+
 // whereElse adds to the error message_not_waiting in which state the message is. If the queue never had the message,
 // the error is message_not_found.
 func (s *server) whereElse(c *call, id eventstore.MessageID, err error) error {

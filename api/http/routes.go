@@ -45,6 +45,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/queues/{name}/release", access.Consume, s.release, releaseDoc},
 		{post, "/v1/queues/{name}/consumers/release", access.Recover, s.releaseConsumer, releaseConsumerDoc},
 		{post, "/v1/queues/{name}/consumers/disconnect", access.Recover, s.disconnectConsumer, disconnectConsumerDoc},
+		{post, "/v1/queues/{name}/cancel", access.Recover, s.cancel, cancelDoc},
 		{post, "/v1/queues/{name}/purge", access.Recover, s.purge, purgeDoc},
 		{get, "/v1/queues/{name}/messages", access.Read, s.peek, peekDoc},
 		{patch, "/v1/queues/{name}/messages/{id}", access.Recover, s.alterMessage, alterMessageDoc},

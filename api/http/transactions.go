@@ -18,9 +18,9 @@ import (
 const maxTransactionParts = 100
 
 var transactDoc = operation{
-	id: "transact", summary: "Publish, ack and commit replication points atomically", hot: true,
+	id: "transact", summary: "Publish, ack, cancel and commit replication points atomically", hot: true,
 	about: "Each part needs the right that its own route needs. A transaction with an ack or a commit is idempotent; " +
-		"one that only publishes is idempotent if its messages have a dedupId.",
+		"any other is idempotent if it has messages, all with a dedupId.",
 	bodies: takes[api.Transaction](), answers: ok[api.TransactionResult]("The transaction is committed."),
 }
 
@@ -33,6 +33,7 @@ type transactionBody struct {
 	} `json:"publish"`
 	Ack    []api.TransactionAck    `json:"ack"`
 	Commit []api.TransactionCommit `json:"commit"`
+	Cancel []api.TransactionCancel `json:"cancel"`
 
 	NoAutoCause bool `json:"noAutoCause"`
 }
@@ -66,11 +67,14 @@ func (s *server) transact(c *call) error {
 	if err != nil {
 		return err
 	}
-	if len(body.Publish)+len(body.Ack)+len(body.Commit) > maxTransactionParts {
+	if len(body.Publish)+len(body.Ack)+len(body.Commit)+len(body.Cancel) > maxTransactionParts {
 		return eventstore.NewError(eventstore.BatchTooLarge, "A transaction has at most %d parts.", maxTransactionParts)
 	}
 	t, err := s.inputsOf(c, body)
 	if err != nil {
+		return err
+	}
+	if t.Cancel, err = s.cancelsOf(c, body); err != nil {
 		return err
 	}
 	if t.Publish, err = s.publishesOf(c, body); err != nil {
@@ -86,6 +90,9 @@ func (s *server) transact(c *call) error {
 		for _, m := range p.Messages {
 			wire.Publish[i].Messages = append(wire.Publish[i].Messages, publishedOf(m))
 		}
+	}
+	for _, cancelled := range result.Cancel {
+		wire.Cancel = append(wire.Cancel, api.CancelResult{Cancelled: cancelled})
 	}
 	return c.answer(http.StatusOK, wire)
 }
@@ -111,6 +118,16 @@ func (s *server) inputsOf(c *call, body transactionBody) (t commands.Transaction
 		})
 	}
 	return t, nil
+}
+
+func (s *server) cancelsOf(c *call, body transactionBody) (requests []commands.CancelRequest, err error) {
+	for _, part := range body.Cancel {
+		if err := s.allow(c, access.Recover, part.Queue); err != nil {
+			return nil, err
+		}
+		requests = append(requests, commands.CancelRequest{Queue: part.Queue, Actor: c.actor, RoutingKey: part.RoutingKey})
+	}
+	return requests, nil
 }
 
 func (s *server) publishesOf(c *call, body transactionBody) (requests []commands.PublishRequest, err error) {

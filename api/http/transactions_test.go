@@ -31,6 +31,9 @@ func TestTransactionTakesEffectOnce(t *testing.T) {
 	transact(s.user("a", "application", may("s", "publish", "consume"), may("in", "consume")), 403, 1, in[0])
 	transact(s.user("b", "application", may("s", "publish", "consume"), may("out", "publish")), 403, 1, in[0])
 	transact(s.user("c", "application", may("s", "publish"), may("in", "consume"), may("out", "publish")), 403, 1, in[0])
+	const cancel = `{"cancel":[{"queue":"out","routingKey":"k"}]}`
+	s.user("p", "application", may("out", "publish", "consume"), may("in", "recover")).must(403, "POST", "/v1/transactions", cancel)
+	s.user("r", "application", may("out", "recover")).must(200, "POST", "/v1/transactions", cancel)
 	s.must(204, "DELETE", "/v1/channels/out", "") // it is still empty
 	transact(s, 404, 1, in[0])
 	s.declare("out", `{}`)

@@ -1,4 +1,4 @@
-// Package pgtx publishes inside a transaction of the application, so that a message commits or rolls back with the
+// Package pgtx publishes and cancels inside a transaction of the application, so that this commits or rolls back with the
 // application's data. The transaction has to be in the broker's database, with the role leat_publisher.
 package pgtx
 
@@ -30,6 +30,27 @@ func Publish(ctx context.Context, leat *client.Client, tx pgx.Tx, channel string
 // PublishSQL is Publish for a transaction of database/sql, with any PostgreSQL driver.
 func PublishSQL(ctx context.Context, leat *client.Client, tx *sql.Tx, channel string, message api.Message) (domain.MessageID, error) {
 	return publish(channel, message, leat.Causes(ctx), func(args ...any) pgx.Row { return tx.QueryRowContext(ctx, publishSQL, args...) })
+}
+
+// Cancel removes the ready and delayed messages of a routing key in a transaction of pgx, and returns their number. A
+// Publish after it replaces them. The transaction has to be read committed, and needs the right to call leat.cancel.
+func Cancel(ctx context.Context, tx pgx.Tx, queue, key string) (int64, error) {
+	return cancelled(queue, tx.QueryRow(ctx, cancelSQL, queue, key))
+}
+
+// CancelSQL is Cancel for a transaction of database/sql.
+func CancelSQL(ctx context.Context, tx *sql.Tx, queue, key string) (int64, error) {
+	return cancelled(queue, tx.QueryRowContext(ctx, cancelSQL, queue, key))
+}
+
+const cancelSQL = `-- pgtx.cancel
+select leat.cancel($1::text, $2::text)`
+
+func cancelled(queue string, row pgx.Row) (count int64, err error) {
+	if err := row.Scan(&count); err != nil {
+		return 0, fmt.Errorf("cancel in %s: %w", queue, err)
+	}
+	return count, nil
 }
 
 // All parameters are text, which every driver can send. "" stands for null.

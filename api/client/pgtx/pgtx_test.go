@@ -86,7 +86,19 @@ func TestPublishInTransaction(t *testing.T) {
 	again, err := pgtx.PublishSQL(ctx, leat, tx, "q", api.Message{Payload: []byte("1"), DedupID: "once"})
 	require.NoError(t, err)
 	require.Equal(t, id, again)
+	cancelled, err := pgtx.CancelSQL(ctx, tx, "q", "k")
+	require.NoError(t, err)
+	require.EqualValues(t, 2, cancelled)
 	require.NoError(t, tx.Rollback())
 	_, err = leat.Message(ctx, id)
 	require.ErrorContains(t, err, string(domain.MessageNotFound))
+
+	require.NoError(t, pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) (err error) {
+		cancelled, err = pgtx.Cancel(ctx, tx, "q", "k")
+		return err
+	}))
+	require.EqualValues(t, 2, cancelled, "the rollback has kept them")
+	cancelled, err = leat.Cancel(ctx, "q", "k")
+	require.NoError(t, err)
+	require.Zero(t, cancelled)
 }

@@ -46,6 +46,18 @@ test('a queue now: what it holds, who works on it, and the commands', async ({ p
   expect((await broker.api('GET', '/v1/channels/now.orders')).counts).toMatchObject({ ready: 0, inFlight: 1, dead: 1 })
 })
 
+test('the waiting messages of a key are cancelled', async ({ page, broker }) => {
+  await broker.api('PUT', '/v1/channels/keyed.reminders', {})
+  await broker.publish('keyed.reminders', ...['a', 'b', 'a'].map((routingKey) => ({ routingKey, payload: 1, delay: '1h' })))
+
+  await page.goto('/channels/keyed.reminders')
+  await page.getByRole('button', { name: 'Cancel by key' }).click()
+  await page.getByRole('dialog').getByLabel('Routing key').fill('a')
+  await page.getByRole('dialog').getByRole('button', { name: 'Cancel by key' }).click()
+  await expect(page.getByText('2 messages left the queue.')).toBeVisible()
+  expect((await broker.api('GET', '/v1/queues/keyed.reminders/messages')).messages).toMatchObject([{ routingKey: 'b' }])
+})
+
 test('a hung consumer loses its messages, and one of its connections is ended', async ({ page, broker }) => {
   await broker.api('PUT', '/v1/channels/hung.jobs', { policy: { lease: '1h' } })
   await broker.api('POST', '/v1/channels/hung.jobs/messages', { messages: [{ payload: 1 }, { payload: 2 }] })

@@ -1,4 +1,4 @@
-"""Publishing inside a database transaction of the application."""
+"""Publishing and cancelling inside a database transaction of the application."""
 
 from __future__ import annotations
 
@@ -77,12 +77,16 @@ def publish_statement(
     )
 
 
+def cancel_statement(queue: str, key: Key) -> Statement:
+    return "select leat.cancel(%s::text, %s::text) as id", (queue, str(key or ""))
+
+
 def is_async(tx: Any) -> bool:
     return inspect.iscoroutinefunction(getattr(tx, "execute", None))
 
 
 def execute(tx: Any, statement: Statement) -> int:
-    """Runs a statement on a connection or a cursor, and returns the id."""
+    """Runs a statement on a connection or a cursor, and returns the number in its column id."""
     if is_async(tx):
         raise TypeError("an asynchronous connection needs an AsyncClient")
     if not hasattr(tx, "fetchone"):

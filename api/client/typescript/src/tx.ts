@@ -1,4 +1,4 @@
-// Publishing inside a database transaction of the application.
+// Publishing and cancelling inside a database transaction of the application.
 
 import type { PublishOptions } from './client.js'
 import type { Database } from './inbox.js'
@@ -15,9 +15,7 @@ const statement = `select leat.publish($1::text, decode($2::text, 'base64'), $3:
 export async function publishTx(tx: Database, channel: string, payload: unknown, options: PublishOptions): Promise<number> {
   const { routingKey } = options as { routingKey?: string }
   const { key = routingKey, priority = 0, delay, deliverAt, ttl, expiresAt, dedupId, causedBy } = options
-  if ('totalCount' in tx) {
-    throw new TypeError('A pool would publish outside your transaction: pass the client that has begun it.')
-  }
+  refusePool(tx)
   if ((delay && deliverAt) || (ttl && expiresAt)) {
     throw new TypeError('Give either delay or deliverAt, and either ttl or expiresAt.')
   }
@@ -40,6 +38,19 @@ export async function publishTx(tx: Database, channel: string, payload: unknown,
     causedBy,
   ])
   return Number(rows[0]?.id)
+}
+
+/** Cancels the waiting messages of a key, and returns their number. */
+export async function cancelTx(tx: Database, queue: string, key: string): Promise<number> {
+  refusePool(tx)
+  const { rows } = await tx.query('select leat.cancel($1::text, $2::text)::text as cancelled', [queue, key])
+  return Number(rows[0]?.cancelled)
+}
+
+function refusePool(tx: Database): void {
+  if ('totalCount' in tx) {
+    throw new TypeError('A pool would work outside your transaction: pass the client that has begun it.')
+  }
 }
 
 /** Spells a duration for PostgreSQL, which would take a bare number for seconds where the broker refuses it. */

@@ -1,9 +1,10 @@
+import { useState } from 'preact/hooks'
 import { Link } from 'wouter-preact'
 import { address, call, type Schemas } from '../api'
 import { brief, bytes, count, many, span } from '../format'
 import { useGet } from '../live'
 import { Chart, overTime } from '../ui/chart'
-import { Command } from '../ui/command'
+import { Command, Field } from '../ui/command'
 import { Answer, Note, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Pause } from '../ui/pause'
@@ -37,6 +38,7 @@ export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
                 ? 'The queue delivers messages again, at all brokers.'
                 : 'The queue takes messages and delivers none, at all brokers, until somebody resumes it. Consumers stay connected, and can settle what they have. Messages still expire.'}
             </Pause>
+            <CancelKey queue={channel.name} />
             <Purge of={channel} />
           </>
         }
@@ -111,6 +113,30 @@ function Numbers({ of: { name, counts, policy } }: { of: Schemas['Channel'] }) {
 function difference(then: number, now: number): string {
   const change = now - then
   return change === 0 ? 'the same now' : `now ${brief(now)} (${change > 0 ? '+' : '−'}${brief(Math.abs(change))})`
+}
+
+function CancelKey({ queue }: { queue: string }) {
+  const [routingKey, setRoutingKey] = useState('')
+  return (
+    <Command
+      label="Cancel by key"
+      title={`Cancel messages in ${queue}`}
+      danger
+      run={async () => {
+        const { cancelled } = await call('post', '/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey } })
+        return cancelled > 0 ? (
+          `${many(cancelled, 'message')} left the queue.`
+        ) : (
+          <Note kind="warn">No message with this key was waiting.</Note>
+        )
+      }}
+    >
+      <p>This removes the ready and delayed messages of one key. The log keeps them. Messages in flight and dead letters stay.</p>
+      <Field name="Routing key">
+        <input value={routingKey} required onInput={(e) => setRoutingKey(e.currentTarget.value)} />
+      </Field>
+    </Command>
+  )
 }
 
 function Purge({ of: { name, counts } }: { of: Schemas['Channel'] }) {

@@ -26,7 +26,7 @@ var results = func() map[string][]result {
 			all[name] = append(all[name], r...)
 		}
 	}
-	add(nil, "serve", "openapi", "cancel", "channel delete", "link delete", "point delete", "relay delete", "mirror stop", "schedule delete",
+	add(nil, "serve", "openapi", "channel delete", "link delete", "point delete", "relay delete", "mirror stop", "schedule delete",
 		"user delete", "token revoke", "config schema", "log checkpoint", "log key",
 		"signing-key create", "signing-key show", "signing-key rotate", "signing-key retire", "sandbox")
 
@@ -38,6 +38,7 @@ var results = func() map[string][]result {
 	add(objectOf[api.RelieveResult](), "release", "disconnect")
 	add(objectOf[api.TransactionResult](), "transact")
 	add(objectOf[api.WaitingMessage](), "alter")
+	add(objectOf[api.CancelResult](), "cancel")
 	add(objectOf[api.PurgeResult](), "purge")
 
 	add(objectOf[api.Channel](), "channel show", "channel declare", "channel alter", "pause", "resume")

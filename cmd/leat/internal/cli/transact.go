@@ -11,7 +11,7 @@ import (
 func transactCommand(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "transact <file|->",
-		Short: "Publish, ack and commit atomically",
+		Short: "Publish, ack, cancel and commit atomically",
 		Long:  "Run the transaction in a JSON file, which has the fields of POST /v1/transactions. All of it takes effect, or none.",
 		Example: `  echo '{"publish": [{"channel": "invoices", "messages": [{"payload": 1}]}],
          "ack": [{"queue": "orders", "receipts": ["57:12"]}]}' | leat transact -`,
@@ -34,6 +34,9 @@ func transactCommand(c *cli) *cobra.Command {
 			if result.Duplicate {
 				t.row("the acks and commits were done before, so nothing was published")
 				return
+			}
+			for i, part := range result.Cancel {
+				t.row("cancelled " + quantity(part.Cancelled, "message") + " in " + transaction.Cancel[i].Queue)
 			}
 			for i, published := range result.Publish {
 				t.row("in " + transaction.Publish[i].Channel + ":")

@@ -45,20 +45,37 @@ func alterCommand(c *cli) *cobra.Command {
 }
 
 func cancelCommand(c *cli) *cobra.Command {
-	return &cobra.Command{
-		Use:   "cancel <queue> <message-id>",
-		Short: "Cancel a waiting message: it leaves its queue; the log keeps it",
-		RunE: c.remote(func(c *call) error {
-			id, err := c.messageOfQueue()
+	cmd := &cobra.Command{
+		Use:   "cancel <queue> [message-id]",
+		Short: "Cancel a waiting message, or those of a routing key",
+		Long: "Cancel a ready or delayed message, or with --key all those of a routing key. They leave the queue, and the log\n" +
+			"keeps them. Messages in flight and dead letters stay. A key without waiting messages is no error.",
+		Example: `  leat cancel reminders 57
+  leat cancel reminders --key order-4711`,
+	}
+	key := cmd.Flags().StringP("key", "k", "", "cancel the waiting messages with this routing key")
+	selectors(cmd, "key")
+	cmd.RunE = c.remote(func(c *call) error {
+		if (*key == "") == (len(c.args) == 1) {
+			return wrongUsage(cmd, "give either a message id or --key")
+		}
+		if *key != "" {
+			cancelled, err := c.broker.Cancel(c.ctx(), c.args[0], *key)
 			if err != nil {
 				return err
 			}
-			if err := c.broker.CancelMessage(c.ctx(), c.args[0], id); err != nil {
-				return err
-			}
-			return c.say(struct{}{}, "message %d has left %s", id, c.args[0])
-		}),
-	}
+			return c.say(api.CancelResult{Cancelled: cancelled}, "cancelled %s", quantity(cancelled, "message"))
+		}
+		id, err := c.messageOfQueue()
+		if err != nil {
+			return err
+		}
+		if err := c.broker.CancelMessage(c.ctx(), c.args[0], id); err != nil {
+			return err
+		}
+		return c.say(api.CancelResult{Cancelled: 1}, "message %d has left %s", id, c.args[0])
+	})
+	return cmd
 }
 
 // messageOfQueue parses the second argument.

@@ -1,0 +1,130 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/commands/internal/check"
+	"leat/commands/internal/publish"
+	"leat/commands/internal/stmt"
+	"leat/eventstore"
+)
+
+// CancelRequest names the waiting messages of a routing key.
+type CancelRequest struct {
+	Queue      string
+	Actor      string
+	RoutingKey string // must not be empty
+}
+
+// Cancel removes the ready and delayed messages of a routing key, and returns their number, which may be 0. Messages in
+// flight and dead letters stay. It waits for open transactions that hold the key as long as a publish does, and then
+// the error is busy.
+func (b Broker) Cancel(ctx context.Context, req CancelRequest) (int64, error) {
+	if _, err := b.checkCancel(ctx, req); err != nil { // here the error does not name a part of a transaction
+		return 0, err
+	}
+	result, err := b.Transact(ctx, Transaction{Cancel: []CancelRequest{req}})
+	if err != nil {
+		return 0, err
+	}
+	return result.Cancel[0], nil
+}
+
+// checkCancel validates a request, and returns its queue.
+func (b Broker) checkCancel(ctx context.Context, req CancelRequest) (eventstore.ChannelID, error) {
+	var f check.Faults
+	f.Label("actor", req.Actor)
+	f.Key(-1, "routingKey", req.RoutingKey)
+	if req.RoutingKey == "" {
+		f.Invalid(-1, "routingKey", "must be given, and not be empty")
+	}
+	if err := f.Err(); err != nil {
+		return 0, err
+	}
+	ch, err := b.env.Channels.FindQueue(ctx, b.env.Pool, req.Queue)
+	return ch.ID, err
+}
+
+// cancelAndWrite runs the cancellations of a transaction, and then its publishes. In a retry, a cancellation would remove the
+// message that the first request has stored, and the duplicate would not replace it. So both run again without that one.
+func cancelAndWrite(
+	ctx context.Context, tx pgx.Tx, t Transaction, staged []*publish.Staged, cause eventstore.MessageID,
+) (result TransactionResult, err error) {
+	skip := make([]bool, len(t.Cancel))
+	for {
+		attempt := tx
+		if len(t.Cancel) > 0 && len(t.Publish) > 0 {
+			if attempt, err = tx.Begin(ctx); err != nil { // a savepoint, which ends with the transaction
+				return result, stmt.NotExecuted(err)
+			}
+		}
+		if result.Cancel, err = cancelAll(ctx, attempt, t.Cancel, skip); err != nil {
+			return result, err
+		}
+		if result.Publish, err = writeAll(ctx, attempt, t.Publish, staged, cause); err != nil {
+			return result, err
+		}
+		again := false
+		for i, req := range t.Cancel {
+			if result.Cancel[i] > 0 && (allDuplicates(result.Publish) || repeatsKey(t.Publish, result.Publish, req.RoutingKey)) {
+				skip[i], again = true, true
+			}
+		}
+		if !again {
+			return result, nil
+		}
+		if err := attempt.Rollback(ctx); err != nil {
+			return result, stmt.NotExecuted(err)
+		}
+	}
+}
+
+// repeatsKey reports whether a message with a key is the duplicate of one that an earlier transaction has stored.
+func repeatsKey(requests []PublishRequest, results []PublishResult, key string) bool {
+	stored := map[eventstore.MessageID]bool{}
+	for i, result := range results {
+		for n, m := range result.Messages {
+			if requests[i].Messages[n].RoutingKey != key {
+				continue
+			}
+			if m.Duplicate && !stored[m.MessageID] {
+				return true
+			}
+			stored[m.MessageID] = true
+		}
+	}
+	return false
+}
+
+const cancelSQL = `-- commands.cancel
+select leat_core.cancel_key((leat_core.live_channel($1, kind => 'queue')).id, $2, nullif($3, ''))`
+
+// cancelAll returns the number of messages that each request has removed. It takes the keys in one order, so that
+// transactions do not wait for each other in a cycle.
+func cancelAll(ctx context.Context, tx pgx.Tx, requests []CancelRequest, skip []bool) ([]int64, error) {
+	if len(requests) == 0 {
+		return nil, nil
+	}
+	order := make([]int, len(requests))
+	for i := range order {
+		order[i] = i
+	}
+	slices.SortStableFunc(order, func(i, j int) int {
+		return cmp.Or(cmp.Compare(requests[i].Queue, requests[j].Queue), cmp.Compare(requests[i].RoutingKey, requests[j].RoutingKey))
+	})
+	counts := make([]int64, len(requests))
+	for _, i := range order {
+		if skip[i] {
+			continue
+		}
+		req := requests[i]
+		if err := stmt.QueryRow(ctx, tx, cancelSQL, []any{req.Queue, req.RoutingKey, req.Actor}, &counts[i]); err != nil {
+			return nil, stmt.NotExecuted(err)
+		}
+	}
+	return counts, nil
+}

@@ -1,0 +1,99 @@
+-- Removes the ready and delayed messages of a routing key, and returns their number. The event does not name the key, so
+-- an erasure has nothing to remove from it.
+--
+-- The key's append lock makes cancellations take turns, also in a standard queue. So each sees what the transaction of the
+-- previous one has published.
+create function leat_core.cancel_key(queue integer, key text, actor text) returns bigint
+language plpgsql
+set search_path = ''
+set plan_cache_mode = force_generic_plan
+set enable_seqscan = off
+set enable_bitmapscan = off as $$
+declare
+    channel leat.channels := leat_core.hold_queue(queue);
+    runs    tid[];
+    parts   record;
+begin
+    perform leat_core.need_read_committed('leat.cancel');
+    -- A publish may follow. If the queue has a limit, it needs the queue's lock too, which comes before row locks.
+    perform leat_core.take_append_locks(array(
+        select leat_core.append_lock(queue, key)
+        union
+        select leat_core.append_lock(queue, '') where channel.limit_messages + channel.limit_bytes > 0
+        order by 1), true);
+    if exists (select from leat.unplaced) then
+        with gone as (
+            delete from leat.unplaced u where u.channel_id = queue and u.state <= 1 and (u.routing_key = key or key = any (u.keys)) returning u.*
+        )
+        insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, keys, due_at, expires_at, ids, origins, headers, returned)
+        select queue, g.fifo, g.first_id, g.state, g.rank, g.routing_key, g.keys, g.due_at, g.expires_at, g.ids, g.origins, g.headers,
+            case when g.state = 0 then leat_core.return_position() end
+        from gone g;
+    end if;
+    if channel.mode = 'fifo' then
+        perform from leat_core.lane_runs(queue, key, 0) limit 1;
+        if not found then
+            return 0;
+        end if;
+        perform leat_core.lock_lane(channel, key);
+    end if;
+    runs := leat_core.lock_key_runs(channel, key, null, null);
+    select array_agg(r.ctid) filter (where r.keys is null) as whole, array_agg(distinct r.ctid) filter (where r.keys is not null) as mixed,
+        range_agg(int8range(r.ids[n], r.ids[n], '[]')) filter (where r.keys is not null) as ids
+    into parts
+    from leat.queue_runs r
+    left join lateral unnest(array_positions(r.keys, key)) n on true
+    where r.ctid = any (runs);
+    if parts.mixed is not null then
+        runs := parts.whole || leat_core.split_runs(parts.mixed, parts.ids);
+    end if;
+    return (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, runs, data => '{"reason": "cancelled"}')).size;
+end
+$$;
+
+-- Locks and returns the waiting runs that have a message with a key: all of them, or those that begin from low to high. It
+-- goes by ascending id, so that the cancellations of keys that share runs do not deadlock. A run may be returned twice.
+create function leat_core.lock_key_runs(channel leat.channels, key text, low bigint, high bigint) returns tid[]
+language plpgsql as $$ -- runs under its callers' settings
+declare
+    run    record;
+    locked tid;
+    runs   tid[] := '{}';
+begin
+    for run in
+        with ranges as materialized (
+            select unnest(case when low is null then leat_core.mixed_ranges(channel.id, key) else int8multirange(int8range(low, high, '[]')) end) as ids
+        )
+        select r.*
+        from generate_series(case when channel.mode = 'fifo' then 9 else least(0, 9 - channel.max_priority) end, 9) k (rank)
+        cross join generate_series(0, 1) d (delayed)
+        cross join lateral (
+            select r.ctid as tid, r.first_id, r.ids[cardinality(r.ids)] as last_id
+            from leat.queue_runs r
+            where r.channel_id = channel.id and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = d.delayed and r.routing_key = key
+              and r.rank = k.rank and r.first_id between coalesce(low, 0) and coalesce(high, 9223372036854775807)
+            offset 0
+        ) r
+        union all
+        select r.*
+        from leat_core.mixed_fronts(channel.id) f
+        cross join ranges g
+        cross join lateral (
+            select r.ctid, r.first_id, r.ids[cardinality(r.ids)]
+            from leat.queue_runs r
+            where r.channel_id = channel.id and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = f.delayed and r.routing_key is null
+              and r.rank = f.rank and r.first_id >= lower(g.ids) and r.first_id < coalesce(upper(g.ids), 9223372036854775807) and key = any (r.keys)
+            offset 0
+        ) r
+        order by first_id
+    loop
+        select r.ctid into locked from leat.queue_runs r where r.ctid = run.tid for update;
+        if locked = run.tid then
+            runs := runs || locked;
+        else -- another transaction has changed or split the run
+            runs := runs || leat_core.lock_key_runs(channel, key, run.first_id, run.last_id);
+        end if;
+    end loop;
+    return runs;
+end
+$$;
