@@ -18,7 +18,7 @@ from leat._publisher import Publisher
 from leat._reader import Work, readers
 from leat._requests import CORRELATION, REPLY_TO, REPLY_TTL, await_reply, persist
 from leat._subscription import Subscription
-from leat._tx import TxOptions, execute_async, publish_statement
+from leat._tx import TxOptions, cancel_statement, execute_async, publish_statement
 from leat._values import Duration, Key, duration, moment, seconds
 from leat._versions import EventStore
 from leat.types import Channel, Flow, PolicyPatch, Published
@@ -168,6 +168,21 @@ class AsyncClient(EventStore):
             Only AsyncClient takes an asynchronous one.
         """
         return await execute_async(tx, publish_statement(self, channel, payload, **options))
+
+    async def cancel(self, queue: str, key: Key) -> int:
+        """Removes the ready and delayed messages of a routing key, and returns their number, which may be 0.
+
+        Messages in flight and dead letters stay. To replace the messages, cancel and publish with transact.
+        """
+        result = await self.call("POST", "/v1/queues/{name}/cancel", {"routingKey": str(key or "")}, name=queue)
+        return int(result["cancelled"])
+
+    async def cancel_tx(self, tx: Any, queue: str, key: Key) -> int:
+        """Like cancel, but in the caller's database transaction. A publish_tx after it replaces the messages.
+
+        :param tx: as for publish_tx. It has to be read committed, and needs the right to call leat.cancel.
+        """
+        return await execute_async(tx, cancel_statement(queue, key))
 
     async def flow(self, message: int | Message, *, scope: Literal["all", "direct", "ancestors", "descendants"] = "all") -> Flow:
         """Returns the messages that led to a message and those that followed from them, by ascending id.

@@ -13,7 +13,8 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 from leat._client import AsyncClient
 from leat._reader import stop_at_sigterm
-from leat._tx import TxOptions, execute, publish_statement
+from leat._tx import TxOptions, cancel_statement, execute, publish_statement
+from leat._values import Key
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -75,8 +76,13 @@ class Client:
         # The connection belongs to the calling thread, and waiting for a lock must not block the client's loop.
         return execute(tx, publish_statement(self._make(), channel, payload, **options))
 
+    def cancel_tx(self, tx: Any, queue: str, key: Key) -> int:
+        """See AsyncClient.cancel_tx."""
+        return execute(tx, cancel_statement(queue, key))
+
     declare = waiting(AsyncClient.declare)
     publish = waiting(AsyncClient.publish)
+    cancel = waiting(AsyncClient.cancel)
     consume = waiting(AsyncClient.consume, reads=True)
     subscribe = waiting(AsyncClient.subscribe, reads=True)
     consume_batches = waiting(AsyncClient.consume_batches, reads=True)

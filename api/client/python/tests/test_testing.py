@@ -112,6 +112,16 @@ def test_closing_a_client_ends_project_in_another_thread(kit: Broker) -> None:
     assert seen == [30]
 
 
+def test_cancel_by_key(kit: Broker) -> None:
+    for key in "a", "b", "a":
+        kit.publish("jobs", 1, key=key, delay="1h")
+    with psycopg.connect(kit.database_url) as db:
+        assert kit.client.cancel_tx(db, "jobs", "a") == 2
+        db.rollback()
+        assert kit.client.cancel_tx(db, "jobs", "b") == 1
+    assert [kit.client.cancel("jobs", key) for key in "ab"] == [2, 0]
+
+
 def test_publish_in_a_transaction(kit: Broker) -> None:
     cases: list[tuple[Any, dict[str, Any]]] = [
         (Price(Decimal("1.10")), {"key": "ann", "headers": {"a": 1}, "priority": 2, "dedup_id": ""}),

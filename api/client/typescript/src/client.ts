@@ -10,7 +10,7 @@ import { Projection, type ProjectOptions } from './projection.js'
 import { Publisher, randomId } from './publisher.js'
 import { awaitReply, correlationHeader, persist, type RequestOptions, replyToHeader, replyTtl, within } from './requests.js'
 import { type StreamMessage, type SubscribeOptions, subscribe } from './subscription.js'
-import { publishTx } from './tx.js'
+import { cancelTx, publishTx } from './tx.js'
 import type { Published, Schemas } from './types.js'
 import { EventStore } from './versions.js'
 
@@ -65,6 +65,23 @@ export class Client extends EventStore {
     options: Omit<PublishOptions, 'expectedVersion'> = {},
   ): Promise<number> {
     return publishTx(tx, channel, payload, { ...options, causedBy: causesOf(this, options.causedBy) })
+  }
+
+  /**
+   * Removes the ready and delayed messages of a routing key, and resolves to their number, which may be 0. Messages in flight
+   * and dead letters stay. To replace the messages, cancel and publish with transact.
+   */
+  async cancel(queue: string, key: string): Promise<number> {
+    return (await this.call('post', '/v1/queues/{name}/cancel', { path: { name: queue }, body: { routingKey: key } })).cancelled
+  }
+
+  /**
+   * Like cancel, but in the caller's database transaction. A publishTx after it replaces the messages.
+   *
+   * @param tx as for publishTx. It has to be read committed, and needs the right to call leat.cancel.
+   */
+  cancelTx(tx: Database, queue: string, key: string): Promise<number> {
+    return cancelTx(tx, queue, key)
   }
 
   private submit(channel: string, payload: unknown, options: PublishOptions, signal?: AbortSignal): Promise<Published> {

@@ -67,6 +67,12 @@ test('publishTx stores the same message as publish, or none', async (t) => {
       assert.deepEqual(seen[i], seen[i + 1])
     }
 
+    await db.query('begin')
+    assert.equal(await broker.client.cancelTx(db, 'results', 'ann'), 2)
+    await db.query('rollback')
+    assert.equal(await broker.client.cancel('results', 'ann'), 2)
+    assert.equal(await broker.client.cancelTx(db, 'results', 'ann'), 0)
+
     const job = await broker.publish('jobs', 1)
     await broker.drain('jobs', () => broker.client.publishTx(db, 'results', 'effect'))
     const automatic = 'getBuiltinModule' in process
