@@ -38,7 +38,7 @@ type Erasure struct {
 	Next     domain.Position `json:"next" doc:"messages before this position of the log are done"`
 	End      domain.Position `json:"end" doc:"last position of the log when the request came; later messages stay"`
 	Finished bool            `json:"finished" doc:"false: the request still runs"`
-	Remains  *Remains        `json:"remains,omitempty" doc:"what the erasure could not reach; absent until it has finished, and in a dry run"`
+	Remains  *Remains        `json:"remains,omitempty" doc:"what the erasure could not reach, or a dry run could not count; absent until it has finished"`
 	Effects  *ErasureEffects `json:"effects,omitempty" doc:"of a dry run, or with withEffects: the messages that the selected ones have caused; absent until it has finished, and if there are none"`
 }
 

@@ -237,7 +237,7 @@ func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 		j.done.Messages = int64(len(j.counted))
 		return nil
 	}
-	if err := j.queueForArchive(ctx); err != nil {
+	if err := j.queueForArchive(ctx, s.origins); err != nil {
 		return err
 	}
 	for more := true; more; {

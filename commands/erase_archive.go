@@ -73,28 +73,37 @@ func (j *eraseJob) countLost(s *eraseSurvey) {
 	}
 }
 
-// The archiver waits for the erasure in the log, but completes one that was interrupted.
+// The archiver waits for the erasure in the log, but completes one that was interrupted. It may take a slow one for that, and
+// delete its row. So each call gives the row a new id, or inserts it again.
 const queueErasureSQL = `-- commands.queueErasure
-with queued as (
-    insert into leat.archive_erasures (selection, last_position, actor, reason, due_at)
-    select $1::text::json, $2, $3, $4, clock_timestamp() + $5::interval from leat.archiver
+with early as (select array(select m.id from unnest($7::bigint[]) m (id), leat.log_begin b where m.id < b.first_position) as ids),
+renewed as (
+    update leat.archive_erasures x
+    set id = default, due_at = clock_timestamp() + $5::interval, selected = case when e.ids = '{}' then x.selected else x.selected || e.ids end
+    from early e
+    where x.id = $6
+    returning x.id
+),
+queued as (
+    insert into leat.archive_erasures (selection, last_position, actor, reason, due_at, selected)
+    select $1::text::json, $2, $3, $4, clock_timestamp() + $5::interval, e.ids from leat.archiver, early e where not exists (select from renewed)
     returning id
 )
-select coalesce((select q.id from queued q), 0)`
+select coalesce((select r.id from renewed r), (select q.id from queued q), 0)`
 
 // queueForArchive leaves the selection to the broker that archives the log, if there is one. It comes after the checks
-// that can refuse a request, but before the first change: once the archive has the log's erasure, the selection no longer
-// leads to the relatives that only the archive has.
-func (j *eraseJob) queueForArchive(ctx context.Context) error {
+// that can refuse a request, but before each batch of messages is erased: from then on, only their ids lead to the relatives
+// and effects that the log has dropped.
+func (j *eraseJob) queueForArchive(ctx context.Context, batch []eventstore.MessageID) error {
 	// A search that begins after the log's end selects no message, but the archiver would search from the beginning.
-	if j.LogOnly || j.queued != 0 || j.From > j.done.End {
+	if j.LogOnly || j.From > j.done.End {
 		return nil
 	}
 	selection := map[string]any{"MessageIDs": j.IDs, "Channel": j.Channel, "RoutingKey": j.RoutingKey, "WithEffects": j.WithEffects}
 	if len(j.Headers) > 0 {
 		selection["Headers"] = j.Headers
 	}
-	args := []any{jsonOf(selection), j.done.End, j.Actor, j.selection.Conceal(j.Reason), erasePatience}
+	args := []any{jsonOf(selection), j.done.End, j.Actor, j.selection.Conceal(j.Reason), erasePatience, j.queued, batch}
 	return stmt.QueryRow(ctx, j.env.Pool, queueErasureSQL, args, &j.queued)
 }
 
@@ -111,6 +120,9 @@ func (j *eraseJob) handToArchive(ctx context.Context, places []Remnant) ([]Remna
 	var location string
 	if j.queued == 0 {
 		return places, nil
+	}
+	if err := j.queueForArchive(ctx, nil); err != nil {
+		return places, err
 	}
 	if err := stmt.QueryRow(ctx, j.env.Pool, releaseErasureSQL, []any{j.queued}, &location); err != nil || location == "" {
 		return places, err

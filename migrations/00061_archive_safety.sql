@@ -19,3 +19,6 @@ comment on column leat.archiver.checked_to is 'the files of the complete log up 
 comment on column leat.archiver.scrubbed_from is 'the background check goes from new files to old ones, and has reached this position; 0 between two passes';
 comment on column leat.archiver.scrubbed_at is 'when the pause before its next file begins';
 comment on column leat.archiver.damaged is 'the files that are missing or differ from the manifest';
+
+alter table leat.archive_erasures add column selected bigint[] not null default '{}';
+comment on column leat.archive_erasures.selected is 'the messages before the beginning of the complete log that the erasure has found in the log';

@@ -52,7 +52,8 @@ select a.location,
                select from (select c.low, c.high from leat.closed_partitions c union all select o.low, o.high from leat_core.open_partitions() o) p
                where p.high > a.archived_to + 1
                  and case when p.high between a.archived_to + 2 and a.settled + 1 then leat_core.first_to_seal(p.low, p.high - 1) is not null end),
-       a.needs_takeover,
+       a.needs_takeover -- only a broker with --archive sets this
+           or a.failure = '' and a.archived_to > 0 and exists (select from leat.home h where h.copied > greatest(a.owned_since, a.archived_to)),
        cardinality(a.damaged),
        coalesce(a.damaged[1], '')
 from lagging a`

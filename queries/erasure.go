@@ -8,19 +8,33 @@ import (
 )
 
 // PlanErasure returns what an erasure would take from the continuous archive. The plan is empty if there is no such archive, or if
-// the log has dropped nothing.
-func (q *Queries) PlanErasure(ctx context.Context, selection archive.Selection) (*archive.ErasurePlan, error) {
-	var reached, begin eventstore.Position
-	if q.archive != nil {
-		if err := q.pool.QueryRow(ctx, archivedToSQL).Scan(&reached); err != nil {
-			return nil, wrap(err, "read the state of the archive")
-		}
-		if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
-			return nil, wrap(err, "find the beginning of the log")
-		}
+// the log has dropped nothing. It is also empty if only other brokers read the archive, and then unread is its location.
+func (q *Queries) PlanErasure(ctx context.Context, selection archive.Selection) (plan *archive.ErasurePlan, unread string, err error) {
+	var begin eventstore.Position
+	if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
+		return nil, "", wrap(err, "find the beginning of the log")
 	}
-	if reached == 0 || begin <= 1 {
-		return &archive.ErasurePlan{}, nil
+	state, err := q.Archive(ctx)
+	switch {
+	case err != nil:
+		return nil, "", err
+	case state == nil || begin <= 1:
+		return &archive.ErasurePlan{}, "", nil
+	case q.archive == nil || state.To == 0: // before the first run, it may be the archive of another log
+		return &archive.ErasurePlan{}, state.Location, nil
 	}
-	return q.archive.PlanErasure(ctx, selection)
+	err = q.archive.Read(ctx, func(s *archive.Snapshot) error {
+		if s.Last < state.To {
+			return errArchiveCut(s.Last, state.To)
+		}
+		return nil
+	})
+	if err == nil {
+		plan, err = q.archive.PlanErasure(ctx, selection)
+	}
+	return plan, "", err
+}
+
+func errArchiveCut(last, reached eventstore.Position) error {
+	return eventstore.NewError(eventstore.Internal, "The archive ends at position %d, but it had reached %d: its files are missing.", last, reached)
 }

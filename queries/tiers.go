@@ -100,7 +100,7 @@ func (t *twoTiers) with(ctx context.Context, s *archive.Snapshot, reached events
 	rest, end := &recentLog{live: t.liveLog, border: t.border}, t.border-1
 	switch {
 	case s.Last < end && reached >= end:
-		return nil, eventstore.NewError(eventstore.Internal, "The archive ends at position %d, but it had reached %d: its files are missing.", s.Last, reached)
+		return nil, errArchiveCut(s.Last, reached)
 	case s.Last < end: // it is new, or retention had overtaken it
 		return t.liveLog, nil
 	case reached < end:

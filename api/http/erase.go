@@ -45,27 +45,35 @@ func (s *server) erase(c *call) error {
 	for _, m := range wire.Archived {
 		req.Archived = append(req.Archived, commands.ArchivedMessage(m))
 	}
-	req.FindArchived = func(ctx context.Context) ([]commands.ArchivedMessage, bool, error) { return s.findArchived(ctx, &req) }
+	var unread string
+	req.FindArchived = func(ctx context.Context) (found []commands.ArchivedMessage, truncated bool, err error) {
+		var plan *archive.ErasurePlan
+		if plan, unread, err = s.Queries.PlanErasure(ctx, archiveSelection(&req)); err != nil {
+			return nil, false, err
+		}
+		for _, m := range plan.Messages {
+			found = append(found, commands.ArchivedMessage{MessageID: m.MessageID, Channel: m.Channel, Effect: m.Effect})
+		}
+		return found, plan.Truncated, nil
+	}
 	return inSteps(c, erasureOf, func(progress func(commands.Erasure)) (commands.Erasure, error) {
 		req.Progress = progress
-		return s.Commands.Erase(c.ctx(), req)
+		result, err := s.Commands.Erase(c.ctx(), req)
+		if unread != "" {
+			detail := "The erasure also reaches the messages that only " + unread + " has, which this broker has not counted. " +
+				"leat erase --dry-run --archive counts them."
+			result.Remains = &commands.Remains{Places: []commands.Remnant{{Kind: "archive", Name: unread, Detail: detail}}}
+		}
+		return result, err
 	})
 }
 
-// findArchived returns what the broker would erase in its continuous archive.
-func (s *server) findArchived(ctx context.Context, req *commands.EraseRequest) (found []commands.ArchivedMessage, truncated bool, err error) {
+func archiveSelection(req *commands.EraseRequest) archive.Selection {
 	selection := archive.Selection{MessageIDs: req.IDs, Channel: req.Channel, RoutingKey: req.RoutingKey, Headers: req.Headers, WithEffects: req.WithEffects}
 	if req.WithoutKey {
 		selection.RoutingKey = new("")
 	}
-	plan, err := s.Queries.PlanErasure(ctx, selection)
-	if err != nil {
-		return nil, false, err
-	}
-	for _, m := range plan.Messages {
-		found = append(found, commands.ArchivedMessage{MessageID: m.MessageID, Channel: m.Channel, Effect: m.Effect})
-	}
-	return found, plan.Truncated, nil
+	return selection
 }
 
 func erasureOf(e commands.Erasure) api.Erasure {

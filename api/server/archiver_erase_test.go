@@ -51,7 +51,7 @@ func TestArchiverErasesEffects(t *testing.T) {
 	require.NoError(t, err)
 	require.Positive(t, dropped)
 
-	plan, err := b.queries.PlanErasure(ctx, archive.Selection{RoutingKey: new("Ada"), WithEffects: true})
+	plan, _, err := b.queries.PlanErasure(ctx, archive.Selection{RoutingKey: new("Ada"), WithEffects: true})
 	require.NoError(t, err)
 	var planned []eventstore.MessageID
 	for _, m := range plan.Messages {

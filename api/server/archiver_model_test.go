@@ -42,7 +42,7 @@ func TestArchiveAgainstModel(t *testing.T) {
 			m.exec(`select leat_core.declare_channel('copies', 'queue', 'fifo', '{}', 'test')`)
 			_, _, err := m.commands.DeclareLink(t.Context(), "test", commands.LinkSpec{Source: "q", Target: "copies"})
 			require.NoError(t, err)
-			steps := []func(){m.publish, m.publish, m.publish, m.ack, m.run, m.run, m.expire, m.expire, m.erase, m.erase, m.damage, m.kill, m.index}
+			steps := []func(){m.publish, m.publish, m.publish, m.ack, m.run, m.run, m.expire, m.expire, m.erase, m.erase, m.damage, m.kill, m.overlap, m.index}
 			for round := range dbtest.Rounds(2, 6) {
 				if round%2 == 1 {
 					m.restore()
@@ -72,7 +72,7 @@ type modelMessage struct {
 	id, copied           eventstore.MessageID
 	cause                *modelMessage
 	key, body, dedup, of string
-	erased               bool
+	erased, pending      bool // the latter until the erasure has reached the archive
 }
 
 func (m *archiveModel) pickLive() *modelMessage {
@@ -109,15 +109,18 @@ func (m *archiveModel) publish() {
 
 // ack leaves some messages in their queues, so that retention keeps their events.
 func (m *archiveModel) ack() {
-	m.Log("ack")
+	queues := []string{"{q,copies}", "{q,copies}", "{q}", "{copies}"}[m.random.IntN(4)]
+	m.Log("ack", queues)
+	m.exec(`select leat.nack('copies', array[receipt], 'discard', reason => p::text) from leat.poll('copies', 1) p`) // it quotes the message
 	for range 3 {
-		m.exec(`select leat.ack(q, array(select receipt from leat.poll(q, 10))) from unnest('{q,copies}'::text[]) q`)
+		m.exec(`select leat.ack(q, array(select receipt from leat.poll(q, 10))) from unnest('` + queues + `'::text[]) q`)
 	}
 	m.exec(`delete from leat.dedup`) // the window has passed
 }
 
-func (m *archiveModel) run() {
-	err := m.archive()
+func (m *archiveModel) run() { m.ran(m.archive()) }
+
+func (m *archiveModel) ran(err error) {
 	m.Log("run:", err)
 	if len(m.backups) == 0 {
 		require.NoError(m, err)
@@ -154,10 +157,41 @@ func (m *archiveModel) erase() {
 	if chosen == nil {
 		return
 	}
-	request := commands.EraseRequest{WithEffects: m.random.IntN(2) == 0, FindEffects: m.queries.Effects}
+	idle := m.state().Erasures == 0
+	for _, x := range m.messages {
+		x.pending = x.pending && !idle
+	}
+	request := m.requestFor(chosen)
+	m.Logf("erase %d: ids %v, headers %s, by key %t, with effects %t", chosen.id, request.IDs, request.Headers, request.RoutingKey != nil, request.WithEffects)
+	var erased []*modelMessage
+	selected := map[*modelMessage]bool{}
+	for _, x := range m.messages { // causes come first
+		selected[x] = x == chosen || request.RoutingKey != nil && x.key == chosen.key && !x.erased || request.WithEffects && selected[x.cause]
+		if selected[x] && !x.erased {
+			erased = append(erased, x)
+		}
+	}
 	if request.WithEffects {
 		m.project()
 	}
+	if idle && len(m.backups) == 0 {
+		require.Len(m, erased, m.dryRun(request))
+	}
+	if _, err := m.commands.Erase(m.Context(), request); err != nil {
+		require.NotEmpty(m, m.backups, err)
+		require.ErrorContains(m, err, "The archive cannot be read") // and so it must have changed nothing
+		return
+	}
+	for _, x := range erased {
+		x.erased, x.pending, m.gone = true, true, append(m.gone, x.body, x.of, "dedup"+strings.TrimPrefix(x.body, "body"))
+	}
+	if i := slices.IndexFunc(m.keys, func(k int) bool { return fmt.Sprintf("key-%d.", k) == chosen.key }); request.RoutingKey != nil {
+		m.keys[i], m.gone = slices.Max(m.keys)+1, append(m.gone, chosen.key)
+	}
+}
+
+func (m *archiveModel) requestFor(chosen *modelMessage) commands.EraseRequest {
+	request := commands.EraseRequest{WithEffects: m.random.IntN(2) == 0, FindEffects: m.queries.Effects}
 	switch m.random.IntN(3) {
 	case 0:
 		request.IDs = []eventstore.MessageID{m.idOrCopy(chosen)}
@@ -165,25 +199,29 @@ func (m *archiveModel) erase() {
 		request.Headers = fmt.Appendf(nil, `{"of": %q}`, chosen.of)
 	default:
 		request.RoutingKey = &chosen.key
-	}
-	_, err := m.commands.Erase(m.Context(), request)
-	m.Logf("erase %d: ids %v, headers %s, by key %t, with effects %t: %v", chosen.id, request.IDs, request.Headers, request.RoutingKey != nil, request.WithEffects, err)
-	if err != nil && len(m.backups) > 0 { // it may need a damaged file
-		m.settle()
-		_, err = m.commands.Erase(m.Context(), request)
-	}
-	require.NoError(m, err)
-	selected := map[*modelMessage]bool{}
-	for _, x := range m.messages { // causes come first
-		selected[x] = x == chosen || request.RoutingKey != nil && x.key == chosen.key && !x.erased || request.WithEffects && selected[x.cause]
-		if selected[x] {
-			x.erased, m.gone = true, append(m.gone, x.body, x.of, "dedup"+strings.TrimPrefix(x.body, "body"))
+		// The key selects an erased message as long as a file has it, so the model could not tell whether its effects go.
+		if slices.ContainsFunc(m.messages, func(x *modelMessage) bool { return x.pending && x.key == chosen.key }) {
+			request.WithEffects = false
 		}
 	}
-	if i := slices.IndexFunc(m.keys, func(k int) bool { return fmt.Sprintf("key-%d.", k) == chosen.key }); request.RoutingKey != nil {
-		m.keys[i], m.gone = slices.Max(m.keys)+1, append(m.gone, chosen.key)
-	}
+	return request
 }
+
+// dryRun returns how many messages a request would erase in both tiers.
+func (m *archiveModel) dryRun(r commands.EraseRequest) int {
+	plan, _, err := m.queries.PlanErasure(m.Context(), archive.Selection{MessageIDs: r.IDs, RoutingKey: r.RoutingKey, Headers: r.Headers, WithEffects: r.WithEffects})
+	require.NoError(m, err)
+	for _, x := range plan.Messages {
+		r.Archived = append(r.Archived, commands.ArchivedMessage{MessageID: x.MessageID, Channel: x.Channel, Effect: x.Effect})
+	}
+	r.DryRun = true
+	counted, err := m.commands.Erase(m.Context(), r)
+	require.NoError(m, err)
+	return int(counted.Messages + counted.Archived)
+}
+
+// overlap erases during a run.
+func (m *archiveModel) overlap() { m.ran(m.archiveFrom(&interrupted{m.source(), m.erase})) }
 
 // listed returns the files of the manifest, whether or not they exist.
 func (m *archiveModel) listed() []archive.File {
@@ -248,9 +286,9 @@ func (d dying) Erase(ctx context.Context, actor, reason string, ids []eventstore
 
 func (m *archiveModel) kill() {
 	m.erase()
-	left := m.random.IntN(10)
+	left := m.random.IntN(14)
 	m.Logf("kill a run after %d steps", left)
-	follower, err := archive.Follow(m.Context(), m.pool, dying{logSource{m.store, m.queries, m.commands}, &left}, m.dir, time.Microsecond)
+	follower, err := archive.Follow(m.Context(), m.pool, dying{m.source(), &left}, m.dir, time.Microsecond)
 	require.NoError(m, err)
 	ended := make(chan struct{})
 	go func() {
@@ -271,11 +309,7 @@ func (m *archiveModel) settle() {
 	}
 	clear(m.backups)
 	m.run()
-	for range m.listed() {
-		m.exec(`update leat.archiver set scrubbed_at = '-infinity'`)
-		_, err := m.archiver.follower.Check(m.Context())
-		require.NoError(m, err)
-	}
+	m.scrub()
 	m.run()
 	require.Equal(m, []int{0, 0}, []int{m.state().Erasures, m.state().DamagedFiles})
 }
@@ -312,6 +346,11 @@ func (m *archiveModel) compare() {
 			require.False(m, strings.Contains(line, gone) || strings.Contains(line, hex.EncodeToString([]byte(gone))), "%s remains in %s", gone, line)
 		}
 	}
+	var hashed []string
+	require.NoError(m, m.pool.QueryRow(m.Context(), `
+		select array_agg(g) from unnest($1::text[]) g, leat.key_pages p, unnest(p.entries) e
+		where e >> 36 in (leat_core.key_entry(leat_core.key_term(g), 0, 0) >> 36, leat_core.key_entry(leat_core.dedup_term(g), 0, 0) >> 36)`, m.gone).Scan(&hashed))
+	require.Empty(m, hashed, "the key index has their hashes")
 	reader, err := archive.NewReader(m.Context(), m.dir)
 	require.NoError(m, err)
 	for tier, q := range map[string]*queries.Queries{"the broker": m.queries, "the archive": queries.OfArchive(reader)} {

@@ -2,6 +2,8 @@ package server
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"io"
 	"io/fs"
@@ -136,6 +138,29 @@ func (s *tiers) files() map[string]string {
 	return all
 }
 
+// scrub runs a whole pass of the background check.
+func (s *tiers) scrub() {
+	for range s.state().Files {
+		s.exec(`update leat.archiver set scrubbed_at = '-infinity'`)
+		_, err := s.archiver.follower.Check(s.Context())
+		require.NoError(s, err)
+	}
+}
+
+// moveEntriesToPart gives the manifest the form that it has in a large archive, and returns the path of the part.
+func (s *tiers) moveEntriesToPart() string {
+	const name = "manifest-aaaaaaaaaa.json"
+	m, err := archive.Open(s.dir)
+	require.NoError(s, err)
+	entries, err := json.Marshal(m.Files)
+	require.NoError(s, err)
+	rest := fmt.Appendf(nil, `{"format": "leat-archive-2", "erased": %d, "parts": [{"file": %q, "files": %d, "sha256": "%x"}]}`,
+		m.Erased, name, len(m.Files), sha256.Sum256(entries))
+	require.NoError(s, os.WriteFile(filepath.Join(s.dir, name), entries, 0o600))
+	require.NoError(s, os.WriteFile(filepath.Join(s.dir, "manifest.json"), rest, 0o600))
+	return filepath.Join(s.dir, name)
+}
+
 func TestDamagedArchive(t *testing.T) {
 	t.Parallel()
 	s := newTiers(t)
@@ -145,12 +170,16 @@ func TestDamagedArchive(t *testing.T) {
 	s.endPartition()
 	require.NoError(t, s.archive())
 
-	// Retention waits until the files have been read, and written again from the log.
+	// Retention waits until the files have been read, and written again from the log or from memory.
+	part := s.moveEntriesToPart()
+	require.NoError(t, s.archive())
+	s.scrub()
+	require.NoError(t, os.Remove(part))
 	s.flipBit(ada)
 	require.NoError(t, os.Remove(bob))
 	s.flipBit(cem + ".tree")
 	require.Zero(t, s.drop())
-	require.Equal(t, 3, s.state().DamagedFiles)
+	require.Equal(t, 4, s.state().DamagedFiles)
 	require.True(t, s.state().Due)
 	require.Zero(t, s.drop())
 	s.store.ArchiveChecker = nil // as on a broker without --archive
@@ -162,11 +191,7 @@ func TestDamagedArchive(t *testing.T) {
 	// The background check finds damage that nothing reads. It stops only the erasure that needs the file.
 	putBack := s.save(dan)
 	s.flipBit(dan)
-	for range s.state().Files {
-		s.exec(`update leat.archiver set scrubbed_at = '-infinity'`)
-		_, err := s.archiver.follower.Check(t.Context())
-		require.NoError(t, err)
-	}
+	s.scrub()
 	require.Equal(t, filepath.Base(dan), s.state().FirstDamaged)
 	require.NoError(t, os.Remove(dan))
 	s.add("Eve")
@@ -186,7 +211,9 @@ func TestDamagedArchive(t *testing.T) {
 	olderManifest()
 	before := s.files()
 	require.ErrorContains(t, s.archive(), "but it had reached")
-	_, _, err := archive.Write(t.Context(), logSource{s.store, s.queries, s.commands}, s.dir, "", func(_, _ eventstore.Position) {})
+	_, _, err := s.queries.PlanErasure(t.Context(), archive.Selection{RoutingKey: new("Eve")})
+	require.ErrorContains(t, err, "but it had reached", "a dry run would count too few")
+	_, _, err = archive.Write(t.Context(), logSource{s.store, s.queries, s.commands}, s.dir, "", func(_, _ eventstore.Position) {})
 	require.Error(t, err)
 	require.Equal(t, before, s.files())
 }
@@ -220,6 +247,7 @@ func TestArchiveOwnership(t *testing.T) {
 	for _, change := range []string{"timeline = 0", "database = 1"} {
 		s.exec(`update leat.home set ` + change)
 		s.start(s.pool, s.dir)
+		require.True(t, s.state().NeedsTakeover, "also if no broker has tried to write")
 		before := s.files()
 		s.eraseKey("Ada")
 		require.ErrorContains(t, s.archiver.run(t.Context()), "leat archive --takeover")

@@ -53,11 +53,22 @@ func (f *File) inspect(ctx context.Context, dir storage.Store) (damage, err erro
 	if damage = f.compareDigest(dir); damage == nil {
 		_, _, damage = f.openTree(dir)
 	}
-	errno, failed := errors.AsType[syscall.Errno](damage)
-	if ctx.Err() != nil || errors.Is(damage, ErrUnavailable) || failed && errno != syscall.ENOENT && errno != syscall.EIO {
-		return nil, cmp.Or(ctx.Err(), damage)
+	return asDamage(ctx, damage)
+}
+
+// inspect is File.inspect for a part of the manifest. A running broker has its entries in memory, and would never miss it.
+func (p part) inspect(ctx context.Context, dir storage.Store) (damage, err error) {
+	_, err = p.read(dir)
+	return asDamage(ctx, err)
+}
+
+// asDamage tells damage from an outage.
+func asDamage(ctx context.Context, failure error) (damage, err error) {
+	errno, failed := errors.AsType[syscall.Errno](failure)
+	if ctx.Err() != nil || errors.Is(failure, ErrUnavailable) || failed && errno != syscall.ENOENT && errno != syscall.EIO {
+		return nil, cmp.Or(ctx.Err(), failure)
 	}
-	return damage, nil
+	return failure, nil
 }
 
 func (f *File) compareDigest(dir storage.Store) error {
@@ -95,6 +106,9 @@ func (m *Manifest) repair(ctx context.Context, from Source, dir storage.Store, s
 	if len(suspects) == 0 {
 		return nil, nil
 	}
+	if err := m.repairParts(ctx, dir, suspects); err != nil {
+		return nil, err
+	}
 	log, err := readExtent(ctx, from)
 	if err != nil {
 		return nil, err
@@ -121,6 +135,24 @@ func (m *Manifest) repair(ctx context.Context, from Source, dir storage.Store, s
 		}
 	}
 	return lost, nil
+}
+
+// repairParts checks the parts of the manifest with some names, and writes the damaged ones again.
+func (m *Manifest) repairParts(ctx context.Context, dir storage.Store, suspects []string) error {
+	for i, p := range m.parts {
+		if !slices.Contains(suspects, p.Name) {
+			continue
+		}
+		damage, err := p.inspect(ctx, dir)
+		if damage != nil {
+			m.parts[i].SHA256 = eventstore.Digest{} // save replaces a part whose entries have another digest
+			err = m.save(dir)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // lostError describes the first of the files that cannot be repaired, if there are any.

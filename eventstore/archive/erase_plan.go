@@ -21,6 +21,7 @@ type ErasurePlan struct {
 
 	selection Selection
 	selected  []eventstore.MessageID // also those that are erased already
+	reached   []eventstore.MessageID // these with their relatives and effects, in order
 	searched  eventstore.Position    // the end of the archive at the time
 	match     logMatch
 }
@@ -66,6 +67,12 @@ func (plan *ErasurePlan) erased() (ids []eventstore.MessageID) {
 	return ids
 }
 
+// reaches reports whether the plan leads to a message, which may be erased already.
+func (plan *ErasurePlan) reaches(id eventstore.MessageID) bool {
+	_, found := slices.BinarySearch(plan.reached, id)
+	return found
+}
+
 // extend selects among the messages that the plan has not searched yet, up to a position, and expands it again. It also takes
 // the relatives of some other messages, but not their effects.
 func (plan *ErasurePlan) extend(s *Snapshot, last eventstore.Position, others []eventstore.MessageID, list bool) error {
@@ -79,7 +86,7 @@ func (plan *ErasurePlan) extend(s *Snapshot, last eventstore.Position, others []
 		return err
 	}
 	for len(p.causes) > 0 && (plan.selection.WithEffects || list) && !plan.Truncated {
-		if err := p.addEffects(plan.selection.WithEffects); err != nil && plan.selection.WithEffects {
+		if err := p.addEffects(last, plan.selection.WithEffects); err != nil && plan.selection.WithEffects {
 			return err
 		} else if !plan.selection.WithEffects {
 			plan.Truncated = err != nil || p.effects > listedEffects // a damaged file must not stop an erasure that does not need it
@@ -88,8 +95,8 @@ func (plan *ErasurePlan) extend(s *Snapshot, last eventstore.Position, others []
 	if err := p.add(others, false); err != nil {
 		return err
 	}
-	plan.Messages = nil
-	for _, id := range slices.Sorted(maps.Keys(p.found)) {
+	plan.Messages, plan.reached = nil, slices.Sorted(maps.Keys(p.found))
+	for _, id := range plan.reached {
 		if m := p.found[id]; m != nil {
 			plan.Messages = append(plan.Messages, *m)
 		}
@@ -231,13 +238,13 @@ func (p *planner) partsOf(places map[erasure.Place][]eventstore.Position, low ev
 	return parts, err
 }
 
-// addEffects adds the next generation of effects: all of it, or enough to exceed listedEffects.
-func (p *planner) addEffects(all bool) error {
+// addEffects adds the next generation of effects up to a position: all of it, or enough to exceed listedEffects.
+func (p *planner) addEffects(last eventstore.Position, all bool) error {
 	limit := listedEffects + 1 + len(p.found) // some may be known
 	if all {
 		limit = int(p.Last)
 	}
-	effects, err := p.Effects(p.causes, p.Last, limit)
+	effects, err := p.Effects(p.causes, last, limit)
 	if err != nil {
 		return err
 	}

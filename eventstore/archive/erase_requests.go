@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 
 	"leat/eventstore"
@@ -49,7 +50,10 @@ func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*r
 	}
 	if err := b.apply(ctx, done, nil); err != nil {
 		failures = append(failures, err)
-		done = slices.DeleteFunc(done, func(r *request) bool { return hopeless(ctx, err) || b.apply(ctx, []*request{r}, r) != nil })
+		done = slices.DeleteFunc(done, func(r *request) bool { return hopeless(ctx, err) || b.torn != nil || !b.applyAlone(ctx, r) })
+	}
+	if b.torn != nil { // only the sweep of the next run can make sure that the old file is gone
+		return nil, b.torn
 	}
 	if len(failures) > 0 && len(done) > 0 { // no Write follows, but a verification needs the events about these erasures
 		if err := b.catchUp(ctx); err != nil {
@@ -64,8 +68,21 @@ func hopeless(ctx context.Context, err error) bool {
 	return ctx.Err() != nil || errors.Is(err, ErrUnavailable)
 }
 
+// seal seals all that is committed. An open transaction hides the later events from a seal, erasures among them. A read up to the
+// end of the log waits for it, or fails with Busy.
+func (b *batch) seal(ctx context.Context) error {
+	sealed, err := b.log.Seal(ctx)
+	if err == nil {
+		err = b.log.Copy(ctx, io.Discard, sealed+1, 0, false)
+	}
+	if err == nil {
+		_, err = b.log.Seal(ctx)
+	}
+	return err
+}
+
 func (b *batch) catchUp(ctx context.Context) error {
-	if _, err := b.log.Seal(ctx); err != nil {
+	if err := b.seal(ctx); err != nil {
 		return err
 	}
 	_, err := b.m.extend(ctx, b.from, b.dir, b.m.lastFormat(), func(_, _ eventstore.Position) {})
@@ -77,7 +94,7 @@ func (b *batch) record(ctx context.Context, r *request) error {
 	if r.plan == nil && b.dropped < b.m.Files[0].From { // the log has had everything
 		return nil
 	} else if r.plan == nil {
-		r.plan = &ErasurePlan{selection: r.Selection}
+		r.plan = &ErasurePlan{selection: r.Selection, selected: r.Selected}
 	}
 	events, _, err := b.pending(ctx, b.since)
 	if err != nil {
@@ -120,8 +137,7 @@ func (b *batch) eraseInLog(ctx context.Context, r *request, ids []eventstore.Mes
 	if err := b.log.Erase(ctx, r.Actor, r.Reason, ids, keys); err != nil {
 		return err
 	}
-	_, err := b.log.Seal(ctx)
-	return err
+	return b.seal(ctx)
 }
 
 // apply rewrites the files for some requests and for all erasures of the log. With only, it leaves out those that belong to other
@@ -131,6 +147,9 @@ func (b *batch) apply(ctx context.Context, requests []*request, only *request) e
 	rest, last, err := b.addPending(ctx, x, 0, only)
 	if err != nil {
 		return err
+	}
+	if len(requests) == 0 { // the files may still lead to something in the log
+		requests = []*request{{Actor: "leat"}}
 	}
 	for _, r := range requests {
 		rest = slices.DeleteFunc(rest, r.plans)
@@ -157,7 +176,7 @@ func (b *batch) apply(ctx context.Context, requests []*request, only *request) e
 	if err != nil {
 		return err
 	}
-	if rest = append(rest, slices.DeleteFunc(more, func(id eventstore.MessageID) bool { return copies[id] })...); len(rest) > 0 || len(requests) == 0 {
+	if rest = append(rest, slices.DeleteFunc(more, func(id eventstore.MessageID) bool { return copies[id] })...); len(rest) > 0 {
 		slices.Sort(rest)
 		if _, err := b.planDropped(ctx, b.dropped, x, rest, erasure.Selection{}); err != nil {
 			return err
@@ -167,6 +186,44 @@ func (b *batch) apply(ctx context.Context, requests []*request, only *request) e
 		return err
 	}
 	return b.advance(last)
+}
+
+// applyAlone applies a request while another erasure fails, and reports whether it is complete. The other one may be an earlier attempt
+// at the same request, which has left the log nothing to erase again.
+func (b *batch) applyAlone(ctx context.Context, r *request) bool {
+	key := orZero(r.Selection.RoutingKey)
+	if r.plan == nil || key == "" && r.Selection.MessageIDs == nil { // no index tells which edits are its own
+		return false
+	}
+	if err := b.apply(ctx, []*request{r}, r); err != nil || key == "" {
+		return err == nil
+	}
+	awaits, err := b.awaitsEdit(ctx, key)
+	return err == nil && !awaits
+}
+
+// awaitsEdit reports whether the files still have a routing key in an event from which the log has removed it.
+func (b *batch) awaitsEdit(ctx context.Context, key string) (awaits bool, err error) {
+	x, terms := newErasures(), keyTerms(key)
+	if _, _, err := b.addPending(ctx, x, 0, nil); err != nil {
+		return false, err
+	}
+	has := func(e *wire.Event) bool { return slices.Contains(erasure.TracesOf(e).Keys, key) }
+	err = b.read(ctx, func(s *Snapshot) error {
+		for _, p := range x.positions() {
+			err := s.each(search{low: p, high: p, may: func(k *keys) bool { return k.mayHaveTerm(terms) }}, func(e *wire.Event) (bool, error) {
+				edited := new(*e)
+				_, err := x.apply(edited, false)
+				awaits = has(e) && !has(edited)
+				return false, err
+			})
+			if err != nil || awaits {
+				return err
+			}
+		}
+		return nil
+	})
+	return awaits, err
 }
 
 // addPending adds the erasures after a position that the files may lack, or only those of a request. It returns their messages, and the
@@ -199,7 +256,7 @@ func (r *request) spans(e *wire.Event) bool {
 
 // owns reports whether a message.erased event may belong to the request.
 func (r *request) owns(e *wire.Event) bool {
-	return r.spans(e) || slices.ContainsFunc(e.Messages, r.plans)
+	return r.spans(e) || r.plan != nil && slices.ContainsFunc(e.Messages, r.plan.reaches)
 }
 
 func (r *request) plans(id eventstore.MessageID) bool {

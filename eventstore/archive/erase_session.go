@@ -18,6 +18,7 @@ type session struct {
 	dir    storage.Cache
 	reader *Reader
 	m      *Manifest // set once the archive is locked
+	torn   error     // of a failed rewrite: m may have unsaved changes, and the old file may be left
 }
 
 func newSession(from Source, dir storage.Store) *session {
@@ -61,8 +62,23 @@ func Erase(ctx context.Context, from Source, dir string, r Selection) (left Left
 // erase applies the erasures of the log to the files of the archive. since is the last position of the
 // archive before this run.
 func (m *Manifest) erase(ctx context.Context, from Source, dir storage.Store, since eventstore.Position) error {
-	_, err := m.eraseSelected(ctx, from, dir, since, erasure.Selection{})
-	return err
+	log, erasing := from.(ErasingSource)
+	if !erasing {
+		_, err := m.eraseSelected(ctx, from, dir, since, erasure.Selection{})
+		return err
+	}
+	b := &batch{session: m.session(from, dir), log: log, since: since}
+	defer b.close()
+	events, last, err := b.pending(ctx, since)
+	if err != nil {
+		return err
+	} else if len(events) == 0 {
+		return b.advance(last)
+	}
+	if b.dropped, err = lastDropped(ctx, log); err != nil {
+		return err
+	}
+	return b.apply(ctx, nil, nil)
 }
 
 func (m *Manifest) eraseSelected(ctx context.Context, from Source, dir storage.Store, since eventstore.Position, selection erasure.Selection) (left Leftovers, err error) {
@@ -185,7 +201,8 @@ func (w *session) rewriteAll(ctx context.Context, to Source, x *erasures, last, 
 			return changed
 		})
 		if err != nil {
-			err = fmt.Errorf("erase messages in %s: %w", name, err)
+			w.torn = fmt.Errorf("erase messages in %s: %w", name, err)
+			return w.torn
 		}
 	}
 	return err

@@ -90,7 +90,8 @@ func (f *Follower) checkExpired(ctx context.Context, dir storage.Store, c *check
 	files := slices.DeleteFunc(slices.Clone(f.checker.manifest.Files), func(file File) bool {
 		return file.From > c.wantedTo || file.To < c.begin && (!file.kept() || file.Seal != c.droppedAt)
 	})
-	if len(files) == 0 || c.wantedTo < c.begin || slices.ContainsFunc(files, func(file File) bool { return slices.Contains(c.damaged, file.Name) }) {
+	if len(files) == 0 || c.wantedTo < c.begin || slices.ContainsFunc(c.damaged, isPart) ||
+		slices.ContainsFunc(files, func(file File) bool { return slices.Contains(c.damaged, file.Name) }) {
 		return false, nil
 	}
 	if intact, err = f.inspect(ctx, dir, files); err != nil || !intact {
@@ -139,25 +140,36 @@ func (f *Follower) noteDamage(ctx context.Context, inspected, damaged []string) 
 	return eventstore.FromPg(err)
 }
 
-// inspect reads some files, and records their damage.
+// inspect reads some files and the parts of the manifest that list them, and records their damage.
 func (f *Follower) inspect(ctx context.Context, dir storage.Store, files []File) (intact bool, err error) {
 	var names, damaged []string
+	m, checks := &f.checker.manifest, map[string]func(context.Context, storage.Store) (damage, err error){}
 	for i := range files {
-		damage, err := files[i].inspect(ctx, dir)
+		checks[files[i].Name] = files[i].inspect
+	}
+	rest := m.Files
+	for _, p := range m.parts {
+		if slices.ContainsFunc(rest[:p.Files], func(file File) bool { return checks[file.Name] != nil }) {
+			checks[p.Name] = p.inspect
+		}
+		rest = rest[p.Files:]
+	}
+	for name, check := range checks {
+		damage, err := check(ctx, dir)
 		if err != nil {
 			return false, err
 		}
-		if names = append(names, files[i].Name); damage != nil {
-			damaged = append(damaged, files[i].Name)
+		if names = append(names, name); damage != nil {
+			damaged = append(damaged, name)
 		}
 	}
-	m := &f.checker.manifest
 	if intact = len(damaged) == 0; !intact { // an erasure may have replaced the files meanwhile
 		if *m, err = m.refresh(dir); err != nil {
 			return false, err
 		}
 		damaged = slices.DeleteFunc(damaged, func(name string) bool {
-			return !slices.ContainsFunc(m.Files, func(file File) bool { return file.Name == name })
+			return !slices.ContainsFunc(m.Files, func(file File) bool { return file.Name == name }) &&
+				!slices.ContainsFunc(m.parts, func(p part) bool { return p.Name == name })
 		})
 	}
 	return intact, f.noteDamage(ctx, names, damaged)

@@ -26,6 +26,9 @@ type request struct {
 	Actor, Reason string
 	Due           bool      // otherwise it is still running in the log
 	DueAt         time.Time // when it finished there; zero: not known
+	// What the erasure in the log has found among the messages that retention had kept or dropped. Their files may have lost the key and
+	// the headers before the request is planned.
+	Selected []eventstore.MessageID
 
 	plan    *ErasurePlan
 	planned []eventstore.MessageID // in order
@@ -33,7 +36,9 @@ type request struct {
 }
 
 const requestsSQL = `-- archive.requests
-select x.id, x.selection, x.last_position, x.actor, x.reason, x.due_at <= clock_timestamp(), x.due_at from leat.archive_erasures x order by x.id`
+select x.id, x.selection, x.last_position, x.actor, x.reason, x.due_at <= clock_timestamp(), x.due_at, x.selected
+from leat.archive_erasures x
+order by x.id`
 
 func (f *Follower) requests(ctx context.Context) ([]*request, error) {
 	rows, _ := f.pool.Query(ctx, requestsSQL)

@@ -69,9 +69,9 @@ func (m *Manifest) claim(dir storage.Store, fresh bool) error {
 
 // leftovers returns the files that a run has written and the manifest does not list, in the order of their names.
 func (m *Manifest) leftovers(sizes map[string]int64) (left []string) {
-	listed, ranges := map[string]bool{}, map[[2]eventstore.Position]bool{}
+	listed, starts := map[string]bool{}, map[eventstore.Position]bool{}
 	for _, f := range m.Files {
-		listed[f.Name], ranges[[2]eventstore.Position{f.From, f.To}] = true, true
+		listed[f.Name], starts[f.From] = true, true
 	}
 	for _, p := range m.parts {
 		listed[p.Name] = true
@@ -84,9 +84,9 @@ func (m *Manifest) leftovers(sizes map[string]int64) (left []string) {
 		if listed[owner] {
 			continue
 		}
-		// Of two files for one range, one was written anew, and the run ended before it removed the old one, or named the new one.
+		// Of two files that begin at one position, one is from a run that ended before it had listed or removed it.
 		f, finished := fileOf(owner)
-		if finished && (f.From > m.last() || f.Writer != "" || ranges[[2]eventstore.Position{f.From, f.To}]) || isTemporary(name) || isPart(name) {
+		if finished && (f.From > m.last() || f.Writer != "" || starts[f.From]) || isTemporary(name) || isPart(name) {
 			left = append(left, name)
 		}
 	}

@@ -157,6 +157,7 @@ func TestArchiveHasOneWriter(t *testing.T) {
 		}
 	}
 	const unnamed = "events-0000000000000000001-0000000000000000007.parquet"
+	const foreign = "events-0000000000000000002-0000000000000000007.parquet"
 	l := logOf(edges()...)
 	behind := fmt.Sprintf("events-%019d-%019d.parquet", len(l)+1, len(l)+7)
 	put(unnamed)
@@ -166,7 +167,7 @@ func TestArchiveHasOneWriter(t *testing.T) {
 
 	put("events-1-2.parquet.123.tmp", "manifest.json.7.tmp", "mine.tmp", "events.txt")
 	_, _, err = archive.Write(t.Context(), meanwhile{l, func() {
-		put(unnamed, behind)
+		put(unnamed, behind, foreign)
 		_, err := write(t, l, dir, archive.NDJSON)
 		require.ErrorContains(t, err, "is being written by another leat archive")
 	}}, dir, archive.NDJSON, func(_, _ eventstore.Position) {})
@@ -179,9 +180,9 @@ func TestArchiveHasOneWriter(t *testing.T) {
 	for _, entry := range entries {
 		names = append(names, entry.Name())
 	}
-	// Nobody knows what the file is that is not behind the end.
+	// No run begins a file in the middle of another one.
 	written := fmt.Sprintf("events-%019d-%019d.ndjson.zst", 1, len(l))
-	require.Equal(t, []string{unnamed, written, written + ".index", "events.txt", "manifest.json", "mine.tmp"}, names)
+	require.Equal(t, []string{written, written + ".index", foreign, "events.txt", "manifest.json", "mine.tmp"}, names)
 	got, err := read(t, dir)
 	require.NoError(t, err)
 	equalLogs(t, l, got)

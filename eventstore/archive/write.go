@@ -23,7 +23,7 @@ type Source interface {
 	Seal(ctx context.Context) (eventstore.Position, error)
 	// Verify verifies the next page of the chain. The zero point stands for its beginning.
 	Verify(ctx context.Context, after eventstore.ChainPoint) (eventstore.ChainPage, error)
-	// Copy writes the events of a range, one on each line. With kept, the range is compacted.
+	// Copy writes the events of a range, one on each line. With kept, the range is compacted. If to is 0, it ends with the log.
 	Copy(ctx context.Context, w io.Writer, from, to eventstore.Position, kept bool) error
 	// Transactions is eventstore.Store.Transactions, or nil if the broker is too old for it.
 	Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error)

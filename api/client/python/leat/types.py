@@ -637,7 +637,7 @@ class Erasure(TypedDict):
     purged: int
     """messages that were removed from queues, copies included"""
     remains: NotRequired[Remains]
-    """what the erasure could not reach; absent until it has finished, and in a dry run"""
+    """what the erasure could not reach, or a dry run could not count; absent until it has finished"""
 
 
 class ErasureEffect(TypedDict):

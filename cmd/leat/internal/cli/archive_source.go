@@ -24,9 +24,13 @@ func (s archiveSource) MayWrite(ctx context.Context, location string) error {
 		return nil
 	}
 	if a := status.Archive; a != nil && a.NeedsTakeover && a.Location == location {
-		return fmt.Errorf("the broker's database is a copy of the one that writes %s: if it replaces the original, run leat archive --takeover", location)
+		return errNeedsTakeover(location)
 	}
 	return err
+}
+
+func errNeedsTakeover(location string) error {
+	return fmt.Errorf("the broker's database is a copy of the one that writes %s: if it replaces the original, run leat archive --takeover", location)
 }
 
 func (s archiveSource) Seal(ctx context.Context) (eventstore.Position, error) {

@@ -87,7 +87,11 @@ func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 		counting.DryRun = true
 		n, err := run(counting)
 		if err == nil {
-			err = c.confirm("Permanently erase " + quantity(n.Messages+n.Archived, "message") + "?")
+			what := quantity(n.Messages+n.Archived, "message")
+			if location := uncountedArchive(&n); location != "" {
+				what += ", and those that only " + location + " has"
+			}
+			err = c.confirm("Permanently erase " + what + "?")
 		}
 		if err != nil {
 			return err
@@ -133,7 +137,7 @@ func (c *call) showErasure(result api.Erasure, request api.EraseRequest, nothing
 		} else {
 			t.row(fmt.Sprintf("%s erased, %d removed from queues", quantity(result.Messages, "message"), result.Purged))
 		}
-		if result.Messages == 0 && result.Archived == 0 {
+		if result.Messages == 0 && result.Archived == 0 && uncountedArchive(&result) == "" {
 			t.row(nothing)
 		}
 		if result.Archived > 0 {
@@ -148,6 +152,18 @@ func (c *call) showErasure(result api.Erasure, request api.EraseRequest, nothing
 			}
 		}
 	})
+}
+
+// uncountedArchive returns the continuous archive if an erasure reaches messages there that its result does not count, or else "".
+func uncountedArchive(result *api.Erasure) string {
+	if result.Remains != nil {
+		for _, place := range result.Remains.Places {
+			if place.Kind == "archive" {
+				return place.Name
+			}
+		}
+	}
+	return ""
 }
 
 func showEffects(t *table, effects *api.ErasureEffects, included bool) {

@@ -39,7 +39,7 @@ func (c *call) planErasure(request *api.EraseRequest, dir string, list bool) (*a
 	if err != nil {
 		return nil, err
 	}
-	a := &archiveErasure{call: c, dir: dir, eraser: eraser, delegated: !request.DryRun && c.isBrokerArchive(dir)}
+	a := &archiveErasure{call: c, dir: dir, eraser: eraser, delegated: c.isBrokerArchive(dir)}
 	if !request.DryRun && !a.delegated {
 		a.closed, err = eraser.Check(c.ctx())
 	}
@@ -64,11 +64,16 @@ func (a *archiveErasure) run(request api.EraseRequest) (result api.Erasure, err 
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == eventstore.UnknownField { // an earlier release
 		result, err = a.inLog(request, reason, 0)
 	}
+	if request.DryRun && a.delegated { // the plan has what the broker could not count
+		result.Remains = nil
+	}
 	if err != nil || request.DryRun {
 		return result, err
 	}
 	result.Remains = cmp.Or(result.Remains, &api.Remains{Places: []api.Remnant{}})
-	result.Remains.Places = slices.DeleteFunc(result.Remains.Places, func(r api.Remnant) bool { return r.Kind == "archive" && !a.closed })
+	result.Remains.Places = slices.DeleteFunc(result.Remains.Places, func(r api.Remnant) bool {
+		return r.Kind == "archive" && !a.closed && (a.delegated || r.Name == "") // the continuous archive has a name
+	})
 	if a.delegated {
 		return result, a.awaitBroker(result.End, failure)
 	}

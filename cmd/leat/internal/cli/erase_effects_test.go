@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"os"
 	"path/filepath"
 	"testing"
 
@@ -8,6 +9,7 @@ import (
 
 	"leat/api"
 	"leat/cmd/leat/internal/clitest"
+	"leat/eventstore/archive"
 )
 
 func TestEraseWithEffects(t *testing.T) {
@@ -40,6 +42,14 @@ func TestEraseWithEffectsInBothTiers(t *testing.T) {
 	a.Leat("archive", "--to", dir)
 	mail := publish("her mail", reminder)
 
+	// Only another broker reads the continuous archive, so this one has to say that it counts too few.
+	a.SQL(`insert into leat.archiver (location, every) values ('` + dir + `', '1h') returning 1`)
+	uncounted := a.Leat("erase", "--key", "nobody", "--dry-run")
+	require.Contains(t, uncounted, "that only "+dir+" has")
+	require.NotContains(t, uncounted, "No message matches")
+	require.Contains(t, a.Leat("erase", "--key", "nobody", "--dry-run", "--archive", dir), "No message matches")
+	a.SQL(`delete from leat.archiver returning 1`)
+
 	erase := func(flags ...string) (messages, archived int64, effects []string) {
 		e := clitest.Value[api.Erasure](a.Process, append([]string{"erase", "--key", "eve@example.org", "--archive", dir}, flags...)...)
 		require.True(t, e.Effects.Complete)
@@ -61,5 +71,32 @@ func TestEraseWithEffectsInBothTiers(t *testing.T) {
 	left := a.Leat("log", "--archive", dir)
 	require.NotRegexp(t, "eve@|DE03|her invoice|her reminder|her mail", left+a.Leat("log"))
 	require.Contains(t, left, "unrelated")
+	a.verify(exitOK, "", "--archive", dir)
+}
+
+// The first attempt erases in the log. The second finds nothing there, but must not succeed while the archive has the key.
+func TestEraseAgainBesideADamagedFile(t *testing.T) {
+	t.Parallel()
+	a := newAudited(t, "")
+	dir := filepath.Join(a.dir, "archive")
+	a.Sendf("PUT /v1/channels/bills", `{"mode":"fifo"}`)
+	a.Leat("archive", "--to", dir)
+	a.Leat("circuit", "open", "bills", "zoe@example.org")
+	files := clitest.Value[archive.Manifest](a.Process, "archive", "--to", dir).Files
+	path := filepath.Join(dir, files[len(files)-1].Name)
+	whole, err := os.ReadFile(path)
+	require.NoError(t, err)
+	clitest.WriteFile(t, path, string(make([]byte, len(whole))))
+
+	erase := func(code int, key string) clitest.Result {
+		return a.Exits(code, "", "erase", "--key", key, "--archive", dir, "--yes")
+	}
+	for range 2 {
+		require.Contains(t, erase(1, "zoe@example.org").Errs, filepath.Base(path))
+	}
+	erase(exitOK, "eve@example.org")
+	clitest.WriteFile(t, path, string(whole))
+	erase(exitOK, "zoe@example.org")
+	require.NotRegexp(t, "zoe@|eve@", a.Leat("log", "--archive", dir))
 	a.verify(exitOK, "", "--archive", dir)
 }

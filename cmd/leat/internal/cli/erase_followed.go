@@ -55,6 +55,8 @@ func (c *call) awaitErasure(end eventstore.Position, earlier string) error {
 			return errors.New("the broker has stopped archiving: repeat the command")
 		case own.PendingErasures == 0, own.LastErasureEnd > 0 && own.LastErasureEnd < end:
 			return nil
+		case own.NeedsTakeover:
+			return errNeedsTakeover(own.Location)
 		case own.Failure != "" && (own.Failure != earlier || time.Since(began) > failingTimeout):
 			return fmt.Errorf("%s. The broker tries again", own.Failure)
 		}

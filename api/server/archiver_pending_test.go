@@ -1,0 +1,142 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/commands"
+	"leat/eventstore"
+	"leat/eventstore/archive"
+	"leat/queries"
+)
+
+// interrupted is a source that calls a function before its first seal. The run has read the pending erasures by then.
+type interrupted struct {
+	logSource
+	by func()
+}
+
+func (s *interrupted) Seal(ctx context.Context) (eventstore.Position, error) {
+	if by := s.by; by != nil {
+		s.by = nil
+		by()
+	}
+	return s.logSource.Seal(ctx)
+}
+
+// forgetful is a source that cannot note a rewritten file.
+type forgetful struct{ logSource }
+
+func (s forgetful) Note(ctx context.Context, r eventstore.ArchivedRange) error {
+	if r.Erased > 0 {
+		return errors.New("the rewrite has failed")
+	}
+	return s.logSource.Note(ctx, r)
+}
+
+func (s *tiers) source() logSource { return logSource{s.store, s.queries, s.commands} }
+
+func (s *tiers) archiveFrom(source archive.ErasingSource) error {
+	follower, err := archive.Follow(s.Context(), s.pool, source, s.dir, time.Microsecond)
+	require.NoError(s, err)
+	return follower.Run(s.Context())
+}
+
+func (s *tiers) id(sql string, args ...any) (id eventstore.MessageID) {
+	require.NoError(s, s.pool.QueryRow(s.Context(), sql, args...).Scan(&id))
+	return id
+}
+
+func (s *tiers) mustErase(request commands.EraseRequest) {
+	_, err := s.commands.Erase(s.Context(), request)
+	require.NoError(s, err)
+}
+
+func TestErasureIsPendingUntilTheFilesHaveIt(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	finish := func(name string) {
+		t.Helper()
+		require.Equal(t, 1, s.state().Erasures, name)
+		require.NoError(t, s.archive())
+		require.Zero(t, s.state().Erasures, name)
+		require.NotContains(t, s.archived(), name)
+	}
+
+	// The last step of a rewrite fails, which may leave the old file behind.
+	s.add("Ada")
+	s.endPartition()
+	require.NoError(t, s.archive())
+	require.Positive(t, s.drop())
+	s.eraseKey("Ada")
+	require.ErrorContains(t, s.archiveFrom(forgetful{s.source()}), "the rewrite has failed")
+	finish("Ada")
+
+	// An open transaction hides the log's erasure from the archiver.
+	s.exec(`select leat_core.declare_channel('other', 'queue', 'fifo', '{}', 'test')`)
+	_, err := s.commands.OpenCircuit(t.Context(), commands.CircuitRequest{Queue: "q", RoutingKey: "Bob"})
+	require.NoError(t, err)
+	require.NoError(t, s.archive())
+	bob := s.id(`select leat.publish('q', '1', 'Bob')`)
+	tx, err := s.pool.Begin(t.Context())
+	require.NoError(t, err)
+	defer func() { _ = tx.Rollback(t.Context()) }()
+	_, err = tx.Exec(t.Context(), `select leat.publish('other', '1')`)
+	require.NoError(t, err)
+	s.mustErase(commands.EraseRequest{IDs: []eventstore.MessageID{bob}})
+	require.ErrorIs(t, s.archive(), &eventstore.Error{Code: eventstore.Busy})
+	require.NoError(t, tx.Commit(t.Context()))
+	finish("Bob")
+
+	// The archiver takes a slow erasure for an interrupted one.
+	s.add("Cem")
+	s.mustErase(commands.EraseRequest{RoutingKey: new("Cem"), Progress: func(e commands.Erasure) {
+		if !e.Finished() {
+			s.exec(`delete from leat.archive_erasures`)
+		}
+	}})
+	finish("Cem")
+
+	// A killed leat archive has left a file, and the broker has archived a longer range since.
+	s.add("Dan")
+	m, err := archive.Open(s.dir)
+	require.NoError(t, err)
+	last := m.Files[len(m.Files)-1]
+	left := filepath.Join(s.dir, fmt.Sprintf("events-%019d-%019d.ndjson.zst", last.From, last.To-1))
+	require.NoError(t, os.Link(filepath.Join(s.dir, last.Name), left))
+	s.eraseKey("Dan")
+	finish("Dan")
+	require.NoFileExists(t, left)
+}
+
+// The run applies what the log has erased, so the next one no longer finds the messages by their keys.
+func TestErasureDuringARun(t *testing.T) {
+	t.Parallel()
+	s := newTiers(t)
+	s.exec(`select leat_core.declare_channel('waiting', 'queue', 'fifo', '{}', 'test')`)
+	order := s.id(`select leat.publish('waiting', '"order"', 'Ada')`)
+	invoice := s.id(`select leat.publish('q', '"invoice of Ada"', caused_by => array[$1::bigint])`, order)
+	s.add("Bob")
+	s.endPartition()
+	require.NoError(t, s.archive())
+	require.Positive(t, s.drop())
+
+	logOnly := queries.New(s.pool) // of a broker without --archive
+	_, unread, err := logOnly.PlanErasure(t.Context(), archive.Selection{RoutingKey: new("Ada")})
+	require.NoError(t, err)
+	require.Equal(t, s.dir, unread)
+	require.NoError(t, s.archiveFrom(&interrupted{s.source(), func() {
+		s.mustErase(commands.EraseRequest{RoutingKey: new("Ada"), WithEffects: true, FindEffects: logOnly.Effects})
+	}}))
+	s.id(`select leat.publish('q', '"later message"', caused_by => array[$1::bigint])`, invoice)
+	require.NoError(t, s.archive())
+	require.NotContains(t, s.archived(), "Ada")
+	require.Contains(t, s.archived(), "later message", "no dry run could list it")
+}
