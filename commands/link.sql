@@ -78,7 +78,8 @@ $$;
 -- header_mode are equal. If the link exists, this function changes nothing, and created is false.
 -- In that case, a given rewrite_key or enabled that differs from the link's is a conflict.
 --
--- match: null is the match that the type of an exchange fixes; for queues and streams it is all.
+-- match: null is the match that the type of an exchange fixes. For queues and streams it is
+--   headers with headers, topic with a pattern, and otherwise all, as for a point.
 -- headers: pairs that the message must have: all of them, or any one if header_mode is any. The
 --   value null stands for any value.
 -- rewrite_key: the routing key of the copies; null keeps the key of the message.
@@ -107,7 +108,7 @@ begin
     end if;
     wanted.source_id := from_.id;
     wanted.target_id := to_.id;
-    wanted.match := coalesce(spec.match, fixed, 'all');
+    wanted.match := coalesce(spec.match, fixed, case when spec.headers is not null then 'headers' when spec.pattern is not null then 'topic' else 'all' end);
     wanted.header_mode := coalesce(spec.header_mode, case when wanted.match = 'headers' then 'all' end);
     wanted.enabled := coalesce(spec.enabled, true);
 

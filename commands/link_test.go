@@ -148,7 +148,8 @@ func TestLinksRefused(t *testing.T) {
 			{Source: "direct", Target: "q"},
 			{Source: "fanout", Target: "q", Match: commands.Match{Pattern: new("a")}},
 			{Source: "q", Target: "r", Match: commands.Match{Type: commands.MatchTopic}},
-			{Source: "q", Target: "r", Match: commands.Match{Pattern: new("a")}},
+			{Source: "q", Target: "r", Match: commands.Match{Type: commands.MatchAll, Pattern: new("a")}},
+			{Source: "q", Target: "r", Match: commands.Match{Pattern: new("a"), Headers: json.RawMessage(`{"a":1}`)}},
 			{Source: "q", Target: "r", Match: topic("a\x00")},
 			{Source: "direct", Target: "q", Match: commands.Match{Type: commands.MatchUnmatched, Pattern: new("a")}},
 		},
@@ -157,7 +158,7 @@ func TestLinksRefused(t *testing.T) {
 			{Source: "q", Target: "r", Match: headers(`{"a":1,"a":2}`, "")},
 			{Source: "q", Target: "r", Match: headers(`[1]`, "")},
 			{Source: "q", Target: "r", Match: headers(`{`, "")},
-			{Source: "q", Target: "r", Match: commands.Match{Headers: json.RawMessage(`{"a":1}`)}},
+			{Source: "q", Target: "r", Match: commands.Match{Type: commands.MatchAll, Headers: json.RawMessage(`{"a":1}`)}},
 		},
 		"match.mode": {
 			{Source: "q", Target: "r", Match: headers(`{"a":1}`, "some")},

@@ -41,7 +41,7 @@ func TestRefusalsInSQL(t *testing.T) {
 		`leat.nack('q', '{1:1}', 'eat')`:                                              {"action must be retry, deadLetter or discard", "action", none},
 		`leat.open_circuit('q', 'k')`:                                                 {"Queue 'q' is not FIFO, so it has no circuits.", "queue", none},
 		`leat.recover('q', '{1}', target => 'q')`:                                     {"to must be another channel than the queue: leave it out to recover into the queue", "to", none},
-		`leat.declare_link('f', 'q', pattern => 'a')`:                                 {"match.pattern does not go with match type all: it is for exact and topic", "match.pattern", none},
+		`leat.declare_link('f', 'q', 'all', pattern => 'a')`:                          {"match.pattern does not go with match type all: it is for exact and topic", "match.pattern", none},
 		// A value that the API cannot show would hide all other waiting messages.
 		`leat.publish('q', '1'::bytea, deliver_at => 'infinity')`:                                                 {"deliverAt must be at most 24 h ago and at most 10 years ahead", "deliverAt", 0},
 		`leat.publish('q', '1'::bytea, expires_at => 'infinity')`:                                                 {"expiresAt must be in the future and at most 10 years ahead", "expiresAt", 0},

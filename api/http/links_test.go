@@ -114,3 +114,13 @@ func TestExchange(t *testing.T) {
 	p = s.must(http.StatusConflict, http.MethodPut, "/v1/channels/e", `{"kind":"exchange","type":"topic"}`).problem()
 	require.Equal(t, "type", p.Errors[0].Field)
 }
+
+// A plan has to know the type that the database infers, or it would create these links again and again.
+func TestLinkWithoutMatchTypeInConfiguration(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	const file = `{"channels":{"s":{"kind":"stream"},"q":{}},"links":[
+		{"source":"s","target":"q","match":{"headers":{"type":"Placed"}}},{"source":"s","target":"q","match":{"pattern":"eu.*"}}]}`
+	require.Len(t, read[api.Plan](s.must(200, "POST", "/v1/config/apply", file)).Changes, 4)
+	require.Empty(t, read[api.Plan](s.must(200, "POST", "/v1/config/plan", file)).Changes)
+}

@@ -38,7 +38,7 @@ type LinkSpec struct {
 // links: direct means exact, fanout means all, topic means topic, and headers means headers. Only
 // unmatched goes with all types.
 type Match struct {
-	Type    string          `json:"type,omitempty" enum:"all,exact,topic,headers,unmatched" doc:"unmatched: messages that match no other link of the source; default: the type that the exchange fixes; all for links of queues and streams"`
+	Type    string          `json:"type,omitempty" enum:"all,exact,topic,headers,unmatched" doc:"unmatched: messages that match no other link of the source; default: the type that the exchange fixes; otherwise headers with headers, topic with a pattern, or all"`
 	Pattern *string         `json:"pattern,omitempty" maxLength:"255" doc:"exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words; all, headers: the key of an AMQP binding, which routing ignores"`
 	Headers json.RawMessage `json:"headers,omitempty" doc:"headers: a JSON object of names and values. Values are compared with their types, and null stands for any value"`
 	Mode    string          `json:"mode,omitempty" enum:"all,any" doc:"headers: whether a message needs all of the headers, the default, or any one"`

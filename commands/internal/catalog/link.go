@@ -48,7 +48,7 @@ type Link struct {
 type LinkSpec struct {
 	Source     string
 	Target     string
-	Match      Match   // Type: default is the type of the exchange, for queues MatchAll; Mode: default AllHeaders
+	Match      Match   // Type: default is the type of the exchange, or follows from Headers or Pattern; Mode: default AllHeaders
 	RewriteKey *string // default nil
 	Enabled    *bool   // default true
 }

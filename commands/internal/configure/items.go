@@ -50,6 +50,9 @@ func (d declared) linkName(c spec.Configuration, s spec.LinkSpec) string {
 	if !ok {
 		source = d.Channels[s.Source]
 	}
+	if source.Type == "" { // a queue or a stream
+		s.Match = *spec.PointSettings{Match: &s.Match}.Complete().Match
+	}
 	s.Match.Type = cmp.Or(s.Match.Type, spec.DefaultMatch(source.Type))
 	return s.Name()
 }

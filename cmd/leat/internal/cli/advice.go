@@ -109,10 +109,6 @@ func (c *cli) nextStep(cmd *cobra.Command, p *api.Problem) string {
 		return "the argument is a pattern of channels; say what to find with --text, --key, --dedup-id, --header or --payload"
 	case command == "publish" && p.Code == eventstore.UnknownField && cmd.Flags().Changed("ndjson"):
 		return "with --ndjson, a line has the fields of a message; if each line is a payload, give --lines instead"
-	case command == "link declare" && field == "match.pattern" && !cmd.Flags().Changed("match") && flag.Changed:
-		return "add --match topic, or --match exact"
-	case command == "link declare" && field == "match.headers" && !cmd.Flags().Changed("match") && flag.Changed:
-		return "add --match headers"
 	case command == "user create" && p.Code == eventstore.NoAdmin:
 		return "the first user needs --role admin, and --token or --password"
 	case (command == "pause" || command == "resume") && field == "policy.paused" && strings.Contains(p.Detail, "queues only"):

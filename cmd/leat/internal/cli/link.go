@@ -28,7 +28,7 @@ func linkDeclareCommand(c *cli) *cobra.Command {
 			"of the source to the target, in the transaction that publishes the message.",
 	}
 	flags := cmd.Flags()
-	match := flags.String("match", "", "all, exact, topic, headers, or unmatched: messages that match no other link of the source (default: the type that the exchange fixes; all for links of queues and streams)")
+	match := flags.String("match", "", "all, exact, topic, headers, or unmatched: messages that match no other link of the source (default: the type that the exchange fixes; otherwise headers with headers, topic with a pattern, or all)")
 	pattern := flags.StringP("pattern", "p", "", "exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words")
 	headers := flags.String("headers", "", "headers: a JSON object with names and values; null stands for any value")
 	mode := flags.String("headers-mode", "", "headers: a message needs all of them (the default), or any one")
