@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bytes"
 	"encoding/json"
 
 	"leat/eventstore/wire"
@@ -20,6 +21,23 @@ const ContentJSON = wire.ContentJSON
 // bytes: Payload for JSON, and PayloadBase64 for all other payloads.
 func NewContent(payload []byte, contentType string, headers json.RawMessage) Content {
 	return wire.NewContent(payload, contentType, headers)
+}
+
+// maxInBothFields bounds the payloads that a response repeats, so that the largest ones still fit into a frame.
+const maxInBothFields = 1 << 20
+
+// ResponseContent is NewContent for a message in a response. JSON of up to 1 MiB with white space around it, such as the last
+// line break of a file, is in both fields: PayloadBase64 has the exact bytes, and Payload the value, in one line.
+func ResponseContent(payload []byte, contentType string, headers json.RawMessage) Content {
+	c := NewContent(payload, contentType, headers)
+	if c.Payload != nil || len(payload) > maxInBothFields || len(bytes.TrimSpace(payload)) == len(payload) || !IsJSON(contentType) {
+		return c
+	}
+	var value bytes.Buffer
+	if json.Compact(&value, payload) == nil {
+		c.Payload = NewContent(value.Bytes(), ContentJSON, nil).Payload
+	}
+	return c
 }
 
 // IsJSON reports whether a content type stands for JSON: application/json or a +json suffix,

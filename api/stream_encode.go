@@ -21,7 +21,7 @@ func StreamMessageOf(m *domain.StreamMessage) StreamMessage {
 		MessageID:       m.MessageID,
 		OriginMessageID: m.OriginMessageID,
 		RoutingKey:      m.RoutingKey,
-		Content:         NewContent(m.Payload, m.ContentType, headers),
+		Content:         ResponseContent(m.Payload, m.ContentType, headers),
 		Version:         m.Version,
 		PublishedAt:     m.PublishedAt.UTC(),
 		CausedBy:        m.CausedBy,

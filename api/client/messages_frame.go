@@ -68,7 +68,8 @@ func (s *scanner) message(m *api.StreamMessage) bool {
 		if m.Payload, ok1 = s.value(); !ok1 {
 			return false
 		}
-	} else if text, ok := s.text(`,"payloadBase64":"`); ok {
+	}
+	if text, ok := s.text(`,"payloadBase64":"`); ok {
 		payload, err := base64.StdEncoding.AppendDecode([]byte{}, text)
 		if err != nil {
 			return false

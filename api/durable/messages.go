@@ -83,9 +83,9 @@ func bodyOf(messages []*eventstore.StreamMessage, contentType string) (b []byte)
 // string, other bytes become a string in base64, and nothing, as of an erased message, becomes null.
 func valueOf(m *eventstore.StreamMessage) []byte {
 	var value any
-	switch {
-	case api.NewContent(m.Payload, m.ContentType, nil).Payload != nil:
-		return m.Payload
+	switch content := api.ResponseContent(m.Payload, m.ContentType, nil); {
+	case content.Payload != nil:
+		return content.Payload
 	case len(m.Payload) == 0:
 	case utf8.Valid(m.Payload):
 		value = string(m.Payload)

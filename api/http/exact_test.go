@@ -71,6 +71,18 @@ func TestExactBytesOfAnything(t *testing.T) {
 		d = s.poll("q", 1)[0]
 		require.Equal(t, test.payload, string(d.Bytes()))
 	}
+
+	// A JSON file comes in both fields, and a consumer may pass on both, after its parser has rewritten the value.
+	const file = "{\r\n \"a\": 1.0\r\n}\r\n"
+	exact := `"payloadBase64":"` + base64.StdEncoding.EncodeToString([]byte(file)) + `"`
+	for _, other := range []string{`"contentType":"application/json"`, `"payload":{"a":1}`} {
+		s.publish("q", `{`+exact+`,`+other+`}`)
+		d := s.poll("q", 1)[0]
+		require.JSONEq(t, file, string(d.Payload))
+		require.NotContains(t, string(d.Payload), "\n", "leat tail of 1.3.0 would take it for the exact bytes")
+		require.Equal(t, file, string(d.Bytes()))
+	}
+	s.must(422, http.MethodPost, "/v1/channels/q/messages", `{"messages":[{`+exact+`,"payload":{"a":2}}]}`)
 }
 
 // F21: header names keep their case, and names that differ only in case stay separate. As

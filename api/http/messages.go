@@ -231,7 +231,7 @@ func storedMessage(m *queries.Message, withPayload bool) api.StoredMessage {
 	case withPayload && m.PayloadSize > 0:
 		content.PayloadBase64 = &m.Payload // the beginning of JSON may be other JSON, such as 1 of 12
 	case withPayload:
-		content = api.NewContent(m.Payload, m.ContentType, m.Headers)
+		content = api.ResponseContent(m.Payload, m.ContentType, m.Headers)
 	}
 	return api.StoredMessage{
 		MessageID:       m.ID,

@@ -137,7 +137,7 @@ func scheduleOf(s *queries.Schedule) api.Schedule {
 	}
 	return api.Schedule{
 		Schedule: s.Name, Cron: s.Cron, Zone: s.Zone, Channel: s.Channel, RoutingKey: s.RoutingKey,
-		Content: api.NewContent(s.Payload, s.ContentType, s.Headers), Priority: s.Priority, TTL: api.Duration(s.TTL),
+		Content: api.ResponseContent(s.Payload, s.ContentType, s.Headers), Priority: s.Priority, TTL: api.Duration(s.TTL),
 		Next: next, DueAt: utc(s.DueAt), MessageID: s.MessageID, Failure: s.Failure, FailedAt: utc(s.FailedAt),
 		Actor: s.Actor, DeclaredAt: s.DeclaredAt.UTC(),
 	}

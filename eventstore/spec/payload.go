@@ -1,8 +1,11 @@
 package spec
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
+
+	"github.com/go-json-experiment/json/jsontext"
 
 	"leat/eventstore/domain"
 )
@@ -19,7 +22,10 @@ func Payload(payload json.RawMessage, payloadBase64 []byte, contentType string) 
 	var field, rule string
 	switch {
 	case payload != nil && payloadBase64 != nil:
-		field, rule = "payloadBase64", "and payload cannot be given together"
+		if sameValue(payload, payloadBase64) { // a received message that is passed on
+			return payloadBase64, contentType, nil
+		}
+		field, rule = "payloadBase64", "and payload cannot be given together, unless they have the same JSON"
 	case payload != nil:
 		return payload, contentType, nil
 	case payloadBase64 != nil:
@@ -28,4 +34,11 @@ func Payload(payload json.RawMessage, payloadBase64 []byte, contentType string) 
 		field, rule = "payload", "is missing: give payload for JSON, or payloadBase64 for any bytes"
 	}
 	return nil, "", &domain.Error{Code: domain.InvalidField, Field: field, Message: rule, Index: -1}
+}
+
+// sameValue reports whether two texts are the same JSON, even if one has been through a parser that has only floats.
+func sameValue(a, b []byte) bool {
+	x, y := jsontext.Value(a).Clone(), jsontext.Value(b).Clone()
+	duplicates := jsontext.AllowDuplicateNames(true)
+	return x.Canonicalize(duplicates) == nil && y.Canonicalize(duplicates) == nil && bytes.Equal(x, y)
 }

@@ -18,7 +18,7 @@ const ContentJSON = "application/json"
 // Content is the part of a stored message that its publisher wrote.
 type Content struct {
 	Payload       json.RawMessage `json:"payload,omitempty" doc:"the published bytes, if they are a JSON value with a JSON content type"`
-	PayloadBase64 *[]byte         `json:"payloadBase64,omitempty" doc:"the published bytes, if payload is absent"`
+	PayloadBase64 *[]byte         `json:"payloadBase64,omitempty" doc:"the published bytes, if payload is absent or lacks their white space"`
 	ContentType   string          `json:"contentType,omitempty"`
 	Headers       json.RawMessage `json:"headers,omitempty"`
 }

@@ -19,7 +19,7 @@ func Delivery(d *commands.Delivery) api.Delivery {
 		OriginMessageID: d.OriginMessageID,
 		Channel:         d.Channel,
 		RoutingKey:      d.RoutingKey,
-		Content:         api.NewContent(d.Payload, d.ContentType, d.Headers),
+		Content:         api.ResponseContent(d.Payload, d.ContentType, d.Headers),
 		Priority:        d.Priority,
 		Attempt:         d.Attempt,
 		PublishedAt:     d.PublishedAt.UTC(),
