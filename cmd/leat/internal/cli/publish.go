@@ -23,6 +23,7 @@ import (
 // publishFlags are the fields of a message, and the source of its payload.
 type publishFlags struct {
 	key         string
+	keyField    string
 	header      texts
 	headers     string
 	priority    int
@@ -46,8 +47,9 @@ Without --content-type, the content type is application/json if the payload is J
 text/plain if it is other text, and application/octet-stream otherwise.
 
 With --lines, the input is JSON Lines: each line is the payload of a message, and flags
-such as --key apply to all of them. With --ndjson, each line is a whole message with the
-fields of the HTTP API, for example {"routingKey":"k","payload":{"n":1}}.
+such as --key apply to all of them; --key-field takes each key from its payload instead.
+With --ndjson, each line is a whole message with the fields of the HTTP API, for example
+{"routingKey":"k","payload":{"n":1}}.
 
 Lines are published in batches of 1000. The broker stores all messages of a batch or
 none; with --partial, it stores the good ones.`
@@ -59,7 +61,7 @@ func publishCommand(c *cli) *cobra.Command {
 		Long:  publishHelp,
 		Example: `  leat publish orders '{"order":4711}' --key customer-1
   leat publish images --file photo.jpg --content-type image/jpeg
-  leat publish orders --lines --file orders.jsonl
+  leat publish orders --lines --file orders.jsonl --key-field customer.id
   generate | leat publish orders --ndjson`,
 	}
 	f := &publishFlags{}
@@ -72,6 +74,8 @@ func publishCommand(c *cli) *cobra.Command {
 	flags.StringArrayVar(&f.causedBy, "caused-by", nil, "ids of the messages that caused this one, or none (default: under consume --exec, its message)")
 	flags.Int64Var(&f.expected, "expected-version", 0, "version that the key must have in a versioned stream; 0 for a new key")
 	flags.BoolVar(&f.lines, "lines", false, "publish many messages: each line, also of --file, is a JSON payload")
+	flags.StringVar(&f.keyField, "key-field", "", "with --lines: the field of each payload that has its routing key, such as customer.id")
+	selectors(cmd, "key-field")
 	flags.BoolVar(&f.ndjson, "ndjson", false, "publish many messages: each line, also of --file, is a JSON object with the fields of a message")
 	flags.BoolVar(&f.partial, "partial", false, "with --lines or --ndjson: store the valid messages even if others are rejected")
 	cmd.RunE = c.remote(func(c *call) error {
@@ -88,7 +92,7 @@ func publishCommand(c *cli) *cobra.Command {
 		defer in.Close()
 		switch {
 		case f.ndjson:
-			return publishLines(c, in, f.partial, func(line []byte) ([]byte, bool) { return line, true })
+			return publishLines(c, in, f.partial, func(line []byte) ([]byte, string) { return line, "" })
 		case f.lines:
 			envelope, err := f.envelope()
 			if err != nil {
@@ -136,6 +140,9 @@ func (f *publishFlags) check(c *call) error {
 	}
 	if f.lines && (changed("dedup-id") || changed("expected-version")) {
 		return wrongUsage(c.cmd, "--dedup-id and --expected-version are for one message: give each line its own with --ndjson")
+	}
+	if f.keyField != "" && (!f.lines || changed("key")) {
+		return wrongUsage(c.cmd, "--key-field needs --lines, and takes the place of --key")
 	}
 	if f.partial && !f.ndjson && !f.lines {
 		return wrongUsage(c.cmd, "--partial needs --lines or --ndjson")

@@ -29,13 +29,14 @@ const (
 
 // batch is several lines that are published together.
 type batch struct {
-	text    []byte
-	lines   []int        // line number of each message in the input, from 1
-	notJSON map[int]bool // by index in the batch: payloads of --lines that the broker will refuse
+	text   []byte
+	lines  []int          // line number of each message in the input, from 1
+	faults map[int]string // by index in the batch: why the broker will refuse a payload of --lines, or ""
 }
 
-// lineFormat returns the JSON of the message for a line. If the line is no payload, it returns text that the broker refuses.
-type lineFormat func(line []byte) (message []byte, ok bool)
+// lineFormat returns the JSON of the message for a line. If the line is no payload, it returns text that the broker
+// refuses, and the reason.
+type lineFormat func(line []byte) (message []byte, fault string)
 
 // total adds up the results of all batches.
 type total struct {
@@ -86,15 +87,15 @@ func publishLines(c *call, in io.Reader, partial bool, format lineFormat) error 
 // readBatch reads the next lines. An empty batch means the end of the input. Blank lines
 // are skipped.
 func readBatch(r *bufio.Reader, line *int, format lineFormat) (batch, error) {
-	b := batch{notJSON: map[int]bool{}}
+	b := batch{faults: map[int]string{}}
 	for len(b.lines) < batchLines && len(b.text) < batchBytes {
 		text, err := r.ReadBytes('\n')
 		if len(text) > 0 {
 			*line++
 		}
 		if text = bytes.TrimSpace(text); len(text) > 0 {
-			message, ok := format(text)
-			b.notJSON[len(b.lines)] = !ok
+			message, fault := format(text)
+			b.faults[len(b.lines)] = fault
 			b.text = append(append(b.text, message...), '\n')
 			b.lines = append(b.lines, *line)
 		}
@@ -124,16 +125,23 @@ func (f *publishFlags) envelope() (lineFormat, error) {
 	}
 	// The line breaks of --headers would end the line. In JSON they are only white space.
 	begin := []byte(strings.NewReplacer("\n", " ", "\r", " ").Replace(string(fields[:len(fields)-1])) + `,"payload":`)
-	return func(payload []byte) ([]byte, bool) {
+	const notJSON = "This is not JSON."
+	refused := []byte{0xff}
+	return func(payload []byte) ([]byte, string) {
 		// The broker refuses a line that is not JSON, at its place in the batch. So it gets that as it is.
 		switch payload = bytes.TrimLeft(payload, "\ufeff"); {
-		case wire.Valid(payload):
-			return slices.Concat(begin, payload, []byte("}")), true
-		case len(payload) > 0 && utf8.Valid(payload):
-			return payload, false
-		default:
-			return []byte{0xff}, false
+		case len(payload) == 0 || !utf8.Valid(payload):
+			return refused, notJSON
+		case !wire.Valid(payload):
+			return payload, notJSON
+		case f.keyField == "":
+			return slices.Concat(begin, payload, []byte("}")), ""
 		}
+		key, fault := keyInField(payload, f.keyField)
+		if fault != "" {
+			return refused, fault
+		}
+		return slices.Concat(begin, payload, []byte(`,"routingKey":`), key, []byte("}")), ""
 	}, nil
 }
 
@@ -185,10 +193,10 @@ func publishBatch(c *call, b batch, partial bool, sum *total) error {
 	return nil
 }
 
-// reword replaces what the broker says about a line that is not JSON, because it has read the line as a whole message.
+// reword replaces what the broker says about a line with a fault, because it has read the line as a whole message.
 func (b batch) reword(item *api.ProblemItem, index int) {
-	if item != nil && b.notJSON[index] {
-		item.Field, item.Code, item.Detail = "", eventstore.InvalidRequest, "This is not JSON."
+	if item != nil && b.faults[index] != "" {
+		item.Field, item.Code, item.Detail = "", eventstore.InvalidRequest, b.faults[index]
 	} else if item != nil {
 		item.Detail = parserText.ReplaceAllString(item.Detail, "$1, from byte $2.")
 	}
@@ -235,7 +243,7 @@ func (b batch) locate(p *api.Problem) error {
 	}
 	if len(moved.Errors) > 0 && moved.Errors[0].Index != nil {
 		first := moved.Errors[0]
-		if b.notJSON[*p.Errors[0].Index] {
+		if b.faults[*p.Errors[0].Index] != "" {
 			moved.Code = first.Code
 		}
 		moved.Detail = fmt.Sprintf("Line %d: %s", *first.Index+1, strings.TrimSpace(first.Field+" "+first.Detail))
