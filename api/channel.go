@@ -40,6 +40,7 @@ type StreamStatus struct {
 type Counts struct {
 	Ready                 int64   `json:"ready"`
 	Delayed               int64   `json:"delayed"`
+	Retrying              int64   `json:"retrying" doc:"those of the delayed messages that have failed before, and wait for their next attempt"`
 	InFlight              int64   `json:"inFlight"`
 	Dead                  int64   `json:"dead"`
 	OpenCircuits          int64   `json:"openCircuits" doc:"routing keys of a FIFO queue whose circuit is not closed"`

@@ -12,6 +12,7 @@ type Overview struct {
 	Queues   int         `json:"queues" doc:"number of queues"`
 	Ready    int64       `json:"ready" doc:"ready messages of all queues"`
 	Delayed  int64       `json:"delayed"`
+	Retrying int64       `json:"retrying" doc:"those of the delayed messages that have failed before, and wait for their next attempt"`
 	InFlight int64       `json:"inFlight"`
 	Dead     int64       `json:"dead"`
 	Backlogs []Backlog   `json:"backlogs" nullable:"false" doc:"up to 10 queues that hold messages: the longest wait first, then the most dead letters"`

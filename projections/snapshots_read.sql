@@ -20,14 +20,14 @@ $$;
 -- Counts the messages that some queues held at a position, in groups that share a state. id is the lowest of a group.
 -- Most of a backlog is in chunks that nothing has changed, and these are not unpacked.
 create function leat_core.counts_at(upto bigint, queues integer[])
-returns table (channel_id integer, state smallint, due_at timestamptz, delivery bigint, id bigint, messages bigint)
+returns table (channel_id integer, state smallint, due_at timestamptz, attempts integer, delivery bigint, id bigint, messages bigint)
 language plpgsql stable set search_path = '' set work_mem = '4MB' set enable_seqscan = off set enable_bitmapscan = off as $$
 #variable_conflict use_column
 declare
     base bigint := leat_core.replay_base(upto, queues);
 begin
     if base is null then
-        return query select f.channel_id, f.state, f.due_at, f.delivery, f.id, 1::bigint from leat_core.fold(true, false, upto, queues) f;
+        return query select f.channel_id, f.state, f.due_at, f.deliveries, f.delivery, f.id, 1::bigint from leat_core.fold(true, false, upto, queues) f;
         return;
     end if;
     return query
@@ -36,9 +36,9 @@ begin
     ), changed as materialized (
         select r.chunk, array_agg(r.id order by r.id) as ids from replayed r where r.chunk is not null group by r.chunk
     )
-    select r.channel_id, r.state, r.due_at, r.delivered, r.id, 1 from replayed r where r.state is not null
+    select r.channel_id, r.state, r.due_at, r.attempts, r.delivered, r.id, 1 from replayed r where r.state is not null
     union all
-    select c.channel_id, c.state, null, null, n.*
+    select c.channel_id, c.state, null, null, null, n.*
     from leat.snapshot_chunks c
     left join changed x on x.chunk = c.ctid
     cross join lateral (

@@ -23,6 +23,7 @@ type Backlog struct {
 	OpenCircuits                   int64
 	InFlightFor                    time.Duration // since the oldest delivery that is not settled
 	ProcessingTimeout              time.Duration
+	Retrying                       int64 // those of Delayed that have failed before
 }
 
 const backlogsSQL = `-- queries.Backlogs
@@ -94,7 +95,8 @@ select c.name,
        case when c.limit_messages + c.limit_bytes > 0 then ` + fullSQL + ` end,
        (select count(*) from leat.circuits k where k.channel_id = c.id and k.state <> 'closed'),
        greatest(clock_timestamp() - (select e.at from leat_core.event(n.oldest_delivery) e where n.oldest_delivery is not null), interval '0'),
-       c.processing_timeout
+       c.processing_timeout,
+       coalesce(n.retrying, 0)
 from (select c.* from leat.channels c where c.kind = 'queue' and c.deleted_at is null) c
 full join counts n on n.channel_id = c.id
 left join lateral (

@@ -16,6 +16,7 @@ type ChannelStatus struct {
 	Channel
 	Ready          int64
 	Delayed        int64
+	Retrying       int64 // those of Delayed that have failed before
 	InFlight       int64
 	Dead           int64
 	OpenCircuits   int64
@@ -102,6 +103,7 @@ from (
     select count(*),
            coalesce(sum(f.ready), 0)::bigint,
            coalesce(sum(f.delayed), 0)::bigint,
+           coalesce(sum(f.retrying), 0)::bigint,
            coalesce(sum(f.in_flight), 0)::bigint,
            coalesce(sum(f.dead), 0)::bigint,
            (select count(*) from leat.circuits k join found o on o.id = k.channel_id where k.state <> 'closed'),
@@ -136,6 +138,7 @@ where c.deleted_at is null
 
 const countsSQL = `sum(cardinality(r.ids)) filter (where r.state = 0 or (r.state = 1 and r.due_at <= statement_timestamp())) as ready,
         sum(cardinality(r.ids)) filter (where r.state = 1 and r.due_at > statement_timestamp()) as delayed,
+        sum(cardinality(r.ids)) filter (where r.state = 1 and r.deliveries > 0 and r.due_at > statement_timestamp()) as retrying,
         sum(cardinality(r.ids)) filter (where r.state = 2) as in_flight,
         sum(cardinality(r.ids)) filter (where r.state = 3) as dead,
         min(r.first_id) filter (where r.state = 0 or (r.state = 1 and r.due_at <= statement_timestamp())) as oldest,
@@ -160,6 +163,7 @@ const fullSQL = `(select greatest(sum(z.messages) / nullif(c.limit_messages, 0),
 const channelStatusSQL = channelColumnsSQL + `,
        coalesce(n.ready, 0),
        coalesce(n.delayed, 0),
+       coalesce(n.retrying, 0),
        coalesce(n.in_flight, 0),
        coalesce(n.dead, 0),
        (select count(*) from leat.circuits k where k.channel_id = c.id and k.state <> 'closed'),
@@ -257,7 +261,7 @@ func (q *Queries) Channel(ctx context.Context, name string) (ChannelStatus, erro
 
 // counts returns where the numbers of messages go.
 func (c *ChannelStatus) counts() []any {
-	return []any{&c.Ready, &c.Delayed, &c.InFlight, &c.Dead, &c.OpenCircuits, &c.OldestReadyAge, &c.OldestInFlightAge}
+	return []any{&c.Ready, &c.Delayed, &c.Retrying, &c.InFlight, &c.Dead, &c.OpenCircuits, &c.OldestReadyAge, &c.OldestInFlightAge}
 }
 
 // columns returns where the columns of channelStatusSQL go.

@@ -213,7 +213,7 @@ func channelWithCounts(c queries.ChannelStatus) api.Channel {
 
 func countsOf(c queries.ChannelStatus) *api.Counts {
 	return &api.Counts{
-		Ready: c.Ready, Delayed: c.Delayed, InFlight: c.InFlight, Dead: c.Dead, OpenCircuits: c.OpenCircuits,
+		Ready: c.Ready, Delayed: c.Delayed, Retrying: c.Retrying, InFlight: c.InFlight, Dead: c.Dead, OpenCircuits: c.OpenCircuits,
 		OldestReadySeconds: api.SecondsOf(c.OldestReadyAge), OldestInFlightSeconds: api.SecondsOf(c.OldestInFlightAge),
 		OldestReadyAge: api.Duration(c.OldestReadyAge),
 		Full:           c.Full, Consumers: c.Consumers,

@@ -48,6 +48,7 @@ func (s *server) getOverview(c *call) error {
 	for _, b := range state.Queues {
 		overview.Ready += b.Ready
 		overview.Delayed += b.Delayed
+		overview.Retrying += b.Retrying
 		overview.InFlight += b.InFlight
 		overview.Dead += b.Dead
 	}

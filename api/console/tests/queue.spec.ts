@@ -50,11 +50,15 @@ test('the waiting messages of a key are cancelled', async ({ page, broker }) => 
   await broker.api('PUT', '/v1/channels/keyed.reminders', {})
   await broker.publish('keyed.reminders', ...['a', 'b', 'a'].map((routingKey) => ({ routingKey, payload: 1, delay: '1h' })))
 
+  await broker.publish('keyed.reminders', { routingKey: 'a', payload: 2 })
+  await broker.fail('keyed.reminders', 1, { delay: '1h' })
+
   await page.goto('/channels/keyed.reminders')
+  await expect(page.getByRole('region', { name: 'Messages', exact: true })).toContainText('Delayed4of these, 1 retrying')
   await page.getByRole('button', { name: 'Cancel by key' }).click()
   await page.getByRole('dialog').getByLabel('Routing key').fill('a')
   await page.getByRole('dialog').getByRole('button', { name: 'Cancel by key' }).click()
-  await expect(page.getByText('2 messages left the queue.')).toBeVisible()
+  await expect(page.getByText('3 messages left the queue.')).toBeVisible()
   expect((await broker.api('GET', '/v1/queues/keyed.reminders/messages')).messages).toMatchObject([{ routingKey: 'b' }])
 })
 

@@ -32,6 +32,7 @@ test('the tail of a stream goes on, is filtered, opens messages, and loses nothi
   const [first] = await publish(broker, 'tail', 0, 3)
   await page.goto('/channels/tail')
   await expect.poll(() => shown(page)).toEqual(numbers(0, 3))
+  await expect(page.getByText('trace=t2')).toBeVisible()
   await publish(broker, 'tail', 3, 4)
   await expect.poll(() => shown(page)).toEqual(numbers(0, 4))
 

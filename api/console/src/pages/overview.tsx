@@ -35,11 +35,15 @@ export default function Overview() {
   )
 }
 
-function Numbers({ of: { ready, delayed, inFlight, dead, backlogs } }: { of: Schemas['Overview'] }) {
+function Numbers({ of: { ready, delayed, retrying, inFlight, dead, backlogs } }: { of: Schemas['Overview'] }) {
   const oldest = backlogs.find((backlog) => backlog.oldestMessageId)
   return (
     <div class="cards">
-      <Card name="Ready" value={brief(ready)} about={delayed > 0 && `and ${brief(delayed)} delayed`} />
+      <Card
+        name="Ready"
+        value={brief(ready)}
+        about={delayed > 0 && `and ${brief(delayed)} delayed${retrying > 0 ? ` (${brief(retrying)} retrying)` : ''}`}
+      />
       <Card name="In flight" value={brief(inFlight)} about="not acked yet" />
       <Card
         name="Oldest waiting message"

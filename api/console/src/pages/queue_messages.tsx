@@ -92,7 +92,7 @@ function Details({ of }: { of: Schemas['StoredMessage'] }) {
       )}
       {dueAt && (
         <>
-          due <Ago at={dueAt} />
+          {of.attempts > 0 && 'retry '}due <Ago at={dueAt} />
         </>
       )}
       {reason && <Why of={of} />}

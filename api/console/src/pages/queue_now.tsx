@@ -71,7 +71,7 @@ function Numbers({ of: { name, counts, policy } }: { of: Schemas['Channel'] }) {
   const limit = policy?.limit
   const parts: [string, 'ready' | 'delayed' | 'inFlight' | 'dead', string?][] = [
     ['Ready', 'ready', counts.ready > 0 ? `oldest: ${span(counts.oldestReadySeconds)}` : undefined],
-    ['Delayed', 'delayed'],
+    ['Delayed', 'delayed', counts.retrying > 0 ? `of these, ${brief(counts.retrying)} retrying` : undefined],
     ['In flight', 'inFlight', counts.inFlight > 0 ? `longest: ${span(counts.oldestInFlightSeconds)}` : undefined],
     ['Dead letters', 'dead', counts.openCircuits > 0 ? many(counts.openCircuits, 'open circuit') : undefined],
   ]

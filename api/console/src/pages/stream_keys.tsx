@@ -4,7 +4,7 @@ import { moment } from '../format'
 import { useGet } from '../live'
 import { Filter, Filters } from '../ui/filters'
 import { Answer, Section } from '../ui/page'
-import { Beginning } from '../ui/payload'
+import { Beginning, HeaderLine } from '../ui/payload'
 import { Pages, Table } from '../ui/table'
 import { KeyName, MessageLink } from '../ui/value'
 
@@ -92,6 +92,7 @@ function Cells({ of }: { of: Schemas['StreamMessage'] }) {
       </td>
       <td>
         <Beginning of={of} />
+        <HeaderLine of={of} />
       </td>
     </>
   )

@@ -8,7 +8,7 @@ import { parse, write } from '../json'
 import { refresh } from '../live'
 import { Filter, Filters } from '../ui/filters'
 import { Note, Section } from '../ui/page'
-import { Beginning, Content, textOf } from '../ui/payload'
+import { Beginning, Content, HeaderLine, textOf } from '../ui/payload'
 import { Place } from '../ui/place'
 import { Facts, Table } from '../ui/table'
 import { KeyName, MessageLink } from '../ui/value'
@@ -396,6 +396,7 @@ const Row = memo(({ line, open, setOpen }: RowProps) => {
           <button type="button" class="fold" aria-expanded={open} onClick={() => setOpen(open ? undefined : line.n)}>
             <Beginning of={message} />
           </button>
+          <HeaderLine of={message} />
         </td>
         <td class="number whole">{moment(message.publishedAt)}</td>
       </tr>

@@ -18,6 +18,9 @@ export function Payload({ of, name = 'Payload' }: { of: Stored; name?: string })
   const data = useMemo(() => (of.payloadBase64 === undefined ? undefined : bytesOf(of.payloadBase64)), [of.payloadBase64])
   if (data) {
     const text = decode(data)
+    if (text !== undefined && of.payload !== undefined) {
+      return <Json name={name} text={text} />
+    }
     return (
       <figure class="payload">
         <figcaption>
@@ -51,7 +54,7 @@ function Json({ name, text }: { name: string; text: string }) {
         <Long text={text} />
       ) : (
         <pre>
-          <Tree text={text} depth={0} />
+          <Tree text={text.trim()} depth={0} />
         </pre>
       )}
     </figure>
@@ -98,6 +101,15 @@ export function Beginning({ of }: { of: Stored }) {
       {payload === undefined && payloadBase64 === undefined ? 'erased' : text === '' ? 'empty' : bytes(size)}
     </span>
   )
+}
+
+/** The headers of a message in one line, for lists. The type comes first, because the line may be cut. */
+export function HeaderLine({ of }: { of: { headers?: unknown } }) {
+  const plain = (json = ''): string => (json[0] === '"' ? JSON.parse(json) : json).slice(0, 60)
+  const pairs = membersOf(write(of.headers ?? {})).map(({ key, value }) => `${plain(key)}=${plain(value)}`)
+  const rank = (pair: string) => (/^[^=]*type=/i.test(pair) ? 0 : 1)
+  const line = pairs.sort((a, b) => rank(a) - rank(b)).join(' ')
+  return line ? <small class="headers">{line.slice(0, 300)}</small> : null
 }
 
 /** Returns the bytes as text, or undefined if they are no text. The last letter may be cut. */

@@ -51,7 +51,7 @@ func channelListCommand(c *cli) *cobra.Command {
 					continue
 				}
 				n := channel.Counts
-				t.row(channel.Name, kindOf(channel), n.Ready, n.Delayed, n.InFlight, n.Dead, openCircuits(channel), age(n.OldestReadySeconds), full(*n))
+				t.row(channel.Name, kindOf(channel), n.Ready, delayedText(n), n.InFlight, n.Dead, openCircuits(channel), age(n.OldestReadySeconds), full(*n))
 			}
 			more(t, list.NextCursor)
 		})
@@ -162,7 +162,7 @@ func channelTable(t *table, c api.Channel) {
 	if c.Counts != nil {
 		n := *c.Counts
 		t.row("ready", n.Ready)
-		t.row("delayed", n.Delayed)
+		t.row("delayed", delayedText(&n))
 		t.row("in flight", n.InFlight)
 		t.row("dead", n.Dead)
 		if shown := openCircuits(c); shown != none {
@@ -248,4 +248,12 @@ func age(s api.Seconds) string {
 		return none
 	}
 	return s.Duration().Round(time.Millisecond).String()
+}
+
+// delayedText shows the number of delayed messages, and how many of them have failed.
+func delayedText(n *api.Counts) string {
+	if n.Retrying == 0 {
+		return cellText(n.Delayed)
+	}
+	return fmt.Sprintf("%d (%d retrying)", n.Delayed, n.Retrying)
 }

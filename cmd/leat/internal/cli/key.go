@@ -24,12 +24,12 @@ func keyListCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.list("keys", "KEY", "VERSION", "PUBLISHED", "PAYLOAD")
+			t.list("keys", "KEY", "VERSION", "PUBLISHED", "PAYLOAD", "HEADERS")
 			for _, k := range page.Keys {
 				if k.Message == nil {
-					t.row(orNone(k.RoutingKey), k.Version, "-", "-")
+					t.row(orNone(k.RoutingKey), k.Version, "-", "-", "-")
 				} else {
-					t.row(orNone(k.RoutingKey), k.Version, k.Message.PublishedAt, preview(k.Message.Content))
+					t.row(orNone(k.RoutingKey), k.Version, k.Message.PublishedAt, preview(k.Message.Content), headersInLine(k.Message.Content))
 				}
 			}
 			if page.NextCursor != "" {
@@ -52,9 +52,9 @@ func keyShowCommand(c *cli) *cobra.Command {
 			return err
 		}
 		return c.show(page, func(t *table) {
-			t.row("VERSION", "OFFSET", "MESSAGE", "PUBLISHED", "PAYLOAD")
+			t.row("VERSION", "OFFSET", "MESSAGE", "PUBLISHED", "PAYLOAD", "HEADERS")
 			for _, m := range page.Messages {
-				t.row(m.Version, m.Offset, m.MessageID, m.PublishedAt, preview(m.Content))
+				t.row(m.Version, m.Offset, m.MessageID, m.PublishedAt, preview(m.Content), headersInLine(m.Content))
 			}
 			for _, gap := range page.Gaps {
 				t.row(fmt.Sprintf("versions %d to %d are missing: %s", gap.From, gap.To, gap.Cause))

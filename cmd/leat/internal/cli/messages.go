@@ -1,9 +1,12 @@
 package cli
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -96,9 +99,9 @@ func (c *call) peekStream(from, key string, filter client.MessagesFilter) error 
 		return err
 	}
 	return c.show(found, func(t *table) {
-		t.list("messages", "OFFSET", "MESSAGE", "KEY", "PUBLISHED", "PAYLOAD")
+		t.list("messages", "OFFSET", "MESSAGE", "KEY", "PUBLISHED", "PAYLOAD", "HEADERS")
 		for _, m := range found.Messages {
-			t.row(m.Offset, m.MessageID, plain(m.RoutingKey), m.PublishedAt, preview(m.Content))
+			t.row(m.Offset, m.MessageID, plain(m.RoutingKey), m.PublishedAt, preview(m.Content), headersInLine(m.Content))
 		}
 		if found.Next < found.End {
 			t.row("there are more: --from " + found.Next.String())
@@ -106,10 +109,29 @@ func (c *call) peekStream(from, key string, filter client.MessagesFilter) error 
 	})
 }
 
+// headersInLine shows headers as name=value, with the beginning of long values.
+func headersInLine(c api.Content) string {
+	var headers map[string]json.RawMessage
+	_ = json.Unmarshal(c.Headers, &headers) // they are an object, or absent
+	if len(headers) == 0 {
+		return none
+	}
+	pairs := slices.Sorted(maps.Keys(headers))
+	for i, name := range pairs {
+		value := string(headers[name])
+		_ = json.Unmarshal(headers[name], &value) // a string loses its quotes, and other values stay JSON
+		pairs[i] = beginning(name) + "=" + beginning(value)
+	}
+	return strings.Join(pairs, " ")
+}
+
 // when shows the time that matters in the state of a message.
 func when(m api.StoredMessage) string {
 	switch m.State {
 	case "delayed":
+		if m.Attempts > 0 {
+			return "retry due " + cellText(m.DueAt)
+		}
 		return "due " + cellText(m.DueAt)
 	case "inFlight":
 		return fmt.Sprintf("with %s until %s", orNone(m.Owner), cellText(m.LeaseUntil))

@@ -128,7 +128,11 @@ func (p printer) appendStreamMessage(text []byte, m *api.StreamMessage) ([]byte,
 		return p.field.append(text, m)
 	}
 	if !p.json {
-		return fmt.Appendf(text, "%d  %s  %s  %s\n", m.Offset, cellText(m.PublishedAt), orNone(m.RoutingKey), wholePayload(m.Content)), nil
+		text = fmt.Appendf(text, "%d  %s  %s  %s", m.Offset, cellText(m.PublishedAt), orNone(m.RoutingKey), wholePayload(m.Content))
+		if headers := headersInLine(m.Content); headers != none {
+			text = append(text, "  "+headers...)
+		}
+		return append(text, '\n'), nil
 	}
 	line := *m
 	line.Content = inOneLine(m.Content)
