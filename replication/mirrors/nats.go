@@ -32,6 +32,10 @@ type natsTarget struct {
 	// NATS remembers the ids of purged messages for its duplicate window. Until then, ids have a suffix. The expected
 	// sequence still rejects real duplicates.
 	refillUntil time.Time
+	// chained makes each message of a batch expect the id of the one before, which is lastID. That is unsafe in a replicated
+	// stream: each replica checks the id for itself, and one that has just caught up from a snapshot does not know it.
+	chained bool
+	lastID  string
 }
 
 func openNATS(ctx context.Context, t Address) (target, error) {
@@ -76,8 +80,8 @@ func (n *natsTarget) find(ctx context.Context) (err error) {
 func (n *natsTarget) close() { n.conn.Close() }
 
 // write sends the first message by itself, and then all others before it waits for their answers. Each states the
-// sequence that it expects. If something else takes the sequence of one, NATS rejects that one but accepts the next, so a
-// stream in which NATS writes markers gets one message at a time.
+// sequence that it expects. If something else takes the sequence of one, NATS rejects that one but accepts the next, unless
+// they are chained. So a stream in which NATS writes markers gets one message at a time.
 func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64) (int, error) {
 	if err := n.writeOne(ctx, &messages[0], ends); err != nil {
 		return 0, err
@@ -85,13 +89,14 @@ func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64
 	if ends[0] < n.end || n.stream.CachedInfo().Config.SubjectDeleteMarkerTTL > 0 {
 		return 1, nil
 	}
+	n.chained = n.stream.CachedInfo().Config.Replicas <= 1
 	return 1 + n.writeMany(ctx, messages[1:], ends), nil
 }
 
 // writeOne stores a message, unless NATS remembers a copy of it that follows the previous copy, at ends.
 func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) error {
 	for {
-		answer, err := n.send(m, n.end)
+		answer, err := n.send(m, n.end, false)
 		if err != nil {
 			return err
 		}
@@ -117,7 +122,7 @@ func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) err
 func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []int64) (stored int) {
 	var answers []jetstream.PubAckFuture
 	for i := range messages {
-		answer, err := n.send(&messages[i], n.end+int64(i))
+		answer, err := n.send(&messages[i], n.end+int64(i), n.chained)
 		if err != nil {
 			break
 		}
@@ -151,7 +156,7 @@ func wrongSequence(err error) bool {
 }
 
 // send publishes a message that NATS is to store only directly after this sequence.
-func (n *natsTarget) send(m *message, after int64) (jetstream.PubAckFuture, error) {
+func (n *natsTarget) send(m *message, after int64, chained bool) (jetstream.PubAckFuture, error) {
 	out := nats.NewMsg(subject(n.name, m.key))
 	out.Data = m.payload
 	for _, h := range m.headers(m.fitsNATS) {
@@ -161,6 +166,10 @@ func (n *natsTarget) send(m *message, after int64) (jetstream.PubAckFuture, erro
 	if time.Now().Before(n.refillUntil) {
 		id = fmt.Sprint(id, "@", after+1)
 	}
+	if chained {
+		out.Header.Set(jetstream.ExpectedLastMsgIDHeader, n.lastID)
+	}
+	n.lastID = id
 	return n.js.PublishMsgAsync(out, jetstream.WithMsgID(id), jetstream.WithExpectLastSequence(uint64(after)))
 }
 

@@ -3,8 +3,12 @@ package mirrors
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sync/errgroup"
+
+	"leat/eventstore"
 )
 
 const (
@@ -12,7 +16,8 @@ const (
 	// message of a subject expires.
 	natsMarker = "Nats-Marker-Reason"
 	// natsSearch bounds the search for the last copy. The checkpoint covers those that it does not find.
-	natsSearch = 100
+	natsSearch  = 100
+	natsReaders = 16 // concurrent requests for single messages
 )
 
 func (n *natsTarget) ends(ctx context.Context) ([]int64, error) {
@@ -51,6 +56,48 @@ func (n *natsTarget) tail(ctx context.Context) (found tail, err error) {
 		}
 	}
 	return found, nil
+}
+
+// rewind looks for another writer's message in the last batch, as far as that follows the confirmed sequence. Such a message
+// may have displaced a copy, so the tail then ends with the copy before it.
+func (n *natsTarget) rewind(ctx context.Context, found *tail, confirmed int64) error {
+	if n.stream.CachedInfo().Config.SubjectDeleteMarkerTTL > 0 {
+		return nil // it gets no batches
+	}
+	messages, err := n.read(ctx, max(confirmed+1, found.sequence-batchMessages), found.sequence)
+	if err != nil {
+		return err
+	}
+	var last *eventstore.StreamPosition // nil: that of the checkpoint
+	for _, m := range messages {
+		position, _ := parsePosition(m.Header.Get(positionHeader))
+		if position == nil {
+			found.last = last
+			break
+		}
+		last = position
+	}
+	return nil
+}
+
+// read returns the messages that the stream has from the sequence first up to end, without their payloads.
+func (n *natsTarget) read(ctx context.Context, first, end int64) ([]*jetstream.RawStreamMsg, error) {
+	messages := make([]*jetstream.RawStreamMsg, max(end-first, 0))
+	readers, ctx := errgroup.WithContext(ctx)
+	readers.SetLimit(natsReaders)
+	for i := range messages {
+		readers.Go(func() error {
+			m, err := n.stream.GetMsg(ctx, uint64(first+int64(i)))
+			if err == nil {
+				messages[i], m.Data = m, nil
+			} else if !errors.Is(err, jetstream.ErrMsgNotFound) {
+				return err
+			}
+			return nil
+		})
+	}
+	err := readers.Wait()
+	return slices.DeleteFunc(messages, func(m *jetstream.RawStreamMsg) bool { return m == nil }), err
 }
 
 // passMarkers moves the expected sequence beyond what NATS has written since the copy with this sequence. It reports

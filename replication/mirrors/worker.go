@@ -60,6 +60,11 @@ func (w *worker) connect(ctx context.Context) error {
 		return fmt.Errorf("connect to the target: %w", err)
 	}
 	defer to.close()
+	if nats, ok := to.(*natsTarget); ok && state.last.ends != nil {
+		if err := nats.rewind(ctx, &found, state.last.ends[0]); err != nil {
+			return fmt.Errorf("check the last batch at the target: %w", err)
+		}
+	}
 	if w.at, err = w.resume(ctx, state, found); err != nil {
 		return err
 	}

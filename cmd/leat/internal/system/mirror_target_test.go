@@ -196,15 +196,32 @@ func TestNATSTargetHasOtherMessages(t *testing.T) {
 	publish(1)
 	require.Equal(t, numbers(0, int(m.end)), copies(), "markers do not hide a lost tail")
 
-	// A stranger writes as soon as a batch begins. The mirror may repeat messages then, but it leaves out none.
+	// A stranger writes as soon as a batch begins. NATS rejects the rest of that batch, so the order holds.
 	stranger, err := conn.Subscribe("COPY", func(*nats.Msg) { _ = conn.PublishMsg(&nats.Msg{Subject: "COPY.other", Header: marker}) })
 	require.NoError(t, err)
 	require.NoError(t, stranger.AutoUnsubscribe(3))
 	require.NoError(t, conn.Flush())
 	publish(1500)
-	all := copies()
-	t.Logf("%d messages were repeated", len(all)-int(m.end))
-	require.Equal(t, slices.Sorted(slices.Values(numbers(0, int(m.end)))), slices.Compact(slices.Sorted(slices.Values(all))))
+	require.Equal(t, numbers(0, int(m.end)), copies())
+
+	// A replicated stream accepts the copies after a displaced one. Here the broker has stopped before it could see that.
+	m.Stop(syscall.SIGTERM)
+	last, err := stream.GetLastMsgForSubject(t.Context(), "COPY")
+	require.NoError(t, err)
+	epoch, _, _ := strings.Cut(last.Header.Get("Leat-Position"), ":")
+	publish(4)
+	batch := numbers(int(m.end)-4, int(m.end))
+	for i, offset := range batch {
+		position := []string{epoch + ":" + offset}
+		message := &nats.Msg{Subject: "COPY", Data: []byte(offset), Header: nats.Header{"Leat-Position": position, "Nats-Msg-Id": position}}
+		if i == 1 {
+			message = &nats.Msg{Subject: "COPY.other"}
+		}
+		_, err := js.PublishMsg(t.Context(), message)
+		require.NoError(t, err)
+	}
+	m.Process = serveProcess(t, "--database-url", m.database, "--projections=false")
+	require.Equal(t, slices.Concat(batch[:1], batch[2:], batch[1:]), copies()[m.end-4:], "the batch is sent again from its gap")
 }
 
 // NATS itself writes a marker for each subject whose last message has expired.
