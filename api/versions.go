@@ -15,6 +15,10 @@ type KeyPage struct {
 	Messages []StreamMessage `json:"messages" nullable:"false"`
 	Gaps     []KeyGap        `json:"gaps,omitempty" doc:"the versions that this page covers and that have no message, in the order of the messages. A page covers the versions from the parameter from up to next"`
 	Next     int64           `json:"next,omitempty" doc:"the value of from for the next page; absent on the last page"`
+
+	Basis         string      `json:"basis,omitempty" doc:"with snapshot: an opaque token to store with a snapshot that is derived from this page and the following ones"`
+	SnapshotValid bool        `json:"snapshotValid,omitempty" doc:"with snapshot: true if the messages follow it; otherwise it is outdated, and they begin with the oldest"`
+	Appended      []Published `json:"appended,omitempty" doc:"with dedupId: the result of that append, if it was stored within the dedupWindow"`
 }
 
 // KeyHead is a routing key with its last message.

@@ -3,6 +3,7 @@ package queries
 import (
 	"context"
 	"errors"
+	"math"
 
 	"github.com/jackc/pgx/v5"
 
@@ -15,6 +16,11 @@ type KeyFilter struct {
 	From      int64 // version of the page's first message; 0: the oldest, or the newest if Backwards
 	Backwards bool
 	Limit     int // 1 to MaxLimit; 0 is DefaultLimit
+
+	// Snapshot replaces From by the version of the application's snapshot, which is 0 if it has none. The page follows
+	// that version if the snapshot is valid, and otherwise begins with the oldest message.
+	Snapshot *int64
+	Basis    string // of the page from which the snapshot was derived
 }
 
 // KeyPage is a page of a key in a versioned stream, from one snapshot.
@@ -25,6 +31,10 @@ type KeyPage struct {
 	Next     int64 // From of the next page; 0 on the last one
 	// Gaps has the versions without a message from the filter's From up to Next, in the order of Messages.
 	Gaps []domain.KeyGap
+
+	// These are set if the filter has a Snapshot.
+	Basis         string
+	SnapshotValid bool
 }
 
 // keyRowSQL has the columns of a message, for the index row k and its content c.
@@ -66,10 +76,14 @@ with ends as materialized (
         select array_agg(array[v.version, v.highest]) as spent, coalesce(max(v.highest) filter (where v.version in (0, v.highest)), 0) as highest
         from leat_core.spent_of(s.id, $2) v
         where exists (select from leat.spent_versions a where a.channel_id = s.id)) p
+), verdict as materialized (
+    select b.basis, b.valid
+    from ends e, leat_core.key_basis(e.id, $2, e.head, coalesce(e.trimmed, 0), e.spent, $7::bigint, $8::bigint[]) b
+    where $7 is not null
 )
 select m.*
 from (
-    select e.head, e.first, coalesce(e.trimmed, 0), e.spent,` + keyRowSQL + `
+    select e.head, e.first, coalesce(e.trimmed, 0), e.spent, (select v.basis from verdict v), (select v.valid from verdict v) is true,` + keyRowSQL + `
     from ends e
     cross join lateral (
         select array(
@@ -103,17 +117,35 @@ func (q *Queries) Key(ctx context.Context, stream, key string, f KeyFilter) (pag
 	if f.From < 0 {
 		return page, invalid("from", "must not be negative")
 	}
+	known, err := f.snapshotBasis()
+	if err != nil {
+		return page, err
+	}
+	if f.Snapshot != nil {
+		f.From = min(*f.Snapshot, math.MaxInt64-1) + 1
+	}
+	page, err = q.keyPage(ctx, stream, key, f, limit, known)
+	if err == nil && f.Snapshot != nil && !page.SnapshotValid {
+		page, err = q.keyPage(ctx, stream, key, KeyFilter{Snapshot: new(int64)}, limit, nil)
+		page.SnapshotValid = false
+	}
+	return page, wrap(err, "read a key of stream %q", stream)
+}
+
+func (q *Queries) keyPage(ctx context.Context, stream, key string, f KeyFilter, limit int, known []int64) (page KeyPage, err error) {
 	var (
+		basis   []int64
 		trimmed int64
 		spent   [][]int64
 	)
 	scan := func(row pgx.CollectableRow) (KeyHead, error) {
-		return scanKeyRow(row, &page.Version, &page.First, &trimmed, &spent)
+		return scanKeyRow(row, &page.Version, &page.First, &trimmed, &spent, &basis, &page.SnapshotValid)
 	}
-	rows, err := plannedOnce(ctx, q.pool, scan, keySQL, stream, key, f.From, f.Backwards, limit, pageBytes)
+	rows, err := plannedOnce(ctx, q.pool, scan, keySQL, stream, key, f.From, f.Backwards, limit, pageBytes, f.Snapshot, known)
 	if err != nil {
-		return KeyPage{}, wrap(err, "read a key of stream %q", stream)
+		return KeyPage{}, err
 	}
+	page.Basis = keyBasis(basis).String()
 	for _, r := range rows {
 		if r.Message != nil {
 			page.Messages = append(page.Messages, r.Message)

@@ -105,6 +105,9 @@ type UpdateConfig struct {
 	Snapshot *Snapshot
 	// AllowTrimmed decides also on a history from which retention has removed messages.
 	AllowTrimmed bool
+	// DedupID names the command, so that it is stored once within the dedupWindow of the stream. Repeating it returns the
+	// first result, marked as Duplicate, without calling decide. It replaces the dedup IDs of the messages.
+	DedupID string
 }
 
 // Update loads a key and appends the messages that decide returns. After a version conflict it starts over,
@@ -121,9 +124,12 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 ) (api.PublishResult, error) {
 	retries := supervise.Backoff{Min: 2 * time.Millisecond, Max: 200 * time.Millisecond}
 	for pause := time.Duration(0); ; {
-		history, _, err := untilAnswered(ctx, func() (KeyHistory, error) { return c.LoadAfter(ctx, stream, key, config.Snapshot) })
+		history, _, err := untilAnswered(ctx, func() (KeyHistory, error) { return c.loadAfter(ctx, stream, key, config.Snapshot, config.DedupID) })
 		if err != nil {
 			return api.PublishResult{}, err
+		}
+		if n := len(history.Appended); n > 0 {
+			return api.PublishResult{Messages: history.Appended, Position: domain.Position(history.Appended[n-1].MessageID)}, nil
 		}
 		if !config.AllowTrimmed && slices.ContainsFunc(history.Gaps, trimmed) {
 			return api.PublishResult{}, fmt.Errorf("update %q in %s: %w", key, stream, ErrHistoryTrimmed)
@@ -131,6 +137,12 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 		messages, err := decide(history)
 		if err != nil || len(messages) == 0 {
 			return api.PublishResult{}, err
+		}
+		if config.DedupID != "" {
+			messages = slices.Clone(messages)
+			for i := range messages {
+				messages[i].DedupID = config.DedupID + "/" + strconv.Itoa(i)
+			}
 		}
 		result, err := c.Append(ctx, stream, key, history.Version, messages...)
 		// A conflict at an unchanged version would repeat for ever: only some of the messages were duplicates.

@@ -1,8 +1,11 @@
 package client
 
 import (
+	"cmp"
 	"context"
+	"net/url"
 	"slices"
+	"strconv"
 
 	"leat/api"
 	"leat/eventstore/domain"
@@ -12,6 +15,9 @@ import (
 type Snapshot struct {
 	Version int64
 	State   any
+	// Basis is that of the history from which the state was derived. Without it, the snapshot is ignored after any
+	// erasure in the key, restore or recreation of the stream that it may be older than.
+	Basis string `json:",omitempty"`
 }
 
 // KeyHistory is the messages of a key that follow a snapshot.
@@ -23,21 +29,36 @@ type KeyHistory struct {
 
 // Load returns all messages of a key that the stream keeps, as one page. Its Gaps has the other versions.
 func (c *Client) Load(ctx context.Context, stream, key string) (api.KeyPage, error) {
-	return c.LoadFrom(ctx, stream, key, 1)
+	history, err := c.LoadAfter(ctx, stream, key, nil)
+	return history.KeyPage, err
 }
 
-// LoadFrom is Load for the messages from a version on.
-func (c *Client) LoadFrom(ctx context.Context, stream, key string, version int64) (all api.KeyPage, err error) {
+// LoadFrom is Load for the messages from a version on. The result has no Basis.
+func (c *Client) LoadFrom(ctx context.Context, stream, key string, version int64) (api.KeyPage, error) {
+	return c.loadPages(ctx, stream, key, version, nil, "")
+}
+
+// loadPages joins the pages of a key from a version on, or those after a snapshot. It stops at a page that reports the
+// append with the dedup ID.
+func (c *Client) loadPages(ctx context.Context, stream, key string, version int64, snapshot *Snapshot, dedupID string) (all api.KeyPage, err error) {
 	for from := version; ; {
-		page, err := c.ReadKey(ctx, stream, key, KeyFilter{From: from, Limit: 1000})
-		if err != nil {
-			return api.KeyPage{}, err
+		first, v := from == version, url.Values{"limit": {"1000"}}
+		set(v, "dedupId", dedupID)
+		if first && snapshot != nil {
+			v.Set("snapshot", strconv.FormatInt(snapshot.Version, 10))
+			set(v, "basis", snapshot.Basis)
+		} else {
+			setNumber(v, "from", from)
 		}
-		if page.Gaps == nil {
+		page, err := c.keyPage(ctx, stream, key, v)
+		if err != nil || page.Appended != nil {
+			return page, err
+		}
+		if page.Gaps == nil && snapshot == nil {
 			page.Gaps = inferGaps(page, max(from, 1))
 		}
 		switch {
-		case from == version:
+		case first:
 			all = page
 		case page.First > from || page.Version < from: // retention or an erasure has overtaken the earlier pages
 			from = version
@@ -71,8 +92,24 @@ func inferGaps(page api.KeyPage, from int64) (gaps []api.KeyGap) {
 }
 
 // LoadAfter returns the messages of a key that follow a snapshot, which may be nil. It ignores a snapshot that is ahead of
-// the key, or was taken before an erasure or a restore changed the key.
+// the key, or that an erasure, a restore or the deletion of the stream has outdated.
 func (c *Client) LoadAfter(ctx context.Context, stream, key string, snapshot *Snapshot) (KeyHistory, error) {
+	return c.loadAfter(ctx, stream, key, snapshot, "")
+}
+
+func (c *Client) loadAfter(ctx context.Context, stream, key string, snapshot *Snapshot, dedupID string) (KeyHistory, error) {
+	page, err := c.loadPages(ctx, stream, key, 1, cmp.Or(snapshot, &Snapshot{}), dedupID)
+	if refusedWith(err, domain.UnknownField) {
+		return c.loadFromOlderBroker(ctx, stream, key, snapshot)
+	}
+	if !page.SnapshotValid {
+		snapshot = nil
+	}
+	return KeyHistory{page, snapshot}, err
+}
+
+// loadFromOlderBroker judges a snapshot by the gaps after it, for a broker that does not validate snapshots.
+func (c *Client) loadFromOlderBroker(ctx context.Context, stream, key string, snapshot *Snapshot) (KeyHistory, error) {
 	if snapshot != nil {
 		last := snapshot.Version
 		page, err := c.LoadFrom(ctx, stream, key, last) // a restore may have undone that very version
@@ -88,7 +125,7 @@ func (c *Client) LoadAfter(ctx context.Context, stream, key string, snapshot *Sn
 			return KeyHistory{page, snapshot}, nil
 		}
 	}
-	page, err := c.Load(ctx, stream, key)
+	page, err := c.LoadFrom(ctx, stream, key, 1)
 	return KeyHistory{KeyPage: page}, err
 }
 

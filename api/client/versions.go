@@ -20,12 +20,17 @@ type KeyFilter struct {
 
 // ReadKey returns a page of a routing key in a versioned stream.
 func (c *Client) ReadKey(ctx context.Context, stream, key string, f KeyFilter) (api.KeyPage, error) {
-	v := url.Values{"routingKey": {key}} // a path cannot hold every key
+	v := url.Values{}
 	setNumber(v, "from", f.From)
 	setNumber(v, "limit", int64(f.Limit))
 	if f.Backwards {
 		v.Set("backwards", "true")
 	}
+	return c.keyPage(ctx, stream, key, v)
+}
+
+func (c *Client) keyPage(ctx context.Context, stream, key string, v url.Values) (api.KeyPage, error) {
+	v.Set("routingKey", key) // a path cannot hold every key
 	return call[api.KeyPage](ctx, c, request{method: http.MethodGet, path: []string{"v1", "streams", stream, "keys", "-"}, query: v})
 }
 

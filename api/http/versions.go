@@ -4,6 +4,8 @@ import (
 	"net/http"
 
 	"leat/api"
+	"leat/api/access"
+	"leat/commands"
 	"leat/queries"
 )
 
@@ -38,6 +40,9 @@ var readKeyDoc = operation{
 		query[bool]("backwards", "newest first; default false"),
 		query[int]("limit", "maximum number of messages, 1 to 1000; default 100"),
 		query[string]("routingKey", "replaces the key of the path, which cannot be empty, . or .."),
+		query[int64]("snapshot", "instead of from: the version of the application's snapshot of the key, or 0 to get a basis for the first one"),
+		query[string]("basis", "the basis that was stored with the snapshot"),
+		query[string]("dedupId", "looks up an append whose messages have this dedupId, followed by /0, /1 and so on"),
 	},
 	answers: ok[api.KeyPage]("A page from one snapshot. A key without messages has version 0."),
 }
@@ -47,7 +52,11 @@ func (s *server) readKey(c *call) error {
 	if q.has("routingKey") {
 		key = q.text("routingKey")
 	}
-	filter := queries.KeyFilter{From: q.number("from"), Backwards: q.flag("backwards", false), Limit: q.limit(queries.MaxLimit)}
+	filter := queries.KeyFilter{From: q.number("from"), Backwards: q.flag("backwards", false), Limit: q.limit(queries.MaxLimit), Basis: q.text("basis")}
+	if q.has("snapshot") {
+		filter.Snapshot = new(q.number("snapshot"))
+	}
+	dedupID := q.text("dedupId")
 	if err := s.beginRead(c); err != nil {
 		return err
 	}
@@ -59,7 +68,26 @@ func (s *server) readKey(c *call) error {
 	for i, m := range page.Messages {
 		wire.Messages[i] = api.StreamMessageOf(m)
 	}
+	wire.Basis, wire.SnapshotValid = page.Basis, page.SnapshotValid
+	if dedupID != "" { // after the page, so that the lookup finds every append that the page shows
+		if wire.Appended, err = s.appended(c, key, dedupID); err != nil {
+			return err
+		}
+	}
 	return c.answer(http.StatusOK, wire)
+}
+
+// appended returns what repeating an append would return. Only a user who may publish learns where copies went.
+func (s *server) appended(c *call, key, dedupID string) (results []api.Published, err error) {
+	found, err := s.Queries.Appended(c.ctx(), c.name(), key, dedupID)
+	for _, m := range found {
+		result := commands.Published{MessageID: m.MessageID, OriginMessageID: m.MessageID, Offset: &m.Offset, Version: m.Version, Duplicate: true}
+		if s.may(c, access.Publish, c.name()) {
+			result.RoutedTo, result.DeadLetteredIn = m.RoutedTo, m.DeadLetteredIn
+		}
+		results = append(results, publishedOf(result))
+	}
+	return results, err
 }
 
 // beginRead checks the parameters that were parsed, and notes that the stream is in use.

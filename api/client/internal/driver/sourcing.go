@@ -21,6 +21,7 @@ type keyCall struct {
 	Others         map[string]int64
 	Snapshot       *client.Snapshot
 	AllowTrimmed   bool
+	DedupID        string
 }
 
 func (j *job) keys(ctx context.Context) error {
@@ -58,13 +59,14 @@ func (j *job) callKey(ctx context.Context, c keyCall, seen fields) (api.PublishR
 		if seen["state"] = nil; h.Snapshot != nil {
 			seen["state"] = h.Snapshot.State
 		}
+		seen["basis"] = h.Basis
 		return c.Events, nil
 	}
 	switch c.Method {
 	case "append":
 		return j.leat.AppendIf(ctx, j.Channel, c.Key, c.Expected, c.Others, c.Events...)
 	case "update":
-		return j.leat.UpdateWith(ctx, j.Channel, c.Key, client.UpdateConfig{Snapshot: c.Snapshot, AllowTrimmed: c.AllowTrimmed}, decide)
+		return j.leat.UpdateWith(ctx, j.Channel, c.Key, client.UpdateConfig{Snapshot: c.Snapshot, AllowTrimmed: c.AllowTrimmed, DedupID: c.DedupID}, decide)
 	default:
 		page, err := j.leat.LoadFrom(ctx, j.Channel, c.Key, c.From)
 		_, _ = decide(client.KeyHistory{KeyPage: page})

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from datetime import date, time, timedelta
+from enum import Enum
 from typing import Any, Literal
 
+from leat._errors import Error
 from leat._message import Message
 from leat._payload import parse
 from leat._transport import Transport
-from leat._values import Key
-from leat.types import KeyGap, KeyPage
+from leat._values import OMIT_NONE, Key, jsonable
+from leat.types import KeyGap, KeyPage, Published
 
 
 class EventData:
@@ -28,6 +31,9 @@ class Snapshot:
 
     version: int
     state: Any
+    basis: str | None = field(default=None, metadata={OMIT_NONE: True})
+    """of the History from which the state was derived. Without it, the snapshot is ignored after any erasure in the
+    key, restore or recreation of the stream that it may be older than."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,25 +49,67 @@ class History:
     """the versions that were asked for and have no message, with the cause"""
     snapshot: Snapshot | None = None
     """the state that the messages follow; None if there is none, or it is no longer valid"""
+    basis: str | None = field(default=None, compare=False)
+    """to store in a Snapshot that is derived from this history; None after from_version"""
 
 
-async def load_from(client: Transport, stream: str, key: Key, version: int) -> History:
+def key_of(key: object) -> str:
+    """Returns the text of a key, so that a URL and a JSON body name the same one."""
+    if isinstance(key, Enum | date | time | timedelta):
+        key = jsonable(key)
+    if key is None or isinstance(key, bool | bytes | list | tuple | dict):
+        raise TypeError(f"key must be a str or a UUID, not {key!r}")
+    return str(key)
+
+
+async def load_from(client: Transport, stream: str, key: str, version: int) -> History:
+    return (await load_pages(client, stream, key, version))[0]
+
+
+async def load_after(
+    client: Transport, stream: str, key: str, snapshot: Snapshot | None, dedup_id: Key | None = None
+) -> tuple[History, list[Published]]:
+    try:
+        history, appended = await load_pages(client, stream, key, 1, snapshot or Snapshot(0, None), dedup_id)
+    except Error as error:
+        if error.code != "unknown_field":
+            raise
+        return await load_from_older_broker(client, stream, key, snapshot), []
+    return (history if snapshot else replace(history, snapshot=None)), appended
+
+
+async def load_pages(
+    client: Transport,
+    stream: str,
+    key: str,
+    version: int,
+    snapshot: Snapshot | None = None,
+    dedup_id: Key | None = None,
+) -> tuple[History, list[Published]]:
+    """Joins the pages of a key from a version on, or those after a snapshot.
+
+    It stops at a page that reports the append with the dedup id, and returns the result of that too.
+    """
     messages: list[Message] = []
     gaps: list[KeyGap] = []
-    start, first = version, 1
+    start = version
     while True:
-        query = {"name": stream, "routingKey": key, "limit": 1000, "from": start}
+        query = {"name": stream, "routingKey": key, "limit": 1000, "dedupId": f"{dedup_id}" if dedup_id else None}
+        if snapshot and start == version:
+            query |= {"snapshot": snapshot.version, "basis": snapshot.basis}
+        else:
+            query["from"] = start
         response = await client._fetch("GET", "/v1/streams/{name}/keys/-", query, None, 300)
         page: KeyPage = parse(response.decode(), "messages")
         if start == version:
-            first = page["first"]
+            first, basis, valid = page["first"], page.get("basis"), snapshot if page.get("snapshotValid") else None
         elif not page["first"] <= start <= page["version"]:  # retention or an erasure has overtaken the earlier pages
             start, messages, gaps = version, [], []
             continue
-        gaps += page.get("gaps") or infer_gaps(page, max(start, 1))
+        gaps += page.get("gaps") or ([] if snapshot else infer_gaps(page, max(start, 1)))
         messages += map(Message.of, page["messages"])
-        if "next" not in page:
-            return History(page["version"], first, messages, gaps)
+        if "next" not in page or "appended" in page:
+            return History(page["version"], first, messages, gaps, valid, basis), list(page.get("appended") or ())
         start = page["next"]
 
 
@@ -84,7 +132,10 @@ def infer_gaps(page: KeyPage, start: int) -> list[KeyGap]:
     return gaps
 
 
-async def load_after(client: Transport, stream: str, key: Key, snapshot: Snapshot) -> History:
+async def load_from_older_broker(client: Transport, stream: str, key: str, snapshot: Snapshot | None) -> History:
+    """Judges a snapshot by the gaps after it, for a broker that does not validate snapshots."""
+    if snapshot is None:
+        return await load_from(client, stream, key, 1)
     last = snapshot.version
     found = await load_from(client, stream, key, last)  # a restore may have undone that very version
     if found.version < last or any(gap["cause"] != "retention" for gap in found.gaps):

@@ -16,6 +16,9 @@ Duration = float | timedelta | str
 
 Key = str | UUID
 
+OMIT_NONE = "leat.omit_none"
+"""in the metadata of a dataclass field: JSON omits its None, which a program with an older client may not expect"""
+
 _UNITS = {
     name: factor
     for names, factor in {
@@ -78,7 +81,8 @@ def moment(name: str, value: datetime | None) -> str | None:
 def jsonable(value: Any) -> Any:
     """Returns what stands in JSON for a value that the module json does not know."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        items = ((field, getattr(value, field.name)) for field in dataclasses.fields(value))
+        return {field.name: item for field, item in items if item is not None or OMIT_NONE not in field.metadata}
     match value:
         case UUID() | Decimal():
             return str(value)

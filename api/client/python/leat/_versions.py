@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import inspect
+import logging
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -10,7 +11,7 @@ from typing import Any, TypeVar
 
 from leat._causes import Causes, causes_of
 from leat._errors import Error
-from leat._history import EventData, Snapshot, load_after, load_from
+from leat._history import EventData, Snapshot, key_of, load_after, load_from
 from leat._history import History as History
 from leat._message import Message, dumps, pauses
 from leat._payload import encode
@@ -20,6 +21,12 @@ from leat._values import Duration, Key, duration, seconds
 from leat.types import Point, PointOutcome, Published, Transaction, TransactionResult
 
 T = TypeVar("T")
+log = logging.getLogger("leat")
+
+LIST_AS_PAYLOAD = (
+    "append to %s stores a list as one event. Pass *events to store each item as an event, "
+    "or leat.EventData(items) if the list is the payload"
+)
 
 
 async def until_answered(call: Callable[[], Awaitable[T]], lost: list[Error]) -> T:
@@ -39,6 +46,10 @@ async def until_answered(call: Callable[[], Awaitable[T]], lost: list[Error]) ->
             await asyncio.sleep(max(next(backoff), error.retry_after))
 
 
+def event_of(payload: Any) -> EventData:
+    return payload if isinstance(payload, EventData) else EventData(payload)
+
+
 def delivery_of(message: Message) -> dict[str, Any]:
     """Returns the fields by which the broker knows whether a message of a subscription still counts."""
     fields = {"lease": message.fields.get("lease"), "generation": message.generation}
@@ -52,14 +63,14 @@ class EventStore(Transport):
         """Returns the messages of a key that a versioned stream keeps, and the gaps among them.
 
         :param from_version: of the first message to load.
-        :param snapshot: loads only the messages that follow it. It is ignored if it is ahead of the key, or was taken
-            before an erasure or a restore changed the key, so start from History.snapshot.
+        :param snapshot: loads only the messages that follow it. It is ignored if it is ahead of the key, or if an
+            erasure, a restore or the deletion of the stream has outdated it, so start from History.snapshot.
         """
-        if snapshot is None:
-            return await load_from(self, stream, key, from_version)
-        if from_version != 1:
+        if from_version == 1:
+            return (await load_after(self, stream, key_of(key), snapshot))[0]
+        if snapshot is not None:
             raise ValueError("from_version and snapshot cannot be given together")
-        return await load_after(self, stream, key, snapshot)
+        return await load_from(self, stream, key_of(key), from_version)
 
     async def append(
         self,
@@ -78,26 +89,29 @@ class EventStore(Transport):
         If the response is lost, it repeats the request for up to a minute. Only after an Error that is uncertain is it
         unknown whether the payloads were stored.
 
-        :param payloads: an EventData adds its own headers. Without any, the call only checks the versions.
+        :param payloads: one argument for each event, so pass a list of events as `*events`. An EventData adds its own
+            headers. Without any, the call only checks the versions.
         :param expected_version: 0 for a new key.
         :param expected_versions: of other keys that must be unchanged.
         :param dedup_id: names the call, so that it can be repeated after an uncertain error. Default: a new id.
             Without one ("") appending is faster, but a lost response is an error.
         :param caused_by: see publish.
         """
+        key = key_of(key)
+        if len(payloads) == 1 and type(payloads[0]) in (list, tuple):
+            log.warning(LIST_AS_PAYLOAD, stream)
         name = uuid.uuid4().hex if dedup_id is None else dedup_id
         messages: list[dict[str, Any]] = []
         causes = causes_of(self, caused_by)
-        for n, payload in enumerate(payloads):
-            event = payload if isinstance(payload, EventData) else EventData(payload)
+        for n, event in enumerate(map(event_of, payloads)):
             message = encode(event.payload, event.content_type or content_type, {**(headers or {}), **event.headers})
             message |= {"routingKey": key, "expectedVersion": expected_version + n}
             if causes:
                 message["causedBy"] = causes
             messages.append(message | {"dedupId": f"{name}/{n}"} if name else message)
-        versions = {str(other): version for other, version in (expected_versions or {}).items()}
+        versions = {key_of(other): version for other, version in (expected_versions or {}).items()}
         if not payloads:
-            versions[str(key)] = expected_version
+            versions[key] = expected_version
         body = dumps({"messages": messages, "expectedVersions": versions}).encode()
 
         async def send() -> list[Published]:
@@ -142,12 +156,16 @@ class EventStore(Transport):
         :param snapshot: see load.
         :param allow_trimmed: decide also if retention has removed messages. Otherwise that raises history_trimmed.
         :param dedup_id: names the command, so that it is stored once within the dedupWindow of the stream. Repeating
-            it returns the first result, or raises dedup_conflict if decide returns something else now.
+            it returns the first result, marked as duplicate, without calling decide.
         :param caused_by: see publish.
         """
         backoff = pauses(0.002, 0.2)
         while True:
-            history = await until_answered(lambda: self.load(stream, key, snapshot=snapshot), [])
+            history, appended = await until_answered(
+                lambda: load_after(self, stream, key_of(key), snapshot, dedup_id), []
+            )
+            if appended:
+                return appended
             if not allow_trimmed and any(gap["cause"] == "retention" for gap in history.gaps):
                 raise Error("history_trimmed", f"retention has removed a part of the history of {key} in {stream}")
             decided = await asyncio.to_thread(decide, history)
@@ -156,9 +174,10 @@ class EventStore(Transport):
                 raise TypeError("decide must return a list of payloads")
             if not payloads:
                 return []
+            events = map(event_of, payloads)
             try:
                 return await self.append(
-                    stream, key, *payloads, expected_version=history.version, dedup_id=dedup_id, caused_by=caused_by
+                    stream, key, *events, expected_version=history.version, dedup_id=dedup_id, caused_by=caused_by
                 )
             except Error as error:
                 if error.uncertain and not dedup_id:

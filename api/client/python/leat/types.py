@@ -51,6 +51,8 @@ class Applied(TypedDict):
 
 
 class Archive(TypedDict):
+    damagedFiles: NotRequired[int]
+    """files that are missing or damaged, and have not been repaired"""
     failure: NotRequired[str]
     """why the last run has failed"""
     files: int
@@ -63,6 +65,8 @@ class Archive(TypedDict):
     """the greatest end of those erasures; one with a greater end is complete"""
     location: str
     """a directory, or s3://bucket/prefix"""
+    needsTakeover: NotRequired[bool]
+    """true: the database is a copy, and does not write to the archive until it takes it over"""
     pendingErasures: int
     """erasures that have yet to reach the archive"""
     to: int
@@ -146,6 +150,16 @@ class Broker(TypedDict):
     since: str
     tail: Literal["wal", "notify"]
     """deprecated: use tail.mode in that broker's status"""
+
+
+class CancelRequest(TypedDict):
+    routingKey: str
+    """must not be empty"""
+
+
+class CancelResult(TypedDict):
+    cancelled: int
+    """number of messages that were removed; 0 if none was waiting"""
 
 ChainFault = TypedDict(
     "ChainFault",
@@ -971,6 +985,10 @@ class KeyHeadPage(TypedDict):
 
 
 class KeyPage(TypedDict):
+    appended: NotRequired[list[Published] | None]
+    """with dedupId: the result of that append, if it was stored within the dedupWindow"""
+    basis: NotRequired[str]
+    """with snapshot: an opaque token to store with a snapshot that is derived from this page and the following ones"""
     first: int
     """1 if the history has its beginning, also after the key was erased and has begun anew; otherwise the lowest version that is kept"""
     gaps: NotRequired[list[KeyGap] | None]
@@ -978,6 +996,8 @@ class KeyPage(TypedDict):
     messages: list[StreamMessage]
     next: NotRequired[int]
     """the value of from for the next page; absent on the last page"""
+    snapshotValid: NotRequired[bool]
+    """with snapshot: true if the messages follow it; otherwise it is outdated, and they begin with the oldest"""
     version: int
     """current version of the key; 0 if it has never had a message"""
 
@@ -2628,6 +2648,8 @@ class Topology(TypedDict):
 
 class Transaction(TypedDict):
     ack: NotRequired[list[TransactionAck]]
+    cancel: NotRequired[list[TransactionCancel]]
+    """runs before the publishes, which can so replace a key's waiting messages"""
     commit: NotRequired[list[TransactionCommit]]
     noAutoCause: NotRequired[bool]
     """by default, a transaction that acks or commits exactly one message makes it the cause of the messages without causedBy; true: it does not"""
@@ -2637,6 +2659,11 @@ class Transaction(TypedDict):
 class TransactionAck(TypedDict):
     queue: str
     receipts: list[str]
+
+
+class TransactionCancel(TypedDict):
+    queue: str
+    routingKey: str
 
 TransactionCommit = TypedDict(
     "TransactionCommit",
@@ -2666,6 +2693,8 @@ class TransactionPublish(TypedDict):
 
 
 class TransactionResult(TypedDict):
+    cancel: NotRequired[list[CancelResult]]
+    """in the order of the request; absent for a duplicate"""
     duplicate: bool
     """true: all acks and commits were done before, so nothing was published now"""
     publish: list[PublishResult]

@@ -254,6 +254,7 @@ async def call_key(given: dict[str, Any]) -> None:
         seen.update(version=history.version, first=history.first, gaps=history.gaps)
         seen["events"] = [[m.version, m.payload, m.headers.get("type")] for m in history.messages]
         seen["state"] = history.snapshot and history.snapshot.state
+        seen["basis"] = history.basis
         return events
 
     try:
@@ -263,8 +264,8 @@ async def call_key(given: dict[str, Any]) -> None:
             stored = await call("append", channel, key, *events, **versions)
         elif given["method"] == "update":
             snapshot = leat.Snapshot(**given["snapshot"]) if "snapshot" in given else None
-            allow = given.get("allowTrimmed", False)
-            stored = await call("update", channel, key, decide, snapshot=snapshot, allow_trimmed=allow)
+            options = {"allow_trimmed": given.get("allowTrimmed", False), "dedup_id": given.get("dedupId")}
+            stored = await call("update", channel, key, decide, snapshot=snapshot, **options)
         else:
             decide(await call("load", channel, key, from_version=given["from"]))
         seen["stored"] = [message["version"] for message in stored]

@@ -26,7 +26,7 @@ DEPOSIT = {"payload": 5, "headers": {"type": "Deposited"}}
 
 @contextmanager
 def proxy(broker: Broker, serve: Callable[[str, Forward], tuple[int, Any] | None]) -> Iterator[str]:
-    """Yields a URL of the broker. serve gets each request's method, and returns the response, or None to lose it."""
+    """Yields a URL of the broker. serve gets each request's first line, and returns the response or None."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -38,7 +38,7 @@ def proxy(broker: Broker, serve: Callable[[str, Forward], tuple[int, Any] | None
                     response = connection.getresponse()
                     return response.status, json.load(response)
 
-            if response := serve(self.command, forward):
+            if response := serve(self.requestline, forward):
                 self.send_response(response[0])
                 self.send_header(
                     "Content-Type", "application/json" if response[0] < 400 else "application/problem+json"
@@ -102,7 +102,8 @@ def a_lost_response_stores_nothing_twice(s: Stage) -> None:
         "POST": [lose_response, None, lose_response, None, lose_request_to_a_rival, None, None, lose_response_and_id],
     }
 
-    def serve(method: str, forward: Forward) -> tuple[int, Any] | None:
+    def serve(request: str, forward: Forward) -> tuple[int, Any] | None:
+        method = request.split()[0]
         fault = faults[method].pop(0) if faults[method] else None
         return fault(forward) if fault else forward()
 
@@ -131,8 +132,34 @@ def a_snapshot_saves_loading_until_an_erasure(s: Stage) -> None:
     assert erased["gaps"][0] == {"from": 3, "to": 3, "cause": "erasure"}
 
 
+def a_basis_tells_old_snapshots_from_new_ones(s: Stage) -> None:
+    def states(*bases: str | None) -> tuple[list[Any], str]:
+        snapshots = [{"version": 3, "state": "s", "basis": basis} for basis in bases]
+        seen = calls(s, *({"method": "update", "key": "ann", "snapshot": snapshot} for snapshot in snapshots))
+        return [(call["state"], len(call["events"])) for call in seen], seen[0]["basis"]
+
+    s.declare("stream", versioned=True)
+    first, *_ = s.api.append(s.channel, "ann", 100, 20, 3, 4, expected_version=0)
+    before = s.api.load(s.channel, "ann").basis
+    erase(s, first)
+    after = s.api.load(s.channel, "ann").basis
+    assert states(None, before, after) == ([(None, 3), (None, 3), ("s", 1)], after)
+
+
+def a_repeated_update_returns_its_first_result(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    update = {"method": "update", "key": "ann", "dedupId": "command 1"}
+    first, again, other_key = calls(
+        s, update | {"events": [DEPOSIT] * 2}, update, update | {"key": "bob", "events": [DEPOSIT]}
+    )
+    assert first["stored"] == [1, 2] and again == {"stored": [1, 2]}
+    assert other_key["error"] == "dedup_conflict"
+
+
 def a_trimmed_history_is_not_decided_on(s: Stage) -> None:
-    def as_an_older_broker(_: str, forward: Forward) -> tuple[int, Any]:
+    def as_an_older_broker(request: str, forward: Forward) -> tuple[int, Any]:
+        if "snapshot=" in request:
+            return 400, {"status": 400, "title": "Bad Request", "code": "unknown_field", "detail": "snapshot"}
         status, response = forward()
         return status, {name: value for name, value in response.items() if name != "gaps"}
 
@@ -145,15 +172,17 @@ def a_trimmed_history_is_not_decided_on(s: Stage) -> None:
         update,
         update | {"allowTrimmed": True},
         {"method": "load", "key": "ann", "from": 3},
+        update | {"snapshot": {"version": 1005, "state": "valid"}},
+        update | {"snapshot": {"version": 1003, "state": "outdated"}},
     )
-    refused, allowed, loaded = seen = calls(s, *made)
-    assert refused == {"error": "history_trimmed"}
+    refused, allowed, loaded, valid, outdated = seen = calls(s, *made)
+    assert refused == outdated == {"error": "history_trimmed"} and valid["state"] == "valid"
     assert (allowed["first"], len(allowed["events"]), allowed["stored"]) == (4, 1001, [])
     erasure = {"from": 1004, "to": 1004, "cause": "erasure"}
     assert allowed["gaps"][:2] == [{"from": 1, "to": 3, "cause": "retention"}, erasure]
     assert loaded["gaps"][:2] == [{"from": 3, "to": 3, "cause": "retention"}, erasure]
     with proxy(s.broker, as_an_older_broker) as url:
-        assert calls(s, *made, url=url) == seen
+        assert [call | {"basis": ""} for call in calls(s, *made, url=url)] == [call | {"basis": ""} for call in seen]
 
 
 def a_snapshot_may_cover_what_was_trimmed(s: Stage) -> None:
@@ -171,6 +200,8 @@ SCENARIOS = [
     events_have_their_own_headers,
     a_lost_response_stores_nothing_twice,
     a_snapshot_saves_loading_until_an_erasure,
+    a_basis_tells_old_snapshots_from_new_ones,
+    a_repeated_update_returns_its_first_result,
     a_trimmed_history_is_not_decided_on,
     a_snapshot_may_cover_what_was_trimmed,
 ]

@@ -1,6 +1,8 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from enum import Enum
+from typing import Any
 
 import pytest
 from conftest import Broker
@@ -28,3 +30,25 @@ def test_competing_updates_do_not_overdraw(broker: Broker, name: str) -> None:
         for duplicate in False, True:
             assert client.transact({"commit": [{"stream": name, "point": "p", "offset": 0}]})["duplicate"] == duplicate
         assert client.wait_for_point(name, "p", 0)["next"] == 1
+
+
+def test_keys_and_payloads_that_are_easy_to_mistake(
+    broker: Broker, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Account(Enum):
+        ANN = "ann"
+
+    missing: Any = None
+    ann: Any = Account.ANN
+    with leat.Client(broker.url) as client:
+        client.declare(name, kind="stream", policy={"versioned": True})
+        with pytest.raises(TypeError, match="key must be"):
+            client.update(name, missing, lambda _: [1])
+        for key in ann, "":
+            assert [client.update(name, key, lambda _: [[1, 2]])[0]["version"] for _ in range(2)] == [1, 2]
+        client.append(name, "ann", leat.EventData([1, 2]), expected_version=2)
+        assert not caplog.text
+        assert len(client.append(name, "ann", [1, 2], expected_version=3)) == 1 and "*events" in caplog.text
+
+        client.append(name, "snapshots", leat.Snapshot(1, None), expected_version=0)
+        assert client.load(name, "snapshots").messages[0].payload == {"version": 1, "state": None}

@@ -1,8 +1,9 @@
 // The messages of a routing key in a versioned stream.
 
+import { LeatError } from './error.js'
 import { type ContentOptions, type Received, received } from './payload.js'
 import type { Transport } from './transport.js'
-import type { Schemas } from './types.js'
+import type { Published, Schemas } from './types.js'
 
 /** A payload for append or update, with headers or a content type of its own. */
 export class EventData<T = unknown> {
@@ -16,6 +17,11 @@ export class EventData<T = unknown> {
 export interface Snapshot<S = unknown> {
   version: number
   state: S
+  /**
+   * The basis of the history from which the state was derived. Without it, the snapshot is ignored after any erasure in the key,
+   * restore or recreation of the stream that it may be older than.
+   */
+  basis?: string
 }
 
 /** The messages of a routing key in a versioned stream. */
@@ -27,6 +33,8 @@ export interface History<T = unknown> {
   messages: Received<Schemas['StreamMessage'], T>[]
   /** The versions that were asked for and have no message, with the cause. Absent if there are none. */
   gaps?: Gap[]
+  /** To store in a snapshot that is derived from this history. Absent after fromVersion. */
+  basis?: string
 }
 
 /** A history that may begin with a snapshot. */
@@ -37,20 +45,68 @@ export interface HistoryAfter<T = unknown, S = unknown> extends History<T> {
 
 type Gap = Schemas['KeyGap']
 
-export async function loadFrom<T>(client: Transport, stream: string, key: string, version: number): Promise<History<T>> {
-  let history: History<T> = { version: 0, first: 1, messages: [] }
+type Loaded<T, S> = HistoryAfter<T, S> & { appended?: Published[] }
+
+/** Refuses a missing key, which a URL and a JSON body would turn into two different ones. */
+export function checkKey(key: unknown): void {
+  if (key === undefined || key === null || Array.isArray(key) || Number.isNaN(key)) {
+    throw new TypeError('key must be a string.')
+  }
+}
+
+export async function loadAfter<T, S>(
+  client: Transport,
+  stream: string,
+  key: string,
+  snapshot?: Snapshot<S>,
+  dedupId?: string,
+): Promise<Loaded<T, S>> {
+  try {
+    const { snapshot: valid, ...history } = await loadFrom<T>(
+      client,
+      stream,
+      key,
+      1,
+      snapshot || { version: 0, state: null },
+      dedupId,
+    )
+    return valid && snapshot ? { ...history, snapshot } : history
+  } catch (error) {
+    if (!(error instanceof LeatError && error.code === 'unknown_field')) {
+      throw error
+    }
+    return snapshot ? loadFromOlderBroker(client, stream, key, snapshot) : loadFrom(client, stream, key, 1)
+  }
+}
+
+/** Joins the pages of a key from a version on, or those after a snapshot. It stops at a page that reports the append with dedupId. */
+export async function loadFrom<T, S = unknown>(
+  client: Transport,
+  stream: string,
+  key: string,
+  version: number,
+  snapshot?: Snapshot<S>,
+  dedupId?: string,
+): Promise<Loaded<T, S>> {
+  checkKey(key)
+  let history: HistoryAfter<T, S> = { version: 0, first: 1, messages: [] }
   for (let from = version; ; ) {
-    const address = { path: { name: stream }, query: { routingKey: key, limit: 1000, from } }
+    const start = snapshot && from === version ? { snapshot: snapshot.version, basis: snapshot.basis || undefined } : { from }
+    const address = { path: { name: stream }, query: { routingKey: key, limit: 1000, dedupId: dedupId || undefined, ...start } }
     const page = await client.send<Schemas['KeyPage']>('get', '/v1/streams/{name}/keys/-', address, { messages: true })
+    const { first, basis, snapshotValid, appended } = page
+    if (appended) {
+      return { ...history, appended }
+    }
     if (from === version) {
-      history = { version: 0, first: page.first, messages: [] }
+      history = { version: 0, first, messages: [], ...(basis && { basis }), ...(snapshotValid && { snapshot }) }
     } else if (page.first > from || page.version < from) {
       from = version // retention or an erasure has overtaken the earlier pages
       continue
     }
     history.version = page.version
     history.messages.push(...page.messages.map((wire) => received<T, Schemas['StreamMessage']>(wire, client.options.bigints)))
-    const gaps = page.gaps ?? inferGaps(page, Math.max(from, 1))
+    const gaps = page.gaps ?? (snapshot ? [] : inferGaps(page, Math.max(from, 1)))
     if (gaps.length > 0) {
       history.gaps = (history.gaps ?? []).concat(gaps)
     }
@@ -81,7 +137,8 @@ function inferGaps(page: Schemas['KeyPage'], from: number): Gap[] {
   return gaps
 }
 
-export async function loadAfter<T, S>(
+/** Judges a snapshot by the gaps after it, for a broker that does not validate snapshots. */
+async function loadFromOlderBroker<T, S>(
   client: Transport,
   stream: string,
   key: string,

@@ -1,6 +1,6 @@
 import { type CauseOptions, causesOf } from './causes.js'
 import { LeatError } from './error.js'
-import { EventData, type History, type HistoryAfter, loadAfter, loadFrom, type Snapshot } from './history.js'
+import { checkKey, EventData, type History, type HistoryAfter, loadAfter, loadFrom, type Snapshot } from './history.js'
 import { stringify } from './json.js'
 import { pauses, sleep } from './pauses.js'
 import { type ContentOptions, encode } from './payload.js'
@@ -12,8 +12,8 @@ export interface LoadOptions<S = unknown> {
   /** The version of the first message to load. Default: 1. */
   fromVersion?: number
   /**
-   * Loads only the messages that follow it. It is ignored if it is ahead of the key, or was taken before an erasure or a restore
-   * changed the key, so start from the snapshot of the history.
+   * Loads only the messages that follow it. It is ignored if it is ahead of the key, or if an erasure, a restore or the
+   * deletion of the stream has outdated it, so start from the snapshot of the history.
    */
   snapshot?: Snapshot<S>
 }
@@ -34,8 +34,8 @@ export interface UpdateOptions<S = unknown> extends Pick<LoadOptions<S>, 'snapsh
   /** Decides also if retention has removed messages. Otherwise that throws history_trimmed. */
   allowTrimmed?: boolean
   /**
-   * Names the command, so that it is stored once within the dedupWindow of the stream. Repeating it returns the first result, or
-   * throws dedup_conflict if decide returns something else now.
+   * Names the command, so that it is stored once within the dedupWindow of the stream. Repeating it returns the first result,
+   * marked as duplicate, without calling decide.
    */
   dedupId?: string
 }
@@ -81,7 +81,7 @@ export class EventStore extends Transport {
     if (snapshot && fromVersion !== 1) {
       throw new TypeError('fromVersion and snapshot cannot be given together.')
     }
-    return snapshot ? loadAfter(this, stream, key, snapshot) : loadFrom(this, stream, key, fromVersion)
+    return fromVersion === 1 ? loadAfter(this, stream, key, snapshot) : loadFrom(this, stream, key, fromVersion)
   }
 
   /**
@@ -94,6 +94,7 @@ export class EventStore extends Transport {
    */
   async append(stream: string, key: string, payloads: readonly unknown[], options: AppendOptions): Promise<Published[]> {
     const { expectedVersion, expectedVersions, dedupId = randomId() } = options
+    checkKey(key)
     if (!Number.isInteger(expectedVersion)) {
       throw new TypeError('expectedVersion must be an integer') // NaN would become null, which checks nothing
     }
@@ -160,7 +161,10 @@ export class EventStore extends Transport {
   ): Promise<Published[]> {
     const pause = pauses()
     for (;;) {
-      const history = await untilAnswered(() => this.load<T, S>(stream, key, { snapshot }))
+      const history = await untilAnswered(() => loadAfter<T, S>(this, stream, key, snapshot, dedupId))
+      if (history.appended) {
+        return history.appended
+      }
       if (!allowTrimmed && history.gaps?.some(({ cause }) => cause === 'retention')) {
         throw new LeatError('history_trimmed', `Retention has removed a part of the history of ${key} in ${stream}.`)
       }
@@ -173,8 +177,9 @@ export class EventStore extends Transport {
           throw Object.assign(error, { retryable: false }) // the caller would decide twice
         }
         // A conflict at an unchanged version would repeat for ever: only some of the payloads were duplicates.
+        // So would one of another key than the loaded one, as with an object whose JSON differs from its text.
         const current = error instanceof LeatError && error.problem?.current
-        if (!current || current.version === expectedVersion) {
+        if (!current || current.version === expectedVersion || current.routingKey !== String(key)) {
           throw error
         }
       }

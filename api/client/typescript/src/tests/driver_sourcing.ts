@@ -11,20 +11,21 @@ export interface KeyCall {
   others?: Record<string, number>
   snapshot?: Snapshot
   allowTrimmed?: boolean
+  dedupId?: string
 }
 
 export async function callKey(client: Client, stream: string, call: KeyCall): Promise<object> {
-  const { key, snapshot, allowTrimmed } = call
+  const { key, snapshot, allowTrimmed, dedupId } = call
   const events = (call.events ?? []).map(({ payload, headers }) => new EventData(payload, { headers }))
   let seen = {}
-  const decide = ({ version, first, gaps = [], messages, snapshot }: HistoryAfter) => {
+  const decide = ({ version, first, gaps = [], messages, snapshot, basis }: HistoryAfter) => {
     const loaded = messages.map((m) => [m.version, m.payload, m.headers.type ?? null])
-    seen = { version, first, gaps, events: loaded, state: snapshot?.state ?? null }
+    seen = { version, first, gaps, basis, events: loaded, state: snapshot?.state ?? null }
     return events
   }
   const methods = {
     append: () => client.append(stream, key, events, { expectedVersion: call.expected, expectedVersions: call.others }),
-    update: () => client.update(stream, key, decide, { snapshot, allowTrimmed }),
+    update: () => client.update(stream, key, decide, { snapshot, allowTrimmed, dedupId }),
     load: async () => {
       decide(await client.load(stream, key, { fromVersion: call.from }))
       return []

@@ -15,6 +15,10 @@ test('competing updates do not overdraw, and a transaction takes effect once', a
   const { first, version, messages } = await leat.load(name, '..')
   assert.deepEqual([first, version, messages.length], [1, 1003, 1003])
   await assert.rejects(leat.append(name, 'other', [1], { expectedVersion: 0, expectedVersions: { '..': 1 } }), /version_conflict/)
+  await assert.rejects(
+    leat.update(name, undefined as never, () => [1]),
+    /key must be/,
+  )
 
   await leat.call('put', '/v1/streams/{name}/points/{point}', { path: { name, point: 'p' }, body: { from: 'earliest' } })
   assert.equal(await leat.failPoint(name, 'p', 0, 'not yet'), 'retry')

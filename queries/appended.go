@@ -1,0 +1,53 @@
+package queries
+
+import (
+	"context"
+	"errors"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/eventstore"
+)
+
+// Appended is a message that an earlier append has stored.
+type Appended struct {
+	MessageID      eventstore.MessageID
+	Offset         eventstore.Offset
+	Version        int64
+	RoutedTo       []string
+	DeadLetteredIn []string
+}
+
+// An erased message has lost its key, and its dedup ID has become a pseudonym.
+const appendedSQL = `-- queries.Appended
+with recursive stored (channel, erased, n, id, answer) as (
+    select s.id, s.erased_until > clock_timestamp(), 0, null::bigint, null::jsonb from leat_core.versioned_stream($1) s
+    union all
+    select s.channel, s.erased, s.n + 1, d.message_id, d.answer
+    from stored s
+    cross join lateral (
+        select d.*
+        from unnest(array[$3 || '/' || s.n, case when s.erased then leat_core.pseudonym($3 || '/' || s.n) end]) i (id)
+        cross join lateral (select * from leat.dedup d where d.channel_id = s.channel and d.dedup_id = i.id limit 1) d
+        where d.expires_at > clock_timestamp()
+        limit 1) d
+)
+select s.id, e.stream_offset, coalesce(leat_core.version_of(s.channel, e.stream_offset, e.data), 0),
+       jsonb_path_query_array(s.answer, '$[*].target'), jsonb_path_query_array(s.answer, '$[*] ? (@.dead == true).target')
+from stored s
+cross join lateral (select * from leat_core.event(s.id) limit 1) e
+where s.n > 0 and (e.routing_key = $2 or e.payload is null)
+order by s.n`
+
+// Appended returns the messages of a key that have the dedup IDs id/0, id/1 and so on, as the clients number those of one
+// append. It finds them during the dedup window of the stream.
+func (q *Queries) Appended(ctx context.Context, stream, key, id string) ([]Appended, error) {
+	if checkText("stream", stream) != nil {
+		return nil, channelNotFound(stream)
+	}
+	if err := errors.Join(checkText("key", key), checkText("dedupId", id)); err != nil {
+		return nil, err
+	}
+	found, err := plannedOnce(ctx, q.pool, pgx.RowToStructByPos[Appended], appendedSQL, stream, key, id)
+	return found, wrap(err, "look up a dedup ID in stream %q", stream)
+}

@@ -1,0 +1,44 @@
+package queries
+
+import (
+	"strconv"
+	"strings"
+)
+
+// keyBasis is the array of projections/key_basis.sql.
+type keyBasis []int64
+
+const keyBasisLength = 4
+
+func (b keyBasis) String() string {
+	parts := make([]string, len(b))
+	for i, n := range b {
+		parts[i] = strconv.FormatInt(n, 36)
+	}
+	return strings.Join(parts, ".")
+}
+
+// snapshotBasis checks the snapshot of a filter, and returns its basis, or nil if it has none.
+func (f KeyFilter) snapshotBasis() (basis keyBasis, err error) {
+	switch {
+	case f.Snapshot == nil && f.Basis != "":
+		return nil, invalid("basis", "needs the version of its snapshot")
+	case f.Snapshot == nil:
+		return nil, nil
+	case *f.Snapshot < 0:
+		return nil, invalid("snapshot", "must not be negative")
+	case f.From != 0 || f.Backwards:
+		return nil, invalid("snapshot", "cannot be combined with from or backwards")
+	case f.Basis == "":
+		return nil, nil
+	}
+	parts := strings.Split(f.Basis, ".")
+	for _, part := range parts {
+		n, err := strconv.ParseInt(part, 36, 64)
+		if err != nil || len(parts) != keyBasisLength {
+			return nil, invalid("basis", "must be the basis of an earlier response")
+		}
+		basis = append(basis, n)
+	}
+	return basis, nil
+}
