@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -60,6 +61,9 @@ type held struct {
 	cancel context.CancelCauseFunc // cancels the handler's context; nil before the handler runs
 }
 
+// unsure reports whether the lease may be over.
+func (h *held) unsure() bool { return time.Now().UnixNano() >= h.until.Load() }
+
 // settlement is the decision about one or more messages.
 type settlement struct {
 	held  []*held
@@ -93,7 +97,7 @@ func newConsumer(queue string, config ConsumeConfig, handle func(context.Context
 	}
 	k.stall = newStall(config.Concurrency, k.changed)
 	k.lanes.alone = func(h *held) bool { return h.delivery.Alone }
-	k.lanes.unsure = func(h *held) bool { return time.Now().UnixNano() >= h.until.Load() }
+	k.lanes.unsure = (*held).unsure
 	return k
 }
 
@@ -142,6 +146,10 @@ func (k *consumer) call(ctx context.Context, batch []*held) error {
 	}
 	stage.Lock()
 	defer stage.Unlock()
+	if slices.ContainsFunc(batch, (*held).unsure) { // the wait for the stage has outlasted the lease
+		k.conclude(batch, ErrRelease, false)
+		return nil
+	}
 	batch, deliveries, due := k.open(batch, cancel)
 	if len(batch) == 0 {
 		return nil
@@ -199,7 +207,7 @@ func (k *consumer) open(batch []*held, cancel context.CancelCauseFunc) (ours []*
 func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	h.cancel = nil
+	h.cancel, h.waiting = nil, false
 	k.reports.finish(h)
 	s := settlement{held: []*held{h}}
 	switch {

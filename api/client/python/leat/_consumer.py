@@ -10,7 +10,7 @@ from typing import Any
 
 import aiohttp
 
-from leat._errors import BatchError, Error, Nack, Stop, reason, refusal, stack
+from leat._errors import BatchError, Error, Nack, Snooze, Stop, reason, refusal, stack
 from leat._message import dumps, read
 from leat._reader import Item, Reader, Work
 from leat._transport import Transport
@@ -225,7 +225,7 @@ class Consumer(Reader):
             return
         if self.held.get(receipt) is not item:
             return  # another consumer may have the message
-        if item.cancelled:
+        if item.cancelled and not isinstance(error, Snooze):
             self.settlements[receipt] = RELEASE
         else:
             if not isinstance(error, Nack):
@@ -296,10 +296,15 @@ class Consumer(Reader):
         self.frames += 1
         return await self.ask(socket, self.frames, {**frame, "id": self.frames})
 
+    def _is_settled(self, failed: Any) -> bool:
+        """Returns whether an extension came after a settlement. A handler may ack its own message, in a transaction."""
+        in_handler = self.held.get(failed["receipt"]) in self.running
+        return failed["receipt"] in self.settlements or (failed["code"] == "already_settled" and in_handler)
+
     def _extended(self, frame: Any) -> None:
         items, until = self.extensions.pop(frame["id"])
         if frame["type"] == "settled":  # after an error, the next extension tries again
-            self._revoke([lost["receipt"] for lost in frame["failed"] if lost["receipt"] not in self.settlements])
+            self._revoke([lost["receipt"] for lost in frame["failed"] if not self._is_settled(lost)])
             for item in items:
                 item.until = until
             self.start()

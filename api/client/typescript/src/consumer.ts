@@ -1,5 +1,5 @@
 import { type LeatError, refusal } from './error.js'
-import { accepted, ack, BatchError, Nack, release, type Settlement, settlementOf } from './failure.js'
+import { accepted, ack, BatchError, Nack, release, type Settlement, Snooze, settlementOf } from './failure.js'
 import { deliveryOf, type Held, milliseconds } from './held.js'
 import { type Received, received } from './payload.js'
 import { Reader } from './reader.js'
@@ -359,7 +359,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       if (separate && (error === undefined || error === null)) {
         return ack
       }
-      if (lost?.signal.aborted) {
+      if (lost?.signal.aborted && !(error instanceof Snooze)) {
         return release
       }
       if (!(error instanceof Nack)) {
@@ -462,7 +462,9 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private extended({ id, failed }: Schemas['SettledFrame']): void {
     const { held = [], until = 0 } = this.extensions.get(id) ?? {}
     this.extensions.delete(id)
-    this.revoke(failed.map(({ receipt }) => receipt))
+    // A handler may ack its own message, in a transaction.
+    const lost = failed.filter(({ receipt, code }) => !(code === 'already_settled' && this.held.get(receipt)?.lost))
+    this.revoke(lost.map(({ receipt }) => receipt))
     for (const one of held) {
       one.until = until
     }

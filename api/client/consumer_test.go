@@ -1,0 +1,25 @@
+package client
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+)
+
+// A worker that has taken a message may wait for any time, while another message is handled alone.
+func TestNoHandlerBeginsAfterItsLease(t *testing.T) {
+	t.Parallel()
+	k := newConsumer("q", ConsumeConfig{}.withDefaults(), func(context.Context, []api.Delivery) error {
+		t.Error("the handler began")
+		return nil
+	})
+	k.accept([]api.Delivery{{Receipt: "2:1"}}, k.sessions, time.Hour)
+	batch := k.lanes.next(1)
+	batch[0].until.Store(time.Now().UnixNano())
+	require.NoError(t, k.call(t.Context(), batch))
+	require.Equal(t, []settlement{{held: batch, back: true}}, k.outbox)
+}
