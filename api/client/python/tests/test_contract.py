@@ -3,6 +3,9 @@
 Each client has a driver, which takes a job as JSON and prints what it sees as lines of JSON. A job has "do": consume,
 subscribe, publish, request or ledger. The header "do" of a message tells its handler what to do, after it has waited
 for the file in the header "until". LEAT_CLIENTS selects clients, as in LEAT_CLIENTS=go,python.
+
+LEAT_FAULTS is a seed that puts each driver behind the proxy of network.py; make test-network sets it. That proxy cuts
+only where the contract hides a cut from the application. test_network.py has the scenarios for the other cuts.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -23,6 +27,7 @@ from typing import Any, TypeVar
 import psycopg
 import pytest
 from conftest import LEAT, Broker
+from network import Network
 
 import leat
 
@@ -34,16 +39,27 @@ DRIVERS: dict[str, list[str | Path]] = {
     "typescript": ["node", HERE.parents[1] / "typescript/dist/tests/driver.js"],
 }
 CLIENTS = os.environ.get("LEAT_CLIENTS", ",".join(DRIVERS)).split(",")
+FAULTS = os.environ.get("LEAT_FAULTS")
 QUICK = {"baseDelay": "20ms", "maxDelay": "20ms"}
 T = TypeVar("T")
 
 
-def eventually(condition: Callable[[], T]) -> T:
-    deadline = time.monotonic() + 60
+def eventually(condition: Callable[[], T], seconds: float = 60) -> T:
+    deadline = time.monotonic() + seconds
     while not (result := condition()):
         assert time.monotonic() < deadline, "waited in vain"
         time.sleep(0.05)
     return result
+
+
+def is_retried(job: dict[str, Any], request: bytes) -> bool:
+    """Returns whether the client repeats a request of a job by itself. For the others, that is up to the application."""
+    line = request.partition(b"\r\n")[0].decode()
+    if re.match(r"POST /v1/channels/.*/messages", line):
+        return b'"dedupId"' in request
+    if "/keys/" in line:  # update does, but load does not
+        return job["do"] == "keys" and all(call["method"] != "load" for call in job["calls"])
+    return not (re.search(r"/transactions|/flow|minOffset=", line) or (job.get("manual") and "/commit" in line))
 
 
 class Driver:
@@ -80,9 +96,19 @@ class Stage:
         self.database: str = self.api.call("GET", "/v1/status")["databaseUrl"]
         self.gate = folder / f"{client}.gate"
         self.drivers: list[Driver] = []
+        self.networks: list[Network] = []
+        self.scenario = ""
+
+    def network(self, seed: str | None = None, **options: Any) -> Network:
+        self.networks.append(Network(self.broker.port, seed, **options))
+        return self.networks[-1]
 
     def start(self, do: str, **options: object) -> Driver:
         job = {"do": do, "url": self.broker.url, "database": self.database, "channel": self.channel, "point": "p"}
+        if FAULTS and "url" not in options:  # otherwise the scenario has a proxy of its own
+            network = self.network(f"{FAULTS}/{self.scenario}/{self.client}/{len(self.drivers)}")
+            network.may_cut = lambda request: is_retried(job | options, request)
+            job["url"] = network.url
         command = [*DRIVERS[self.client], json.dumps(job | options)]
         self.drivers.append(Driver(command, self.folder / f"{self.client}-{len(self.drivers)}"))
         return self.drivers[-1]
@@ -123,10 +149,13 @@ class Stage:
             eventually(lambda: self.drivers[-1].ended() or self.drained())
 
     def play(self, scenario: Callable[[Stage], None]) -> None:
+        self.scenario = scenario.__name__
         try:
             scenario(self)
         except BaseException as error:
             error.add_note(f"client: {self.client}")
+            for network in self.networks:
+                error.add_note(f"network {network.seed}: {dict(network.faults)}")
             for driver in self.drivers:
                 error.add_note(driver.out.read_text()[-1000:] + driver.err.read_text()[-1000:])
             raise
@@ -134,6 +163,8 @@ class Stage:
             for driver in self.drivers:
                 driver.process.kill()
                 driver.process.wait()
+            for network in self.networks:
+                network.close()
             self.api.close()
 
 
@@ -270,6 +301,19 @@ def a_shorter_lease_takes_no_message(s: Stage) -> None:
     time.sleep(4)  # longer than the lease
     s.gate.touch()
     assert not s.dead_letters() and worker.said("begin", "id") == [id, later]
+
+
+def a_handler_outlasts_its_own_ack(s: Stage) -> None:
+    """The ack comes from elsewhere than the connection, as in a transaction, so the next extension fails."""
+    s.declare(lease="3s")
+    [id] = s.publish("hang", gate=str(s.gate))
+    worker = s.start("consume")
+    worker.says(1, "begin", "id")
+    events = s.api.call("GET", f"/v1/messages/{id}/history")["events"]
+    *_, delivery = (event["position"] for event in events if event["kind"] == "message.delivered")
+    assert not s.call("POST", "queues/{name}/ack", {"receipts": [f"{delivery}:{id}"]})["failed"]
+    time.sleep(2)  # longer than the time between extensions
+    assert not worker.said("cancelled", "id")
 
 
 def a_timeout_cancels_the_handler(s: Stage) -> None:
@@ -487,6 +531,7 @@ SCENARIOS = [
     a_failure_keeps_its_causes,
     a_thawed_worker_begins_nothing_that_it_has_lost,
     a_shorter_lease_takes_no_message,
+    a_handler_outlasts_its_own_ack,
     a_timeout_cancels_the_handler,
     an_operator_relieves_a_worker,
     a_partition_moves_after_its_handlers,

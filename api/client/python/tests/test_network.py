@@ -1,0 +1,98 @@
+"""The contract's scenarios for a network that fails while handlers are running. See test_contract.py."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from conftest import Broker
+from network import Network
+from test_contract import CLIENTS, FAULTS, Stage, eventually, together
+
+KEYS = "abc"
+
+
+def unreliable(s: Stage) -> Network:
+    return s.network(f"{FAULTS}/{s.client}", cuts=10 if FAULTS else 3, anywhere=True)
+
+
+def publish_until_the_last_cut(s: Stage, network: Network, handled: Callable[[], object]) -> list[list[int]]:
+    """Returns the ids of each key."""
+    published: list[list[int]] = [[] for _ in KEYS]
+    while not published[0] or network.faults["cut"] < network.cuts:
+        for key, ids in zip(KEYS, published, strict=True):
+            ids += s.publish("", "slow", "", key=key)
+        eventually(handled)
+    return published
+
+
+def cuts_keep_the_order_of_a_queue(s: Stage) -> None:
+    s.declare(mode="fifo", maxDeliveries=100)
+    network = unreliable(s)
+    worker = s.start("consume", concurrency=2, url=network.url)
+    for ids in publish_until_the_last_cut(s, network, s.drained):
+        assert [id for id in dict.fromkeys(worker.said("end", "id")) if id in ids] == ids
+    assert not s.dead_letters()
+
+
+def cuts_keep_the_order_of_a_stream(s: Stage, partitions: int | None = None) -> None:
+    s.declare("stream")
+    group = {"partitions": partitions} if partitions else {}
+    s.call("PUT", "streams/{name}/points/p", {"from": "earliest", **group})
+    network = unreliable(s)
+    reader = s.start("subscribe", concurrency=2, url=network.url, **group)
+    for ids in publish_until_the_last_cut(s, network, lambda: s.point()["lag"] == 0):
+        assert [id for id in dict.fromkeys(reader.said("end", "id")) if id in ids] == ids
+
+
+def cuts_keep_the_order_of_a_group(s: Stage) -> None:
+    cuts_keep_the_order_of_a_stream(s, partitions=2)
+
+
+def nothing_begins_after_its_lease_on_a_silent_link(s: Stage) -> None:
+    s.declare(lease="3s")
+    first, prefetched = s.publish("", "", until=str(s.gate))
+    network = s.network()
+    worker = s.start("consume", url=network.url)
+    worker.says(1, "begin", "id")
+    network.open.clear()
+    eventually(lambda: not s.call("GET", "channels/{name}")["counts"]["inFlight"])
+    s.gate.touch()
+    assert worker.says(1, "end", "id") == [first]
+    network.open.set()
+    assert not s.dead_letters() and worker.said("begin", "id").count(prefetched) == 1
+
+
+def a_dead_connection_is_replaced(s: Stage) -> None:
+    s.declare(lease="3s")
+    stream = s.channel + ".stream"
+    s.api.declare(stream, kind="stream")
+    network = s.network()
+    readers = {
+        s.channel: s.start("consume", url=network.url),
+        stream: s.start("subscribe", url=network.url, channel=stream),
+    }
+    for channel, reader in readers.items():
+        s.api.publish(channel, 1, key="before")
+        reader.says(1, "end", "id")
+    eventually(s.drained)
+    network.forget()
+    for channel in readers:
+        s.api.publish(channel, 2, key="after")
+    eventually(lambda: all("after" in reader.said("end", "key") for reader in readers.values()), seconds=120)
+    assert not s.dead_letters()
+
+
+SCENARIOS = [
+    cuts_keep_the_order_of_a_queue,
+    cuts_keep_the_order_of_a_stream,
+    cuts_keep_the_order_of_a_group,
+    nothing_begins_after_its_lease_on_a_silent_link,
+    pytest.param(a_dead_connection_is_replaced, marks=pytest.mark.skipif(not FAULTS, reason="clients wait for 45 s")),
+]
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_network(scenario: Callable[[Stage], None], broker: Broker, name: str, tmp_path: Path) -> None:
+    together(scenario, [Stage(client, broker, name, tmp_path) for client in CLIENTS])
