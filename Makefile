@@ -162,6 +162,10 @@ amqp: postgres ## make random calls to a RabbitMQ and to Leat, and compare the r
 shovel: build postgres ## move a queue from a RabbitMQ to Leat with the commands of the manual; needs pika
 	.ci/rabbitmq sh -c '.ci/restartable /usr/bin/python3 api/amqp/testdata/clients/shovel_move.py "$$AMQP_URL"'
 
+.PHONY: test-network
+test-network: ## test the clients behind a proxy that delays, goes silent and cuts: make test-network SEED=7
+	LEAT_FAULTS=$(SEED) .ci/clients
+
 .PHONY: torture
 torture: postgres ## load brokers, break everything at random, check every response: make torture TIME=1h SEED=7
 	$(RACE_TEST) -count=1 -timeout=0 -v -run '^TestTorture$$' $(SYSTEM) -torture.time=$(TIME) -torture.seed=$(SEED)
