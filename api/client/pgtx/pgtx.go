@@ -90,6 +90,8 @@ func check(m *api.Message) error {
 		return errors.New("the Payload is not JSON: put other bytes in PayloadBase64")
 	case m.Delay != 0 && m.DeliverAt != nil, m.TTL != 0 && m.ExpiresAt != nil:
 		return errors.New("the message has both a duration and a time for its delay, or for its expiry")
+	case m.Delay < 0 || m.TTL < 0:
+		return errors.New("the Delay and the TTL must not be negative")
 	case m.ExpectedVersion != nil:
 		return errors.New("an ExpectedVersion needs the SQL function leat.append_message")
 	}

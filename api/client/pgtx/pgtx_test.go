@@ -72,7 +72,13 @@ func TestPublishInTransaction(t *testing.T) {
 		want.MessageID, want.OriginMessageID, want.PublishedAt = id, id, got.PublishedAt
 		require.Equal(t, want, got)
 	}
-	for _, bad := range []api.Message{{}, {Payload: []byte("{")}, {Payload: []byte("1"), Delay: 1, DeliverAt: &later}, {Payload: []byte("1"), ExpectedVersion: new(int64)}} {
+	for _, bad := range []api.Message{
+		{},
+		{Payload: []byte("{")},
+		{Payload: []byte("1"), TTL: api.Duration(-time.Hour)},
+		{Payload: []byte("1"), Delay: 1, DeliverAt: &later},
+		{Payload: []byte("1"), ExpectedVersion: new(int64)},
+	} {
 		_, err := publish(ctx, bad)
 		require.Error(t, err)
 	}

@@ -11,7 +11,7 @@ from typing import Any, TypedDict
 from leat._causes import Causes, causes_of
 from leat._payload import dumps, encode
 from leat._transport import Transport
-from leat._values import Duration, Key, duration, moment
+from leat._values import Duration, Key, duration, moment, seconds
 
 PUBLISH = """
 select leat.publish(%s::text, decode(%s::text, 'base64'), %s::text, %s::text::jsonb, %s::text, %s::smallint,
@@ -54,6 +54,9 @@ def publish_statement(
     caused_by: Causes | None = None,
 ) -> Statement:
     """Returns the statement that stores the same message as publish would."""
+    delay, ttl = seconds("delay", delay or 0), seconds("ttl", ttl or 0)  # "0s" is none, as it is for the broker
+    if delay < 0 or ttl < 0:
+        raise ValueError("delay and ttl must not be negative")
     if (delay and deliver_at) or (ttl and expires_at):
         raise ValueError("give either delay or deliver_at, and either ttl or expires_at")
     content = encode(payload, content_type, headers)
@@ -82,6 +85,10 @@ def cancel_statement(queue: str, key: Key) -> Statement:
 
 
 def is_async(tx: Any) -> bool:
+    """Raises TypeError for pools, ORM sessions and asyncpg, before a statement can abort their transaction."""
+    if not (hasattr(tx, "cursor") or hasattr(tx, "fetchone")) or hasattr(tx, "fetchval"):
+        kind = type(tx)
+        raise TypeError(f"tx must be a connection or cursor of psycopg, not a {kind.__module__}.{kind.__name__}")
     return inspect.iscoroutinefunction(getattr(tx, "execute", None))
 
 

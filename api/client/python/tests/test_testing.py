@@ -127,7 +127,7 @@ def test_publish_in_a_transaction(kit: Broker) -> None:
         (Price(Decimal("1.10")), {"key": "ann", "headers": {"a": 1}, "priority": 2, "dedup_id": ""}),
         ("100% \\x41 ü", {"content_type": "text/plain"}),
         (b"\0\xff", {}),
-        (None, {}),
+        (None, {"ttl": "0s", "delay": "0s"}),
     ]
     with psycopg.connect(kit.database_url, row_factory=dict_row) as db:
         kit.client.publish_tx(db, "results", "rolled back")
@@ -138,6 +138,11 @@ def test_publish_in_a_transaction(kit: Broker) -> None:
             kit.publish("results", payload, **options)
         seen = [(m.raw, m.key, m.headers, m.fields["contentType"], m.fields["priority"]) for m in kit.published("results")]
         assert len(seen) == 2 * len(cases) and seen[::2] == seen[1::2]
+        assert {(m.fields["state"], m.fields.get("expiresAt")) for m in kit.published("results")} == {("ready", None)}
+        with pytest.raises(ValueError, match="negative"):
+            kit.client.publish_tx(db, "results", 1, ttl=-1)
+        with pytest.raises(TypeError, match="connection or cursor"):
+            kit.client.publish_tx(db.transaction(), "results", 1)
 
         def work(_: leat.Message) -> None:
             with db.transaction():

@@ -53,10 +53,13 @@ function refusePool(tx: Database): void {
   }
 }
 
-/** Spells a duration for PostgreSQL, which would take a bare number for seconds where the broker refuses it. */
+/** Spells a duration for PostgreSQL, which would accept what the broker refuses: a bare number, a negative one, or 1M. */
 function interval(name: string, duration?: string): string | undefined {
   if (duration && duration !== '0' && !/[a-z]/i.test(duration)) {
     throw new TypeError(`${name} must be a duration with a unit, such as '5m', not ${duration}.`)
+  }
+  if (duration && /-|^[^P]*\d\s*M(?![A-Za-z])/.test(duration)) {
+    throw new TypeError(`${name} must not be negative, or have the unit M, which could be minutes or months: ${duration}.`)
   }
   return duration ? duration.replace(/[µμ]/g, 'u').replace(/([a-z])(\d)/g, '$1 $2') : undefined
 }
