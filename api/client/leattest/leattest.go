@@ -32,7 +32,7 @@ type Broker struct {
 	Client *client.Client
 	// DatabaseURL leads to the broker's database, where the application may create its tables.
 	DatabaseURL string
-	// Timeout bounds Drain and Wait. Default: 30 s.
+	// Timeout bounds Drain, Wait and the stop of each worker. Default: 30 s.
 	Timeout time.Duration
 
 	t       testing.TB
@@ -107,13 +107,23 @@ func (b *Broker) Drain(queue string, handle func(context.Context, api.Delivery) 
 // Go runs a worker in the background. Its context ends with the test, which fails if the worker returns an error.
 func (b *Broker) Go(worker func(ctx context.Context) error) {
 	ctx, ended := b.t.Context(), make(chan struct{})
-	b.t.Cleanup(func() { <-ended })
+	var failure error
 	go func() {
 		defer close(ended)
-		if err := worker(ctx); err != nil && !errors.Is(err, ctx.Err()) {
-			b.t.Errorf("leattest: a worker failed: %v", err)
+		if err := worker(ctx); !errors.Is(err, ctx.Err()) {
+			failure = err
 		}
 	}()
+	b.t.Cleanup(func() {
+		select {
+		case <-ended:
+			if failure != nil {
+				b.t.Errorf("leattest: a worker failed: %v", failure)
+			}
+		case <-time.After(b.Timeout):
+			b.t.Errorf("leattest: a worker does not stop: it has to end with the context that Go gives it")
+		}
+	})
 }
 
 // Wait returns when the workers have finished everything that a message has set off, and skips backoffs meanwhile. A dead

@@ -20,7 +20,7 @@ export class TestBroker {
   /** Of the broker's database, where the application may create its tables. */
   readonly databaseUrl: string
   readonly client: Client
-  /** Bounds drain and wait, in milliseconds. */
+  /** Bounds drain, wait and close, in milliseconds. */
   timeout = 30_000
 
   private readonly closing = new AbortController()
@@ -51,7 +51,13 @@ export class TestBroker {
   /** Stops the workers, and deletes the broker. Throws what a worker has thrown. */
   async close(): Promise<void> {
     this.closing.abort()
-    await Promise.all(this.workers)
+    let timer: NodeJS.Timeout | undefined
+    const overdue = new Promise((resolve) => {
+      const message = 'A worker does not stop: it has to end when the signal that start gives it aborts.'
+      timer = setTimeout(() => resolve(this.failures.push(new AssertionError({ message }))), this.timeout)
+    })
+    await Promise.race([Promise.all(this.workers.splice(0)), overdue])
+    clearTimeout(timer)
     this.loan.end()
     this.checkWorkers()
   }
@@ -92,7 +98,10 @@ export class TestBroker {
 
   /** Runs a worker in the background. It has to end when the signal aborts, at the end of the test. */
   start(worker: (signal: AbortSignal) => Promise<unknown>): void {
-    this.workers.push(worker(this.closing.signal).catch((error) => this.failures.push(error)))
+    const { signal } = this.closing
+    // fetch, timers and events end by rejecting when their signal aborts.
+    const stopped = (error?: Error) => signal.aborted && (error === signal.reason || error?.cause === signal.reason)
+    this.workers.push(worker(signal).catch((error) => stopped(error) || this.failures.push(error)))
   }
 
   /**

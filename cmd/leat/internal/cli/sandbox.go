@@ -32,8 +32,8 @@ func sandboxCommand(c *cli) *cobra.Command {
 		ctx, stop := context.WithCancel(cmd.Context())
 		defer stop()
 		if *attached {
-			// Once the parent is gone, a log line would otherwise kill the process before it has cleaned up.
-			signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+			// Once the parent is gone, a log line or a closed terminal would otherwise kill the process before it has cleaned up.
+			signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE, syscall.SIGHUP)
 			go func() {
 				_, _ = io.Copy(io.Discard, cmd.InOrStdin())
 				stop()

@@ -73,6 +73,8 @@ func (r *recorder) Fatalf(format string, args ...any) {
 	runtime.Goexit()
 }
 
+func (r *recorder) Errorf(format string, args ...any) { r.failure += fmt.Sprintf(format, args...) }
+
 func (r *recorder) failureOf(do func()) string {
 	r.failure = ""
 	done := make(chan struct{})
@@ -141,6 +143,7 @@ func TestKit_System(t *testing.T) {
 
 	t.Run("wait", func(t *testing.T) {
 		r := &recorder{TB: t}
+		t.Cleanup(func() { assert.NotContains(t, r.failure, "a worker") })
 		b := leattest.New(r, config)
 		b.Go(func(ctx context.Context) error {
 			return b.Client.Consume(ctx, "jobs", client.ConsumeConfig{}, forward(b))
@@ -153,6 +156,17 @@ func TestKit_System(t *testing.T) {
 			assert.Equal(t, "acked", b.Published("results")[0].State)
 		}))
 		assert.Contains(t, r.failureOf(func() { b.Wait(b.Publish("orders", "ann", job{9})) }), "not yet")
+	})
+
+	t.Run("a worker that ignores its context fails the test", func(t *testing.T) {
+		r, release := &recorder{TB: t}, make(chan error)
+		t.Cleanup(func() {
+			close(release)
+			assert.Contains(t, r.failure, "a worker does not stop")
+		})
+		b := leattest.New(r, "")
+		b.Timeout = time.Millisecond
+		b.Go(func(context.Context) error { return <-release })
 	})
 
 	t.Run("brokers are separate, and end with their tests", func(t *testing.T) {

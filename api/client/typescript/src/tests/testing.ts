@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { type TestContext, test } from 'node:test'
+import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import type { Delivery, PublishOptions } from '../index.js'
 import { message, TestBroker } from '../testing.js'
@@ -37,7 +38,13 @@ test('the kit drains, skips, waits and asserts', async (t) => {
   await broker.wait(await broker.publish('jobs', 3))
   assert.equal((await broker.published('jobs')).at(-1)?.state, 'acked')
   broker.start(() => Promise.reject(new Error('crashed')))
+  broker.start((signal) => sleep(3_600_000, null, { signal }))
   await assert.rejects(broker.close(), /crashed/)
+  await broker.close() // the aborted sleep is no failure
+
+  broker.timeout = 1
+  broker.start(() => new Promise(() => {}))
+  await assert.rejects(broker.close(), /does not stop/)
 })
 
 test('publishTx stores the same message as publish, or none', async (t) => {
@@ -79,6 +86,9 @@ test('publishTx stores the same message as publish, or none', async (t) => {
     assert.deepEqual((await broker.published('results')).at(-1)?.causedBy, automatic ? [job] : undefined)
     await assert.rejects(broker.client.publishTx(new pg.Pool(), 'results', 1), /pool/)
     await assert.rejects(broker.client.publishTx(db, 'results', 1, { delay: '5000' }), /with a unit/)
+    for (const ttl of ['-5m', '1M']) {
+      await assert.rejects(broker.client.publishTx(db, 'results', 1, { ttl }), TypeError)
+    }
     await assert.rejects(broker.client.publishTx(db, 'typo', 1), { code: 'LE002' })
   } finally {
     await db.end()
