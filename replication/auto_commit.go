@@ -2,6 +2,8 @@ package replication
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"leat/eventstore"
@@ -65,8 +67,8 @@ func (p *Points) flushOwn(ctx context.Context, stream, point string) (alone bool
 // flush stores the automatic commits of some members, including those that have just left.
 func (p *Points) flush(ctx context.Context, match func(*membership) bool) {
 	var (
-		members, owners []*membership
-		due             []*commit
+		members []*membership
+		owners  = map[*commit]*membership{}
 	)
 	p.mu.Lock()
 	for m := range p.members {
@@ -77,7 +79,7 @@ func (p *Points) flush(ctx context.Context, match func(*membership) bool) {
 	for m, last := range p.leaving {
 		if match(m) && m.auto.Load() {
 			for _, one := range last {
-				due, owners = append(due, one), append(owners, m)
+				owners[one] = m
 			}
 		}
 	}
@@ -85,22 +87,39 @@ func (p *Points) flush(ctx context.Context, match func(*membership) bool) {
 	for _, m := range members {
 		for _, one := range m.due(true) {
 			if one.last >= 0 {
-				due, owners = append(due, one), append(owners, m)
+				owners[one] = m
 			}
 		}
 	}
-	if len(due) == 0 {
+	if len(owners) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, tendWithin)
 	defer cancel()
-	verdicts, err := p.commits.settle(ctx, due)
+	stored, err := p.commits.store(ctx, slices.Collect(maps.Keys(owners)))
 	if err != nil {
 		p.logger.Debug("store automatic commits early", "error", err)
 	}
-	for _, v := range verdicts {
-		if v.Code == "" {
-			owners[v.Item-1].stored(due[v.Item-1])
+	for _, one := range stored {
+		owners[one].stored(one)
+	}
+}
+
+// store makes commits for which no caller waits, and returns those that were accepted. A flush and a round of Run often meet at
+// a cursor, so it briefly repeats those that find it locked. Otherwise the next reader would get their messages again.
+func (c *committer) store(ctx context.Context, batch []*commit) (stored []*commit, err error) {
+	for pause := busyAgain; ; pause *= 2 {
+		verdicts, err := c.settle(ctx, batch)
+		var busy []*commit
+		for _, v := range verdicts {
+			if one := batch[v.Item-1]; v.Code == "" {
+				stored = append(stored, one)
+			} else if v.Code == eventstore.Busy && one.last != nothing {
+				busy = append(busy, one)
+			}
+		}
+		if batch = busy; len(batch) == 0 || pause > tendGap || !supervise.Sleep(ctx, pause) {
+			return stored, err
 		}
 	}
 }
@@ -116,12 +135,12 @@ func (m *membership) stored(c *commit) {
 }
 
 const waitsSQL = `-- replication.waits
-select w.last_value from leat.point_waits w`
+select case when w.is_called then w.last_value else 0 end from leat.point_waits w`
 
 // serveWaiters stores all automatic commits whenever somebody waits elsewhere. It polls, because a waiter in SQL cannot notify
 // before its transaction ends. It rests once Run has stored the last progress.
 func (p *Points) serveWaiters(ctx context.Context) {
-	seen := int64(1) // the start of the sequence
+	var seen int64
 	for {
 		select {
 		case <-ctx.Done():

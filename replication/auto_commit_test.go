@@ -65,6 +65,9 @@ func TestAutomaticCommits(t *testing.T) {
 	}
 	require.NoError(t, member.Ack(batch.Leases[21], 21))
 	member.Close()
+	expired, cancel := context.WithDeadline(ctx, time.Now())
+	defer cancel()
+	_ = points.Tend(expired) // a round that fails must not lose the last commit
 	require.NoError(t, points.Tend(ctx))
 	require.Equal(t, 22, number(`select sum(next_offset) from leat.point_cursors where name = 'g'`))
 

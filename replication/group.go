@@ -109,7 +109,11 @@ func (p *Points) tend(ctx context.Context, move bool) error {
 	tending, cancel := context.WithTimeout(ctx, tendWithin)
 	defer cancel()
 	members, leaving := p.readers()
-	err := errors.Join(p.beat(tending, members), p.renew(tending, members, leaving, move), p.release(tending, members, leaving))
+	beaten, renewed, released := p.beat(tending, members), p.renew(tending, members, leaving, move), leaving
+	if renewed != nil {
+		released = nil // their last commits need their leases
+	}
+	err := errors.Join(beaten, renewed, p.release(tending, members, released))
 	if err != nil || !move || len(leaving) > 0 {
 		p.scan.Reset()
 	} else if p.stillIdle(tending, members) {
@@ -126,15 +130,14 @@ func (p *Points) renew(ctx context.Context, members, leaving []*membership, move
 	}
 	p.mu.Lock()
 	for _, m := range leaving {
-		due = append(due, p.leaving[m]...)
-		p.leaving[m] = nil
+		due = append(due, p.leaving[m]...) // they stay until the member is forgotten, because this attempt may fail
 	}
 	p.mu.Unlock()
 	if len(due) == 0 {
 		return nil
 	}
 	p.scan.Reset()
-	_, err := p.commits.settle(ctx, due) // the next look shows the result
+	_, err := p.commits.store(ctx, due) // the next look shows the result
 	if err == nil || temporary(err) {
 		return err
 	}
