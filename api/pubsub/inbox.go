@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -21,8 +22,8 @@ type InboxConfig struct {
 	// Consumer identifies the handler. Each handler of the same messages needs its own
 	// name.
 	Consumer string
-	// ID returns the id of a message, up to 1,000 bytes. Default: the UUID, or Leat's
-	// message id if there is no UUID.
+	// ID returns the id of a message, up to 1,000 bytes. Default: the UUID, or Leat's id of
+	// the origin if there is no UUID. Either way, a republished message counts as processed.
 	ID func(msg *message.Message) (string, error)
 }
 
@@ -43,20 +44,23 @@ func NewInbox(pool *pgxpool.Pool, config InboxConfig) (*Inbox, error) {
 	if err != nil {
 		return nil, err
 	}
-	if config.ID == nil {
-		config.ID = idOf
-	}
 	return &Inbox{pool: pool, inbox: ids, id: config.ID}, nil
 }
 
-func idOf(msg *message.Message) (string, error) {
-	if msg.UUID != "" {
-		return msg.UUID, nil
+// idsOf returns the ids under which a message may have been processed.
+func (b *Inbox) idsOf(msg *message.Message) ([]string, error) {
+	if b.id != nil {
+		id, err := b.id(msg)
+		return []string{id}, err
 	}
-	if received, ok := FromContext(msg.Context()); ok {
-		return received.MessageID.String(), nil
+	if received, ok := FromContext(msg.Context()); ok && (msg.UUID == "" || msg.UUID == received.MessageID.String()) {
+		// Earlier versions record only the id of the copy.
+		return slices.Compact([]string{received.OriginMessageID.String(), received.MessageID.String()}), nil
 	}
-	return "", errors.New("the message has neither a UUID nor an id of Leat")
+	if msg.UUID == "" {
+		return nil, errors.New("the message has neither a UUID nor an id of Leat")
+	}
+	return []string{msg.UUID}, nil
 }
 
 // Create creates the table if it does not exist.
@@ -84,11 +88,16 @@ func (b *Inbox) Handler(handle func(msg *message.Message, tx pgx.Tx) error) mess
 // first time. If another transaction is recording the same message, EnterTx waits for its
 // end.
 func (b *Inbox) EnterTx(ctx context.Context, tx pgx.Tx, msg *message.Message) (first bool, err error) {
-	id, err := b.id(msg)
+	ids, err := b.idsOf(msg)
 	if err != nil {
 		return false, fmt.Errorf("enter inbox: %w", err)
 	}
-	return b.inbox.Enter(ctx, tx, id)
+	for _, id := range ids {
+		if first, err = b.inbox.Enter(ctx, tx, id); err != nil || !first {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // Prune deletes the ids of messages that this consumer processed longer than age ago, and

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
+	"leat/api"
 	"leat/api/pubsub"
 	"leat/migrations/dbtest"
 )
@@ -106,4 +107,26 @@ func TestInboxIDs(t *testing.T) {
 	require.Error(t, err)
 	_, err = pubsub.NewInbox(nil, pubsub.InboxConfig{Consumer: "a"})
 	require.Error(t, err)
+}
+
+// With a UUID or without, as in the inboxes of the clients.
+func TestInboxPassesRepublishedMessages(t *testing.T) {
+	t.Parallel()
+	pool := dbtest.New(t)
+	leat := newBroker(t, pool).client(t)
+	require.NoError(t, publisher(t, leat, pubsub.Topics{}).Publish("q", message.NewMessage("uuid", nil), message.NewMessage("", nil)))
+	_, err := pool.Exec(t.Context(), "select leat.publish('q', '1'::jsonb)")
+	require.NoError(t, err)
+	_, err = leat.Republish(t.Context(), api.RepublishRequest{Source: "q", Target: "q"}, nil)
+	require.NoError(t, err)
+	inbox, err := pubsub.NewInbox(pool, pubsub.InboxConfig{Consumer: "a"})
+	require.NoError(t, err)
+	require.NoError(t, inbox.Create(t.Context()))
+	effects, messages := 0, subscribe(t, leat, "q", pubsub.SubscriberConfig{})
+	for range 6 {
+		msg := next(t, messages)
+		require.NoError(t, inbox.Handler(func(*message.Message, pgx.Tx) error { effects++; return nil })(msg))
+		msg.Ack()
+	}
+	require.Equal(t, 3, effects)
 }

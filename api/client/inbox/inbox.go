@@ -57,7 +57,8 @@ func (b *Inbox) Create(ctx context.Context, db DB) error {
 }
 
 // Once calls effect in a transaction and commits it, unless the id was processed before. It reports whether
-// the effect was committed now. The id is that of the message, or a business key. An error rolls back.
+// the effect was committed now. An error rolls back. The id is a business key, or the OriginMessageID of the
+// message, with which a republished message counts as processed, as in the other inboxes.
 func (b *Inbox) Once(ctx context.Context, db DB, id string, effect func(pgx.Tx) error) (first bool, err error) {
 	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) (err error) {
 		if first, err = b.Enter(ctx, tx, id); err != nil || !first {

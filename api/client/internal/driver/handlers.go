@@ -143,7 +143,7 @@ func (j *job) once(ctx context.Context, d api.Delivery) error {
 	if err := box.Create(ctx, conn); err != nil {
 		return err
 	}
-	first, err := box.Once(ctx, conn, d.MessageID.String(), func(tx pgx.Tx) error {
+	first, err := box.Once(ctx, conn, d.OriginMessageID.String(), func(tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, "insert into public.effects values ($1, $2)", j.Channel, d.Attempt)
 		if err == nil && d.Attempt == 1 {
 			return errors.New("in the effect")

@@ -38,13 +38,14 @@ class Statements:
             "primary key (consumer, message))"
         )
         table = table.replace("%", "%%")
-        self._enter = f"insert into {table} (consumer, message) values (%s, %s) on conflict do nothing"
+        self._enter = f"insert into {table} (consumer, message) select %s, unnest(%s::text[]) on conflict do nothing"
         self._prune = f"delete from {table} where consumer = %s and at < clock_timestamp() - make_interval(secs => %s)"
 
-    def _row(self, message: Message | Key) -> tuple[str, str]:
-        if isinstance(message, UUID):
-            message = str(message)
-        return self._consumer, message if isinstance(message, str) else str(message.id)
+    def _ids(self, message: Message | Key) -> list[str]:
+        if isinstance(message, str | UUID):
+            return [str(message)]
+        origin = (message.fields or {}).get("originMessageId") or message.id
+        return [str(id) for id in sorted({origin, message.id})]  # earlier clients record only the id of the copy
 
 
 class Inbox(Statements):
@@ -61,11 +62,13 @@ class Inbox(Statements):
     def once(self, connection: Any, message: Message | Key, effect: Callable[[Any], object]) -> bool:
         """Calls effect with a cursor and commits, unless the message was processed before. Returns whether it did.
 
-        :param message: or a business key. An exception rolls back, so the effect runs again at the next attempt.
+        An exception rolls back, so the effect runs again at the next attempt.
+
+        :param message: or a business key. A copy, such as a republished message, counts as its origin.
         """
         with transaction(connection) as cursor:
-            cursor.execute(self._enter, self._row(message))
-            first: bool = cursor.rowcount == 1
+            cursor.execute(self._enter, (self._consumer, ids := self._ids(message)))
+            first: bool = cursor.rowcount == len(ids)
             if first and isinstance(effect(cursor), Awaitable):
                 raise TypeError("an async effect needs an AsyncInbox")
         return first
@@ -88,8 +91,8 @@ class AsyncInbox(Statements):
     async def once(self, connection: Any, message: Message | Key, effect: Callable[[Any], Awaitable[object]]) -> bool:
         """See Inbox.once."""
         async with async_transaction(connection) as cursor:
-            await cursor.execute(self._enter, self._row(message))
-            first: bool = cursor.rowcount == 1
+            await cursor.execute(self._enter, (self._consumer, ids := self._ids(message)))
+            first: bool = cursor.rowcount == len(ids)
             if first:
                 await effect(cursor)
         return first

@@ -8,6 +8,25 @@ interface Pool extends Database {
   connect(): Promise<Database & { release(): void }>
 }
 
+export interface Emitter {
+  on(event: 'error', listener: () => void): unknown
+  off(event: 'error', listener: () => void): unknown
+}
+
+/** Without a listener, node-postgres ends the process when a connection breaks. The next query fails anyway. */
+export function ignore(): void {}
+
+const guarded = new WeakSet<Database>()
+
+/** Adds that listener for good, because a connection can also break between two messages. */
+function guard(database: Database & Partial<Emitter>): Database {
+  if (!guarded.has(database)) {
+    guarded.add(database)
+    database.on?.('error', ignore)
+  }
+  return database
+}
+
 /** Returns the name of a table, which may have a schema, for a statement. */
 export function quoted(table: string): string {
   return table
@@ -40,7 +59,7 @@ export class Inbox {
   /** Creates the table if it does not exist. */
   async create(database: Database): Promise<void> {
     // Workers start together, and "if not exists" alone lets one of them fail.
-    await database.query(`select pg_advisory_xact_lock(hashtext('leat_inbox'));
+    await guard(database).query(`select pg_advisory_xact_lock(hashtext('leat_inbox'));
       create table if not exists ${this.table} (
         consumer text not null,
         message text not null,
@@ -53,16 +72,23 @@ export class Inbox {
    * Calls effect in a transaction and commits it, unless the message was processed before. Resolves to whether it did. An
    * exception rolls back, so the effect runs again at the next attempt.
    *
-   * @param message or a business key.
+   * @param message or a business key. A copy, such as a republished message, counts as its origin.
    */
-  async once(database: Database, message: { messageId: number } | string, effect: (tx: Database) => unknown): Promise<boolean> {
-    const id = typeof message === 'string' ? message : String(message.messageId)
-    const borrowed = 'totalCount' in database ? await (database as Pool).connect() : undefined
-    const tx = borrowed ?? database
+  async once(
+    database: Database,
+    message: { messageId: number; originMessageId?: number } | string,
+    effect: (tx: Database) => unknown,
+  ): Promise<boolean> {
+    // Earlier clients record only the id of the copy.
+    const ids = new Set<string | number>(
+      typeof message === 'string' ? [message] : [message.originMessageId || message.messageId, message.messageId],
+    )
+    const borrowed = 'totalCount' in guard(database) ? await (database as Pool).connect() : undefined
+    const tx = guard(borrowed ?? database)
     try {
       await tx.query('begin')
-      const enter = `insert into ${this.table} (consumer, message) values ($1, $2) on conflict do nothing`
-      const first = (await tx.query(enter, [this.consumer, id])).rowCount === 1
+      const enter = `insert into ${this.table} (consumer, message) select $1, unnest($2::text[]) on conflict do nothing`
+      const first = (await tx.query(enter, [this.consumer, [...ids].map(String)])).rowCount === ids.size
       if (first) {
         await effect(tx)
       }
@@ -81,6 +107,6 @@ export class Inbox {
   /** Forgets the ids that are older than age, such as '7 days', which must exceed any time between two deliveries. */
   async prune(database: Database, age: string): Promise<number> {
     const prune = `delete from ${this.table} where consumer = $1 and at < clock_timestamp() - $2::interval`
-    return (await database.query(prune, [this.consumer, age])).rowCount ?? 0
+    return (await guard(database).query(prune, [this.consumer, age])).rowCount ?? 0
   }
 }
