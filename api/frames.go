@@ -52,6 +52,7 @@ type SubscribedFrame struct {
 	Leases  []domain.Lease  `json:"leases,omitzero" doc:"partitions of this member of a group; perhaps none at first"`
 
 	Generation domain.Position `json:"generation,omitempty" doc:"generation of the point; commits and failure reports over HTTP repeat it, so that they cannot undo a reset"`
+	Reader     domain.Reader   `json:"reader,omitzero" doc:"identifies the reader of a point without a group; commits and failure reports over HTTP repeat it, and so does the next connection"`
 	Filtered   bool            `json:"filtered,omitempty" doc:"true: the point has a filter, so offsets may be missing"`
 	Paused     string          `json:"paused,omitempty" doc:"why the point delivers no messages now"`
 	Causes     bool            `json:"causes,omitzero" doc:"true: the broker accepts causedBy in a publish"`
@@ -64,7 +65,7 @@ type SubscribedFrame struct {
 func SubscribedFrameOf(at domain.Subscribed) SubscribedFrame {
 	return SubscribedFrame{
 		Type: FrameSubscribed, Stream: at.Stream, Epoch: at.Next.Epoch, Next: at.Next.Offset, First: at.First, End: at.End,
-		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases, Partitions: at.Partitions,
+		Point: at.Point, Member: at.Member, Resumed: at.Resumed, Leases: at.Leases, Partitions: at.Partitions, Reader: at.Reader,
 		Generation: at.Generation, Filtered: at.Filtered, Paused: at.Paused, Causes: true, AutoCommit: at.AutoCommit != nil,
 	}
 }

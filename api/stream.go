@@ -140,6 +140,7 @@ type PointCommit struct {
 	Lease  domain.Lease    `json:"lease,omitzero" doc:"lease of the message, for a member of a group. The commit moves only this partition, and is refused if another member has the partition now"`
 
 	Generation domain.Position `json:"generation,omitempty" doc:"generation of the point from the subscription that delivered the message; the response is point_moved if the point has another one now"`
+	Reader     domain.Reader   `json:"reader,omitzero" doc:"reader from the subscription that delivered the message; the response is point_taken if another one has taken over the point"`
 }
 
 // PointSkip moves a point past a message that its readers cannot process.

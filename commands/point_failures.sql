@@ -76,7 +76,7 @@ $$;
 -- after the delay, or stopped or parked.
 create function leat_core.count_failure(
     stream text, point text, place bigint, reason text, actor text, generation bigint default null, part integer default 0, held bigint default null,
-    out outcome text, out delay interval
+    reader bigint default null, out outcome text, out delay interval
 )
 language plpgsql set search_path = '' as $$
 declare
@@ -85,7 +85,7 @@ declare
     before   jsonb;
     attempts integer;
 begin
-    perform leat_core.check_generation(p, stream, generation);
+    perform leat_core.check_generation(p, stream, generation, reader);
     part := (leat_core.cursor_at(p, stream, place, part, held)).partition;
     before := case when p.partitions = 1 then p.failures else p.failures -> 'partitions' -> part::text end;
     attempts := 1 + case when before @> failure then (before ->> 'attempts')::integer else 0 end;

@@ -10,6 +10,7 @@ import (
 	"leat/commands/internal/points"
 	"leat/commands/internal/stmt"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
 )
 
@@ -20,10 +21,12 @@ type PointCommit struct {
 	Last                 eventstore.StreamPosition // an epoch of 0 is not checked
 	Lease                eventstore.Lease          // of the messages, for a member of a group
 	Generation           eventstore.Position       // of the point when the messages were delivered; 0 is not checked
+	Reader               domain.Reader             // that got them; zero is not checked
 }
 
 const advanceSQL = `-- commands.advancePoint
-select leat_core.advance_point($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 0), $7, nullif($8::bigint, 0), nullif($9::bigint, 0)),
+select leat_core.advance_point($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 0), $7, nullif($8::bigint, 0), nullif($9::bigint, 0),
+        nullif($11::bigint, 0)),
     coalesce(case when $10 then (
         select m.message_id from leat.channels c, leat_core.stream_messages(c.id, $4, 1) m where c.name = $1 and c.deleted_at is null) end, 0)`
 
@@ -32,7 +35,7 @@ func (c PointCommit) run(ctx context.Context, tx pgx.Tx, identify bool) (moved b
 	if err := points.Check(c.Actor, c.Stream, c.Point); err != nil {
 		return false, 0, err
 	}
-	args := []any{c.Stream, c.Point, c.From, c.Last.Offset, c.Actor, c.Last.Epoch, c.Lease.Partition, c.Lease.Generation, c.Generation, identify}
+	args := []any{c.Stream, c.Point, c.From, c.Last.Offset, c.Actor, c.Last.Epoch, c.Lease.Partition, c.Lease.Generation, c.Generation, identify, c.Reader.Subscription}
 	err = stmt.QueryRow(ctx, tx, advanceSQL, args, &moved, &last)
 	return moved, last, err
 }
@@ -64,11 +67,12 @@ type PointFailure struct {
 	Reason               string
 	Lease                eventstore.Lease    // of the message, for a member of a group
 	Generation           eventstore.Position // of the point when the message was delivered; 0 is not checked
+	Reader               domain.Reader       // that got it; zero is not checked
 }
 
 const failSQL = `-- commands.failPoint
 select f.outcome, coalesce(f.delay, '0')
-from leat_core.count_failure($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 0), $7, nullif($8::bigint, 0)) f`
+from leat_core.count_failure($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 0), $7, nullif($8::bigint, 0), nullif($9::bigint, 0)) f`
 
 // ReportFailure counts a failed attempt. The outcome is retry, after the delay, or stopped or parked. The error is
 // point_moved if the point is at another message or in another generation, and point_taken if the lease has ended.
@@ -76,7 +80,7 @@ func (b Broker) ReportFailure(ctx context.Context, f PointFailure) (outcome stri
 	if err := points.Check(f.Actor, f.Stream, f.Point); err != nil {
 		return "", 0, err
 	}
-	args := []any{f.Stream, f.Point, f.Offset, storable(f.Reason), f.Actor, f.Generation, f.Lease.Partition, f.Lease.Generation}
+	args := []any{f.Stream, f.Point, f.Offset, storable(f.Reason), f.Actor, f.Generation, f.Lease.Partition, f.Lease.Generation, f.Reader.Subscription}
 	err = stmt.QueryRow(ctx, b.env.Pool, failSQL, args, &outcome, &delay)
 	return outcome, delay, err
 }

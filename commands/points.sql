@@ -21,12 +21,14 @@ language sql stable set search_path = '' as $$
     select min(c.next_offset) from leat.point_cursors c where c.channel_id = p.channel_id and c.name = p.name
 $$;
 
--- Refuses a reader that began in another generation of the point. A null generation is not checked.
-create function leat_core.check_generation(p leat.points, stream text, generation bigint) returns void
+-- Refuses a reader that began in another generation of the point, or from which another one has taken over. Nulls are not checked.
+create function leat_core.check_generation(p leat.points, stream text, generation bigint, reader bigint default null) returns void
 language plpgsql set search_path = '' as $$
 begin
     if generation <> p.generation then
         raise exception 'Point % of stream % was reset or changed after this message was read.', p.name, stream using errcode = 'LE037';
+    elsif reader <> p.reader then
+        raise exception 'Another consumer has taken over point % of stream %.', p.name, stream using errcode = 'LE035';
     end if;
 end
 $$;
@@ -55,7 +57,7 @@ $$;
 -- if all of them were committed before. With a lease, this concerns the cursor of its partition.
 create function leat_core.advance_point(
     stream text, point text, first bigint, last bigint, actor text, epoch bigint default null, part integer default 0, held bigint default null,
-    generation bigint default null
+    generation bigint default null, reader bigint default null
 ) returns boolean
 language plpgsql set search_path = '' as $$
 declare
@@ -74,8 +76,8 @@ begin
     p := leat_core.find_point(stream, point, held is null); -- a reset may have held the lock
     perform leat_core.check_generation(p, stream, generation);
     if now_.next_offset > last then
-        return false;
-    elsif now_.name is null or now_.lease <> held then
+        return false; -- also for a former reader, which repeats a request whose response was lost
+    elsif reader <> p.reader or now_.name is null or now_.lease <> held then
         raise exception 'Point % of stream % no longer has this lease.', point, stream using errcode = 'LE035';
     elsif now_.next_offset <> first and greatest(first, now_.next_offset) <> leat_core.first_for(
         p, part, least(first, now_.next_offset), greatest(first, now_.next_offset), case when p.partitions > 1 then p.key_pattern else '' end)
@@ -126,10 +128,11 @@ language plpgsql set search_path = '' as $$
 declare
     rule jsonb := leat_core.checked_match(match);
     p    leat.points := leat_core.hold_point(stream, point);
+    was  jsonb := p.match;
 begin
     if p.match is distinct from rule then
         p.match := rule;
-        perform leat_core.begin_generation(p, leat_core.record_point(p, actor, jsonb_build_object('match', rule)));
+        perform leat_core.begin_generation(p, leat_core.record_point(p, actor, jsonb_build_object('match', rule, 'previousMatch', was)));
     end if;
 end
 $$;

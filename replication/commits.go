@@ -58,6 +58,7 @@ type commit struct {
 	actor     string
 
 	generation eventstore.Position // of the point when the message was delivered; 0: any
+	reader     eventstore.Position // the subscription that got the message; 0: any
 	floor      eventstore.Offset   // the commit counts only if the cursor has reached this offset
 
 	done  chan struct{}
@@ -228,7 +229,7 @@ func (c *committer) flush(batch []*commit) error {
 
 const commitPointsSQL = `-- replication.commitPoints
 select c.item, c.code, coalesce(c.epoch, 0), coalesce(c.resume, 0)
-from leat_core.commit_points($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) c`
+from leat_core.commit_points($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) c`
 
 // verdict is the result of one commit.
 type verdict struct {
@@ -245,16 +246,16 @@ func (c *committer) settle(ctx context.Context, batch []*commit) ([]verdict, err
 	n := len(batch)
 	channels, points, partitions := make([]int32, n), make([]string, n), make([]int16, n)
 	lasts, epochs, leases, actors := make([]*int64, n), make([]*int64, n), make([]*int64, n), make([]*string, n)
-	generations, floors := make([]*int64, n), make([]int64, n)
+	generations, floors, readers := make([]*int64, n), make([]int64, n), make([]*int64, n)
 	for i, one := range batch {
-		generations[i], floors[i] = optional(int64(one.generation)), int64(one.floor)
+		generations[i], floors[i], readers[i] = optional(int64(one.generation)), int64(one.floor), optional(int64(one.reader))
 		channels[i], points[i], partitions[i] = int32(one.channel), one.point, int16(one.partition)
 		epochs[i], leases[i], actors[i] = optional(int64(one.epoch)), optional(int64(one.lease)), optional(one.actor)
 		if one.last != nothing {
 			lasts[i] = new(int64(one.last))
 		}
 	}
-	return queryStructs[verdict](ctx, c.pool, commitPointsSQL, channels, points, partitions, lasts, epochs, leases, actors, leaseTime, generations, floors)
+	return queryStructs[verdict](ctx, c.pool, commitPointsSQL, channels, points, partitions, lasts, epochs, leases, actors, leaseTime, generations, floors, readers)
 }
 
 // optional returns nil for a zero value, which PostgreSQL gets as null.

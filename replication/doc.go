@@ -95,7 +95,9 @@
 // (TestG7GroupSharesStream). It passes the messages that the point's filter omits in the same way.
 //
 // A skip and a new filter begin a generation as a reset does, so a subscription's filter never changes. Commits from outside a
-// subscription have no lease unless they are a group's, and name the generation instead.
+// subscription have no lease unless they are a group's, and name the generation and the reader instead.
+//
+// A projector stores its offsets in another database, which can be restored by itself. Points.Align compares the two (align.go).
 //
 // # When things fail
 //

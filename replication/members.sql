@@ -19,6 +19,7 @@ create function leat_core.join_point(
     broker       text,
     lease_time   interval,
     pattern      text default '',
+    first_joined bigint default null, -- of a subscription that reconnects
     out channel_id   integer,
     out epoch        bigint,
     out first_offset bigint,
@@ -56,6 +57,9 @@ begin
         update leat.points p set key_pattern = pattern where p.channel_id = join_point.channel_id and p.name = point;
     end if;
     joined := nextval('leat.position_seq');
+    if shares = 1 then
+        update leat.points p set reader = coalesce(first_joined, joined) where p.channel_id = join_point.channel_id and p.name = point;
+    end if;
     -- The reader takes partitions whose lease has ended, and partitions of an earlier reader with
     -- the same name. Without a group, the reader takes the only partition in any case.
     update leat.point_cursors c

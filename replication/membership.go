@@ -64,7 +64,7 @@ type lease struct {
 
 const joinPointSQL = `-- replication.joinPoint
 select j.channel_id, j.epoch, j.first_offset, j.end_offset, j.created, j.shares, j.generation, j.joined, j.match
-from leat_core.join_point($1, $2, nullif($3, 0), $4, $5, $6, nullif($7::bigint, 0), nullif($8, ''), $9, $10, $11, $12) j`
+from leat_core.join_point($1, $2, nullif($3, 0), $4, $5, $6, nullif($7::bigint, 0), nullif($8, ''), $9, $10, $11, $12, nullif($13::bigint, 0)) j`
 
 // joinedPoint is the answer of leat_core.join_point.
 type joinedPoint struct {
@@ -99,7 +99,7 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 		return nil, err
 	}
 	p.flushOwn(ctx, r.Stream, r.Point) // or the new member would get what an earlier one has acked
-	args := append([]any{r.Stream, r.Point, r.Partitions}, append(at, r.Actor, r.Member, p.broker, leaseTime, keyPattern(r.Pattern))...)
+	args := append([]any{r.Stream, r.Point, r.Partitions}, append(at, r.Actor, r.Member, p.broker, leaseTime, keyPattern(r.Pattern), r.Reader.Subscription)...)
 	j, err := queryStruct[joinedPoint](ctx, p.pool, joinPointSQL, args...)
 	if err != nil {
 		return nil, err

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/quiet"
 	"leat/eventstore/spec"
 )
@@ -123,6 +124,14 @@ func (p *Points) Commit(
 func (p *Points) CommitIn(
 	ctx context.Context, actor, stream, point string, generation eventstore.Position, lease eventstore.Lease, last eventstore.StreamPosition,
 ) error {
+	return p.CommitAs(ctx, actor, stream, point, domain.Reader{}, generation, lease, last)
+}
+
+// CommitAs is CommitIn for the reader of a point without a group. It returns point_taken if another one has taken over.
+func (p *Points) CommitAs(
+	ctx context.Context, actor, stream, point string,
+	reader domain.Reader, generation eventstore.Position, lease eventstore.Lease, last eventstore.StreamPosition,
+) error {
 	if err := checkPoint(actor, stream, point); err != nil {
 		return err
 	}
@@ -140,7 +149,7 @@ func (p *Points) CommitIn(
 	return tryAhead(ctx, func() error {
 		return p.commits.submit(ctx, &commit{
 			channel: id.Channel, stream: stream, point: point, partition: partition, last: last.Offset, epoch: last.Epoch,
-			lease: lease.Generation, actor: actor, generation: generation,
+			lease: lease.Generation, actor: actor, generation: generation, reader: reader.Subscription,
 		})
 	})
 }
@@ -158,6 +167,7 @@ func (p *Points) Reset(ctx context.Context, actor, stream, point string, start e
 	if err != nil {
 		return err
 	}
+	p.flushOwn(ctx, stream, point) // or the log would say that the reset skips messages that were handled
 	return p.change(ctx, resetPointSQL, stream, point, append(at, actor)...)
 }
 

@@ -71,7 +71,7 @@ $$;
 -- of all partitions (-1). An item without an offset (null) only renews a lease. A reader gives its
 -- lease, which then ends after lease_time. An operator gives no lease, and need not be the reader.
 -- A reader that commits from outside its subscription gives the generation of the point in which it got
--- the message. An item with a floor moves only a cursor that has reached this offset.
+-- the message, and its own number. An item with a floor moves only a cursor that has reached this offset.
 --
 -- code is '' if the commit is valid, even if nothing changes. Otherwise code is the reason for the
 -- refusal. The function never waits for a cursor that another transaction has locked. Items for
@@ -86,7 +86,8 @@ create function leat_core.commit_points(
     actors     text[],
     lease_time interval default null,
     generations bigint[] default null,
-    floors     bigint[] default null
+    floors     bigint[] default null,
+    readers    bigint[] default null
 ) returns table (item integer, code text, epoch bigint, resume bigint)
 language plpgsql set search_path = '' set enable_seqscan = off set plan_cache_mode = force_generic_plan as $$
 declare
@@ -112,9 +113,9 @@ begin
     now_ := clock_timestamp();
     return query
     with asked as materialized (
-        select a.n, a.channel, a.point, a.partition, a.last, a.epoch, a.lease, a.actor, a.generation, a.floor
-        from unnest(channels, points, partitions, lasts, epochs, leases, actors, generations, floors) with ordinality
-            a (channel, point, partition, last, epoch, lease, actor, generation, floor, n)
+        select a.n, a.channel, a.point, a.partition, a.last, a.epoch, a.lease, a.actor, a.generation, a.floor, a.reader
+        from unnest(channels, points, partitions, lasts, epochs, leases, actors, generations, floors, readers) with ordinality
+            a (channel, point, partition, last, epoch, lease, actor, generation, floor, reader, n)
     ), streams as materialized ( -- a call of leat_core.epoch_of would cost more
         select c.id,
                coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = c.id), c.epoch) as epoch,
@@ -137,7 +138,7 @@ begin
                        select p.same_below from leat.past_epochs p where p.channel_id = a.channel and p.epoch = a.epoch), 0) then 'epoch_changed'
                    when bool_or(c.place is null) over (partition by a.n) then 'busy'
                    when a.lease < t.generation or a.generation <> t.generation then 'point_moved'
-                   when a.lease <> c.lease then 'point_taken'
+                   when a.lease <> c.lease or a.reader <> t.reader then 'point_taken'
                    when a.last >= s.end_offset then 'offset_ahead'
                    when a.last + 1 < c.next_offset or c.next_offset < a.floor then 'commit_behind'
                    else ''
@@ -187,6 +188,7 @@ $$;
 
 -- Moves all partitions of a point to any place, and ends the leases of its readers. Their
 -- subscriptions end with an error. When the consumers connect again, they begin at the new place.
+-- With skips, the event says that the messages before that place are omitted on purpose.
 create function leat_core.reset_point(
     stream       text,
     point        text,
@@ -194,7 +196,8 @@ create function leat_core.reset_point(
     start_offset bigint,
     start_time   timestamptz,
     known_epoch  bigint,
-    actor        text
+    actor        text,
+    skips        boolean default true
 ) returns void
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
@@ -207,7 +210,9 @@ begin
     end if;
     -- With these locks, a commit comes before the event, or after this transaction.
     perform from leat.point_cursors c where c.channel_id = place.channel_id and c.name = point order by c.partition for update;
-    moved := leat_core.append('point.reset', place.channel_id, actor, null, jsonb_build_object('point', point, 'next', place.next_offset));
+    moved := leat_core.append('point.reset', place.channel_id, actor, null, jsonb_build_object('point', point, 'next', place.next_offset,
+        'skipsFrom', least(place.next_offset, (
+            select min(c.next_offset) from leat.point_cursors c where skips and c.channel_id = place.channel_id and c.name = point))));
     update leat.points p set generation = moved where p.channel_id = place.channel_id and p.name = point;
     update leat.point_cursors c
     set next_offset = place.next_offset, committed_at = e.at, owner = null, successor = null, lease = moved, leased_until = e.at

@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"math"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 // share is a partition that a subscription reads. Without a group, there is one partition:
@@ -45,6 +47,9 @@ func (s *Subscription) join(ctx context.Context) error {
 	s.subscribed.Leases = s.leases()
 	s.subscribed.Partitions = partitionsOf(s.subscribed.Leases)
 	s.subscribed.AutoCommit = s.autoCommit
+	if !s.grouped() {
+		s.subscribed.Reader = domain.Reader{Subscription: cmp.Or(s.request.Reader.Subscription, m.joined), Connection: m.joined}
+	}
 	if s.request.Handover && s.grouped() {
 		s.subscribed.HandOver = m.handOver
 	}

@@ -21,7 +21,7 @@ var errNotOurs = errors.New("the message was withdrawn")
 // ReportFailure reports a failed attempt at a message of a subscription, whose earlier messages are processed. The
 // failure policy of the point decides the outcome. It is also parked if the point has passed the message
 // already, as after a report whose response was lost. The error is point_moved if the point was reset since the
-// delivery, and point_taken if another member has the partition.
+// delivery, and point_taken if another reader has the point or the partition.
 func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Message, reason string) (api.PointOutcome, error) {
 	if m.Offset > 0 { // only the next message of a point can fail
 		commit := m.PointCommit()
@@ -30,7 +30,7 @@ func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Mess
 			return api.PointOutcome{}, err
 		}
 	}
-	body := api.PointFailure{Offset: &m.Offset, Reason: reason, Lease: m.Lease, Generation: m.Generation}
+	body := api.PointFailure{Offset: &m.Offset, Reason: reason, Lease: m.Lease, Generation: m.Generation, Reader: m.Reader}
 	result, err := call[api.PointOutcome](ctx, c, request{method: http.MethodPost, path: pointPath(stream, point, "fail"), body: body})
 	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code == domain.PointMoved && problem.Resume != nil && problem.Resume.Offset > m.Offset {
 		return api.PointOutcome{Outcome: "parked"}, nil
@@ -104,7 +104,7 @@ func (p failurePolicy) one(ctx context.Context, m Message, withdrawn <-chan stru
 		switch {
 		case result.Outcome == "parked":
 			return nil
-		case refusedWith(err, domain.PointTaken), refusedWith(err, domain.PointMoved):
+		case refusedWith(err, domain.PointTaken) && m.Lease != domain.Lease{}, refusedWith(err, domain.PointMoved):
 			p.revoked[tenure{m.Lease, m.Generation}] = true
 			return errNotOurs
 		case err != nil && !outcomeOf(err).temporary:

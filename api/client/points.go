@@ -31,7 +31,7 @@ func (c *Client) CommitPoint(ctx context.Context, stream, point string, commit a
 
 // Commit records that a message of a subscription was processed, with all earlier ones of its partition.
 // It is for subscriptions with NoCommit. Repeating it, or committing an earlier message, changes nothing.
-// Neither does a message that was delivered before a reset of the point.
+// Neither does a message that was delivered before a reset of the point. The error is point_taken if another reader has taken over.
 func (c *Client) Commit(ctx context.Context, stream, point string, m Message) error {
 	_, err := c.CommitPoint(ctx, stream, point, m.PointCommit())
 	if refusedWith(err, domain.CommitBehind) || refusedWith(err, domain.PointMoved) {
@@ -43,6 +43,11 @@ func (c *Client) Commit(ctx context.Context, stream, point string, m Message) er
 // ResetPoint moves a replication point to any position. Its subscribers continue there.
 func (c *Client) ResetPoint(ctx context.Context, stream, point string, to api.PointStart) (api.Point, error) {
 	return call[api.Point](ctx, c, request{method: http.MethodPost, path: pointPath(stream, point, "reset"), body: to})
+}
+
+// AlignPoint compares a replication point with the offsets that its read model has stored. Package projection does this for you.
+func (c *Client) AlignPoint(ctx context.Context, stream, point string, stored domain.AlignRequest) (domain.Alignment, error) {
+	return call[domain.Alignment](ctx, c, request{method: http.MethodPost, path: pointPath(stream, point, "align"), body: stored})
 }
 
 // SkipPoint moves a replication point past its next message, and resumes it if it has stopped there.

@@ -99,12 +99,14 @@ type Message struct {
 	Epoch domain.Position
 	// Generation is that of the replication point when the message was delivered; 0 without a point.
 	Generation domain.Position
+	// Reader identifies the subscription at its point; zero without a point, and in a group.
+	Reader domain.Reader
 }
 
 // PointCommit returns the commit of the message, for example as part of a transaction. The server
-// refuses it if the point was reset after the delivery.
+// refuses it if the point was reset or taken over after the delivery.
 func (m Message) PointCommit() api.PointCommit {
-	return api.PointCommit{Epoch: m.Epoch, Offset: &m.Offset, Lease: m.Lease, Generation: m.Generation}
+	return api.PointCommit{Epoch: m.Epoch, Offset: &m.Offset, Lease: m.Lease, Generation: m.Generation, Reader: m.Reader}
 }
 
 // Position returns the permanent position of the message.
@@ -213,6 +215,9 @@ func (s *subscription) request() request {
 	setNumber(query, "partitions", int64(s.config.Partitions))
 	set(query, "member", s.member)
 	set(query, "key", s.config.Key)
+	if s.reader.Subscription != 0 {
+		query.Set("reader", s.reader.String())
+	}
 	if s.handover {
 		query.Set("handover", "true")
 	}

@@ -33,7 +33,8 @@ type subscription struct {
 	epoch      domain.Position // 0 before the first connection
 	sessions   int             // number of connections so far
 	generation domain.Position // of the point
-	paused     string          // why the point is paused; only the connection's reader uses it
+	reader     domain.Reader
+	paused     string // why the point is paused; only the connection's reader uses it
 	group      bool
 	member     string
 	leases     []domain.Lease // of a group's member
@@ -68,6 +69,7 @@ type entry struct {
 	message    *api.StreamMessage
 	epoch      domain.Position
 	generation domain.Position
+	reader     domain.Reader
 	next       domain.Offset // the offset after it
 	session    int
 	done       bool
@@ -75,7 +77,7 @@ type entry struct {
 	leases     []domain.Lease // for a mark in a group: the leases that have reached it
 }
 
-func (e *entry) value() Message { return Message{*e.message, e.epoch, e.generation} }
+func (e *entry) value() Message { return Message{*e.message, e.epoch, e.generation, e.reader} }
 
 func newSubscription(c *Client, stream string, config SubscribeConfig, handle batchHandler) *subscription {
 	s := &subscription{
@@ -114,7 +116,7 @@ func (s *subscription) begin(frame *api.SubscribedFrame) error {
 	renewed := frame.Resumed && s.generation != 0 && frame.Generation != s.generation
 	moved := s.moved || renewed || (!s.group && frame.Next < s.confirmed)
 	s.moved, s.generation = false, frame.Generation
-	s.member = frame.Member
+	s.member, s.reader = frame.Member, frame.Reader
 	s.leases = frame.Leases
 	clear(s.handovers)
 	s.order = newOrder(s.config.Key != "" || frame.Filtered, s.group, frame.Next)
@@ -175,7 +177,7 @@ func (s *subscription) accept(messages []api.StreamMessage, next domain.Offset) 
 		if !s.group && m.Offset < s.received {
 			continue // the message is here already, or was handled
 		}
-		s.add(entry{message: m, epoch: s.epoch, generation: s.generation, next: m.Offset + 1, session: s.sessions})
+		s.add(entry{message: m, epoch: s.epoch, generation: s.generation, reader: s.reader, next: m.Offset + 1, session: s.sessions})
 		s.received = max(s.received, m.Offset+1)
 	}
 	if err := s.order.end(next); err != nil {

@@ -96,6 +96,7 @@ POST /v1/streams/{name}/points/{point}/commit: operator consume
 POST /v1/streams/{name}/points/{point}/fail: operator consume
 POST /v1/streams/{name}/points/{point}/skip: operator consume
 POST /v1/streams/{name}/points/{point}/reset: operator consume
+POST /v1/streams/{name}/points/{point}/align: operator consume
 GET /v1/relays: operator auditor
 PUT /v1/relays/{name}: operator
 GET /v1/relays/{name}: operator auditor

@@ -271,6 +271,7 @@ func TestContract(t *testing.T) {
 	call(200, "POST", "/v1/streams/s/points/p/commit", `{"offset":2}`)
 	call(409, "POST", "/v1/streams/s/points/p/commit", `{"offset":1}`)
 	call(200, "POST", "/v1/streams/s/points/p/reset", `{"from":"1"}`)
+	call(200, "POST", "/v1/streams/s/points/p/align", `{"locked":[-1]}`)
 	call(200, "POST", "/v1/streams/s/points/p/fail", `{"offset":1}`)
 	call(200, "PUT", "/v1/streams/s/points/p", `{"match":{}}`)
 	call(201, "PUT", "/v1/streams/s/points/f", `{"from":"earliest","match":{"pattern":"#"}}`)

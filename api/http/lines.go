@@ -42,6 +42,9 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	if at.Generation != 0 {
 		header.Set(headerGeneration, at.Generation.String())
 	}
+	if at.Reader.Subscription != 0 {
+		header.Set(headerReader, at.Reader.String())
+	}
 	c.w.WriteHeader(http.StatusOK)
 
 	w := lineWriter{c: c, control: control, patience: s.Stuck}
@@ -198,6 +201,7 @@ const (
 	headerNext  = "Leat-Stream-Next"
 
 	headerGeneration = "Leat-Point-Generation"
+	headerReader     = "Leat-Point-Reader"
 )
 
 // framing writes the messages of a stream as text.

@@ -5,6 +5,7 @@ import (
 
 	"leat/api"
 	"leat/eventstore"
+	"leat/eventstore/domain"
 )
 
 var listPointsDoc = operation{
@@ -111,7 +112,7 @@ func (s *server) commitPoint(c *call) error {
 		return invalid("offset", "must be given: the last one that was processed")
 	}
 	last := eventstore.StreamPosition{Epoch: commit.Epoch, Offset: *commit.Offset}
-	if err := s.Points.CommitIn(c.ctx(), c.actor, c.name(), c.param("point"), commit.Generation, commit.Lease, last); err != nil {
+	if err := s.Points.CommitAs(c.ctx(), c.actor, c.name(), c.param("point"), commit.Reader, commit.Generation, commit.Lease, last); err != nil {
 		return err
 	}
 	return s.answerPoint(c, http.StatusOK)
@@ -140,6 +141,25 @@ func (s *server) resetPoint(c *call) error {
 		return err
 	}
 	return s.answerPoint(c, http.StatusOK)
+}
+
+var alignPointDoc = operation{
+	id: "alignPoint", summary: "Compare a point with the offsets that its read model has stored, and reset it if messages are missing",
+	about: "The projectors of the clients call this every few seconds, before the first batch of each connection or lease, and when " +
+		"the stored offsets are not those that they wrote last.",
+	bodies: takes[domain.AlignRequest](), answers: ok[domain.Alignment]("How the projector continues."),
+}
+
+func (s *server) alignPoint(c *call) error {
+	var request domain.AlignRequest
+	if err := c.decode(&request); err != nil {
+		return err
+	}
+	alignment, err := s.Points.Align(c.ctx(), c.actor, c.name(), c.param("point"), request)
+	if err != nil {
+		return err
+	}
+	return c.answer(http.StatusOK, alignment)
 }
 
 // answerPoint answers with the present state of the point in the path.

@@ -69,6 +69,7 @@ func (s *server) routes() []route { //nolint:funlen // a table is long, not comp
 		{post, "/v1/streams/{name}/points/{point}/fail", access.Consume, s.failPoint, failPointDoc},
 		{post, "/v1/streams/{name}/points/{point}/skip", access.Consume, s.skipPoint, skipPointDoc},
 		{post, "/v1/streams/{name}/points/{point}/reset", access.Consume, s.resetPoint, resetPointDoc},
+		{post, "/v1/streams/{name}/points/{point}/align", access.Consume, s.alignPoint, alignPointDoc},
 
 		{get, "/v1/relays", access.Read, s.listRelays, listRelaysDoc},
 		{put, "/v1/relays/{name}", access.Operate, s.declareRelay, declareRelayDoc},

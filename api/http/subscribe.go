@@ -24,6 +24,7 @@ var subscribeDoc = operation{
 		query[string]("point", "replication point to resume from. If it exists, from does not count. Otherwise it is created at from"),
 		query[int]("partitions", "2 to 64 partitions make a consumer group, whose members share the stream by routing key; default: the partitions that the point has, or 1 for a new point"),
 		query[string]("member", "name of the subscriber that reads with the point; a new subscriber with the same name takes over; default: a random name"),
+		query[string]("reader", "reader of the last connection of this subscriber, so that it can still commit the messages that it got there"),
 		query[string]("key", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words; default: all messages. The members of a group must agree on it"),
 		query[int]("window", "WebSocket only: how many messages may be sent and not acknowledged, 1 to 1000000; default: no limit"),
 		query[bool]("handover", "WebSocket only: whether a member of a group keeps each partition that it loses until it sends a HandoverFrame"),
@@ -56,7 +57,7 @@ var subscribeAbout = "With Upgrade: websocket, the response is a WebSocket. Ever
 	"{\"error\": Problem}.\n\n" +
 	"In both forms, the headers " + headerEpoch + " and " + headerNext + " say where the subscription begins. " +
 	"It holds its replication point as a WebSocket does. POST .../points/{point}/commit moves the point, with the generation from the header " +
-	headerGeneration + ", and in a group with the lease of the message."
+	headerGeneration + ", and with the reader from " + headerReader + " or, in a group, the lease of the message."
 
 // closeCodes lists the close codes of WebSockets.
 func closeCodes() string {
@@ -172,7 +173,12 @@ func subscribeRequest(c *call) (eventstore.SubscribeRequest, error) {
 	if !eventstore.IsLabel(request.Member) {
 		q.note("member", eventstore.LabelRule)
 	}
-	for _, name := range []string{"partitions", "member"} {
+	if reader := q.filter("reader"); reader != "" {
+		if err := request.Reader.UnmarshalText([]byte(reader)); err != nil {
+			q.note("reader", "%v", err)
+		}
+	}
+	for _, name := range []string{"partitions", "member", "reader"} {
 		if q.has(name) && request.Point == "" {
 			q.note(name, "needs a point")
 		}

@@ -115,6 +115,7 @@ func (s *server) inputsOf(c *call, body transactionBody) (t commands.Transaction
 		t.Commit = append(t.Commit, commands.PointCommit{
 			Stream: commit.Stream, Point: commit.Point, Actor: c.actor, From: *cmp.Or(commit.From, commit.Offset),
 			Last: eventstore.StreamPosition{Epoch: commit.Epoch, Offset: *commit.Offset}, Lease: commit.Lease, Generation: commit.Generation,
+			Reader: commit.Reader,
 		})
 	}
 	return t, nil

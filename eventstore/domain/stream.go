@@ -82,6 +82,31 @@ func (l *Lease) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
+// Reader identifies the reader of a point without a group. A commit that names it is refused once another subscription has
+// taken over the point.
+type Reader struct {
+	Subscription Position // stays the same when the subscriber reconnects
+	Connection   Position // changes each time, because the point may have moved in between
+}
+
+// String formats the reader as "<subscription>:<connection>".
+func (r Reader) String() string { return r.Subscription.String() + ":" + r.Connection.String() }
+
+// MarshalText is String.
+func (r Reader) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
+
+// UnmarshalText parses the result of String.
+func (r *Reader) UnmarshalText(text []byte) (err error) {
+	subscription, connection, _ := strings.Cut(string(text), ":")
+	if r.Subscription, err = ParsePosition(subscription); err == nil {
+		r.Connection, err = ParsePosition(connection)
+	}
+	if err != nil {
+		return fmt.Errorf("must be copied from a subscription, like 90211:90240; it is %q", text)
+	}
+	return nil
+}
+
 // StreamMessage is a message of a stream. Subscribers share it, so it must not be changed.
 type StreamMessage struct {
 	Offset          Offset
@@ -164,6 +189,8 @@ type SubscribeRequest struct {
 	// Handover keeps a partition that a member of a group loses from the next member, until the
 	// subscriber calls Subscribed.HandOver or leaves.
 	Handover bool
+	// Reader is that of the subscriber's last connection, so that it can still commit the messages that it got there.
+	Reader Reader
 }
 
 // Subscribed says where a subscription has begun.
@@ -190,6 +217,7 @@ type Subscribed struct {
 
 	// Generation is that of the point. It changes with each reset, skip or new filter, which ends the subscription.
 	Generation Position
+	Reader     Reader // zero without a point, and in a group
 	Filtered   bool   // the point has a filter, so offsets may be missing
 	Paused     string // why the point delivers no messages now
 }

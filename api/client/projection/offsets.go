@@ -3,17 +3,21 @@ package projection
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
-	"leat/api/client"
 	"leat/eventstore/domain"
 )
 
-// storedOffset is the last message of a partition that was applied.
-type storedOffset struct {
-	offset domain.Offset
-	id     domain.MessageID
+// rows has the last applied message of each partition. The broker defines the negative rows.
+type rows map[int]domain.StoredOffset
+
+// held is all rows of a point, of which a transaction has locked some.
+type held struct {
+	rows        rows
+	locked      []int
+	transaction int64
 }
 
 // offsets are the rows of one point.
@@ -23,66 +27,89 @@ type offsets struct {
 }
 
 // create needs no right to create tables if the table exists.
-func (c offsets) create(ctx context.Context, db DB) error {
-	err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
-		var missing bool
-		if err := tx.QueryRow(ctx, `-- projection.missing
-			select to_regclass($1) is null`, c.table).Scan(&missing); err != nil || !missing {
-			return err
-		}
-		// Runners start together, and "if not exists" alone lets one of them fail.
-		_, err := tx.Exec(ctx, `-- projection.create
-			select pg_advisory_xact_lock(hashtext('leat_offsets'));
-			create table if not exists `+c.table+` (
-				stream text not null,
-				point text not null,
-				partition integer not null,
-				stream_offset bigint not null,
-				message_id bigint not null,
-				primary key (stream, point, partition)
-			)`)
+func (c offsets) create(ctx context.Context, tx pgx.Tx) error {
+	var missing bool
+	if err := tx.QueryRow(ctx, `-- projection.missing
+		select to_regclass($1) is null`, c.table).Scan(&missing); err != nil || !missing {
 		return err
-	})
+	}
+	// Runners start together, and "if not exists" alone lets one of them fail.
+	_, err := tx.Exec(ctx, `-- projection.create
+		select pg_advisory_xact_lock(hashtext('leat_offsets'));
+		create table if not exists `+c.table+` (
+			stream text not null,
+			point text not null,
+			partition integer not null,
+			stream_offset bigint not null,
+			message_id bigint not null,
+			primary key (stream, point, partition)
+		)`)
+	return err
+}
+
+// advisoryKey names the point in advisory locks. They block nobody, but tell evict which sessions are runners.
+const advisoryKey = `hashtext(concat_ws('/', to_regclass($4)::oid, $1::text, $2::text))`
+
+// lock keeps other runners from some rows until the transaction ends. No message is to blame if that fails.
+func (c offsets) lock(ctx context.Context, tx pgx.Tx, locked []int) (held, error) {
+	h := held{rows: rows{}, locked: locked}
+	_, err := tx.Exec(ctx, `-- projection.announce
+		select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
+			count(pg_advisory_xact_lock_shared(`+advisoryKey+`, p))
+		from unnest($3::integer[]) p`, c.stream, c.point, locked, c.table)
+	if err == nil && len(locked) > 0 {
+		err = tx.QueryRow(ctx, `-- projection.lock
+			insert into `+c.table+` as c select $1::text, $2::text, p, -1, 0 from unnest($3::integer[]) p order by p
+			on conflict (stream, point, partition) do update set stream_offset = c.stream_offset
+			returning txid_current()`, c.stream, c.point, locked).Scan(&h.transaction)
+	}
 	if err != nil {
-		return fmt.Errorf("create offsets %s: %w", c.table, err)
+		return h, unavailable(err)
 	}
-	return nil
+	result, _ := tx.Query(ctx, `-- projection.read
+		select partition, stream_offset, message_id from `+c.table+` where stream = $1 and point = $2`, c.stream, c.point)
+	stored, err := pgx.CollectRows(result, pgx.RowToStructByPos[domain.StoredOffset])
+	if err != nil {
+		return h, unavailable(err)
+	}
+	for _, row := range stored {
+		h.rows[row.Partition] = row
+	}
+	return h, nil
 }
 
-// lock returns the offsets of a batch's partitions, and keeps other runners from them until the transaction ends.
-func (c offsets) lock(ctx context.Context, tx pgx.Tx, batch []client.Message) (map[int]storedOffset, error) {
-	partitions := make([]int, len(batch))
-	for i, m := range batch {
-		partitions[i] = m.Lease.Partition
-	}
-	rows, _ := tx.Query(ctx, `-- projection.lock
-		insert into `+c.table+` as c select distinct $1::text, $2::text, p, -1, 0 from unnest($3::integer[]) p order by p
-		on conflict (stream, point, partition) do update set stream_offset = c.stream_offset
-		returning partition, stream_offset, message_id`, c.stream, c.point, partitions)
-	var (
-		last       = map[int]storedOffset{}
-		partition  int
-		offset, id int64
-	)
-	_, err := pgx.ForEachRow(rows, []any{&partition, &offset, &id}, func() error {
-		last[partition] = storedOffset{domain.Offset(offset), domain.MessageID(id)}
+// save writes the locked rows, unless their transaction was rolled back.
+func (c offsets) save(ctx context.Context, tx pgx.Tx, h held) error {
+	if len(h.locked) == 0 {
 		return nil
-	})
-	return last, err
-}
-
-func (c offsets) save(ctx context.Context, tx pgx.Tx, last map[int]storedOffset) error {
-	var partitions, streamOffsets, ids []int64
-	for partition, one := range last {
-		partitions = append(partitions, int64(partition))
-		streamOffsets, ids = append(streamOffsets, int64(one.offset)), append(ids, int64(one.id))
 	}
-	_, err := tx.Exec(ctx, `-- projection.save
+	var streamOffsets, ids []int64
+	for _, n := range h.locked {
+		streamOffsets, ids = append(streamOffsets, int64(h.rows[n].Offset)), append(ids, int64(h.rows[n].MessageID))
+	}
+	tag, err := tx.Exec(ctx, `-- projection.save
 		update `+c.table+` c set stream_offset = n.stream_offset, message_id = n.message_id
 		from unnest($3::integer[], $4::bigint[], $5::bigint[]) n (partition, stream_offset, message_id)
-		where c.stream = $1 and c.point = $2 and c.partition = n.partition`, c.stream, c.point, partitions, streamOffsets, ids)
+		where c.stream = $1 and c.point = $2 and c.partition = n.partition and txid_status($6) <> 'aborted'`,
+		c.stream, c.point, h.locked, streamOffsets, ids, h.transaction)
 	if err != nil {
 		return fmt.Errorf("save offsets %s: %w", c.table, err)
 	}
+	if tag.RowsAffected() == 0 {
+		return errEnded
+	}
 	return nil
+}
+
+func (c offsets) evict(ctx context.Context, tx pgx.Tx, locked []int, idle time.Duration) (ended bool, err error) {
+	tag, err := tx.Exec(ctx, `-- projection.evict
+		select pg_terminate_backend(a.pid)
+		from pg_stat_activity a
+		where a.datname = current_database() and a.wait_event_type = 'Client'
+		  and a.state_change < clock_timestamp() - make_interval(secs => $5)
+		  and a.pid in (
+			select l.pid from pg_locks l
+			where l.locktype = 'advisory' and l.objsubid = 2 and l.classid = `+advisoryKey+`::oid and l.objid::integer = any ($3::integer[]))`,
+		c.stream, c.point, locked, c.table, idle.Seconds())
+	return tag.RowsAffected() > 0, err
 }

@@ -10,14 +10,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
-	"time"
+	"sync"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 
 	"leat/api/client"
-	"leat/eventstore/supervise"
+	"leat/eventstore/domain"
 )
 
 // DB is a pool of the database with the read model.
@@ -43,115 +45,172 @@ type Config struct {
 // Handler applies a message to the read model. It must not end the transaction, or have effects outside it.
 type Handler func(ctx context.Context, tx pgx.Tx, m client.Message) error
 
-// ErrOffsetMismatch reports that the read model has messages that the stream no longer has, because the stream was
-// recreated or the broker's database was restored. The read model has to be rebuilt.
+// ErrOffsetMismatch reports that the stream cannot continue the read model: for example, the stream was recreated, or
+// retention has removed a message that the read model lacks. The text of the returned error says what to do.
 var ErrOffsetMismatch = errors.New("the stream has other messages than those that were applied")
 
 // Run applies the messages of a point, except erased ones. A message that fails is tried alone, as the failure policy
-// of the point says. While the database is unavailable, Run waits, which counts no attempts.
+// of the point says. While the database is unavailable or locked, Run waits, which counts no attempts. If the
+// read model is restored from a backup, the messages that it has lost come again.
 //
 // It returns nil when the context has ended or handle returned client.ErrStop, and the error of handle if the point
-// stops. Its other errors are ErrOffsetMismatch, those of client.Subscribe, and those of the database at the start.
+// stops. Its other errors are ErrOffsetMismatch, those of client.Subscribe, and a failure to create the table.
 func Run(ctx context.Context, leat *client.Client, db DB, config Config, handle Handler) error {
 	if config.Stream == "" || config.Point == "" {
 		return errors.New("run projection: it needs a stream and a point")
 	}
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	r := runner{
-		db: db, handle: handle, stop: stop,
+	r := &runner{
+		leat: leat, db: db, handle: handle, stop: stop, bases: map[int]basis{},
 		offsets: offsets{
 			table:  pgx.Identifier(strings.Split(cmp.Or(config.Table, "leat_offsets"), ".")).Sanitize(),
 			stream: config.Stream, point: config.Point,
 		},
 		log: cmp.Or(config.Logger, slog.Default()).With("stream", config.Stream, "point", config.Point),
 	}
-	if err := r.offsets.create(ctx, db); err != nil {
+	if err := r.run(running, config); !errors.Is(err, errInterrupted) {
 		return err
 	}
+	return nil
+}
+
+type runner struct {
+	leat    *client.Client
+	db      DB
+	busy    sync.Mutex // held during a transaction, because db may be a single connection
+	offsets offsets
+	handle  Handler
+	log     *slog.Logger
+	stop    func()                // a subscription that is ending reports no failures
+	failure atomic.Pointer[error] // what has ended the runner, other than a message
+
+	// Only the subscription's handler uses these fields.
+	bases    map[int]basis // by partition
+	stopping bool          // the handler has returned client.ErrStop
+}
+
+var errInterrupted = errors.New("the runner ended while it waited")
+
+func (r *runner) run(running context.Context, config Config) error {
+	// A runner without a database must not take the point from one that works.
+	if err := r.persist(running, running, nil, func(tx pgx.Tx) error { return r.offsets.create(running, tx) }); err != nil {
+		return fmt.Errorf("create offsets %s: %w", r.offsets.table, err)
+	}
+	var watching sync.WaitGroup
+	watching.Go(func() { r.fail(r.watch(running)) })
 	subscription := client.SubscribeConfig{
 		Point: config.Point, From: "earliest", Partitions: config.Partitions, MaxBatch: config.MaxBatch, ReportFailures: true,
-		CommitInterval: time.Millisecond, // readers wait for the point to see their own writes
 	}
-	err := leat.SubscribeBatches(running, config.Stream, subscription, func(working context.Context, batch []client.Message) error {
-		return r.apply(running, working, batch)
+	err := r.leat.SubscribeBatches(running, config.Stream, subscription, func(working context.Context, batch []client.Message) error {
+		return r.handleBatch(running, working, batch)
 	})
-	if errors.Is(err, errInterrupted) {
-		return nil
+	r.stop()
+	watching.Wait()
+	if failure := r.failure.Load(); failure != nil {
+		return *failure
 	}
 	return err
 }
 
-type runner struct {
-	db      DB
-	offsets offsets
-	handle  Handler
-	log     *slog.Logger
-	stop    func() // a subscription that is ending reports no failures
+// fail ends the runner.
+func (r *runner) fail(err error) {
+	if err != nil && !errors.Is(err, errInterrupted) {
+		r.failure.CompareAndSwap(nil, &err)
+	}
+	r.stop()
 }
 
-var errInterrupted = errors.New("the runner ended while it waited for its database")
+// handleBatch applies the messages of each source in one transaction. The context working outlasts running by the grace period.
+func (r *runner) handleBatch(running, working context.Context, batch []client.Message) error {
+	r.stopping = false
+	for batch = slices.DeleteFunc(slices.Clone(batch), erased); len(batch) > 0; {
+		n := 1
+		for n < len(batch) && sourceOf(batch[n]) == sourceOf(batch[0]) {
+			n++
+		}
+		if err := r.project(running, working, batch[:n]); errors.Is(err, errInterrupted) && working.Err() != nil {
+			return working.Err() // the subscription knows why it has ended
+		} else if err != nil {
+			return err
+		}
+		batch = batch[n:]
+	}
+	if r.stopping {
+		return client.ErrStop
+	}
+	return nil
+}
 
-// apply handles a batch in one transaction. The context working outlasts running by the grace period.
-func (r runner) apply(running, working context.Context, batch []client.Message) (result error) {
-	batch = slices.DeleteFunc(slices.Clone(batch), erased)
-	if len(batch) == 0 {
-		return nil
+// project applies messages of one source, after a check if they may not follow the stored offsets.
+func (r *runner) project(running, working context.Context, batch []client.Message) error {
+	firsts := map[int]client.Message{}
+	for _, m := range slices.Backward(batch) {
+		firsts[m.Lease.Partition] = m
 	}
-	tx, last, err := r.begin(running, working, batch)
-	if err != nil {
-		return err
+	partitions := slices.Collect(maps.Keys(firsts))
+	for follows := false; !follows; {
+		var h held
+		err := r.persist(running, working, partitions, func(tx pgx.Tx) (err error) {
+			if h, err = r.offsets.lock(working, tx, partitions); err != nil {
+				return err
+			}
+			if follows = !slices.ContainsFunc(partitions, func(n int) bool { return r.bases[n] != basisOf(firsts[n], h.rows) }); !follows {
+				return nil
+			}
+			return r.apply(working, tx, batch, h)
+		})
+		if err != nil {
+			return err
+		}
+		if !follows {
+			if h.rows, err = r.align(running, working, firsts); err != nil {
+				r.fail(err)
+				return err
+			} else if h.rows == nil {
+				clear(r.bases)
+				return nil
+			}
+		}
+		for partition, m := range firsts {
+			r.bases[partition] = basisOf(m, h.rows)
+		}
 	}
-	defer func() { _ = tx.Rollback(working) }()
-	passed := 0
+	return nil
+}
+
+// apply calls the handler for the messages that are new to the read model, and stores their offsets.
+func (r *runner) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h held) error {
+	passed, guarded := 0, &handlerTx{Tx: tx}
 	for _, m := range batch {
 		partition := m.Lease.Partition
-		if m.Offset <= last[partition].offset {
-			if m.MessageID > last[partition].id { // ids rise with the offsets
-				r.stop()
+		if m.Offset <= h.rows[partition].Offset {
+			if m.MessageID > h.rows[partition].MessageID { // ids rise with the offsets
+				r.fail(ErrOffsetMismatch)
 				return ErrOffsetMismatch
 			}
 			passed++
 			continue
 		}
-		if err := r.handle(working, tx, m); errors.Is(err, client.ErrStop) {
-			result = err // the whole batch counts as handled, so the rest follows first
-		} else if err != nil {
+		err := r.handle(ctx, guarded, m)
+		if errors.Is(err, client.ErrStop) {
+			r.stopping, err = true, nil // the whole batch counts as handled, so the rest follows first
+		}
+		if err = cmp.Or(err, guarded.err); err != nil {
 			return err
 		}
-		last[partition] = storedOffset{m.Offset, m.MessageID}
-	}
-	if err := r.offsets.save(working, tx, last); err != nil {
-		return err
-	}
-	if err := tx.Commit(working); err != nil {
-		return fmt.Errorf("commit read model: %w", err)
+		h.rows[partition] = domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID}
+		if tx.Conn().PgConn().TxStatus() == 'I' { // this fails after a ROLLBACK statement, and records what a COMMIT has applied
+			if err := r.offsets.save(ctx, tx, h); err != nil {
+				return err
+			}
+		}
 	}
 	if passed > 0 {
 		r.log.Warn("passed messages that were applied before; to rebuild the read model, delete its offsets",
 			"messages", passed, "table", r.offsets.table)
 	}
-	return result
-}
-
-// begin starts a transaction that holds the offsets of a batch. No message is to blame if that fails, so it waits.
-func (r runner) begin(running, working context.Context, batch []client.Message) (pgx.Tx, map[int]storedOffset, error) {
-	backoff := supervise.Backoff{Min: 50 * time.Millisecond, Max: 10 * time.Second}
-	for pause := time.Duration(0); ; {
-		tx, err := r.db.Begin(working)
-		if err == nil {
-			var last map[int]storedOffset
-			if last, err = r.offsets.lock(working, tx, batch); err == nil {
-				return tx, last, nil
-			}
-			_ = tx.Rollback(working)
-		}
-		pause = backoff.Next(pause)
-		r.log.Warn("waiting for the database of the read model", "error", err)
-		if !supervise.Sleep(running, supervise.Jitter(pause)) {
-			return nil, nil, errInterrupted
-		}
-	}
+	return r.offsets.save(ctx, tx, h)
 }
 
 func erased(m client.Message) bool {

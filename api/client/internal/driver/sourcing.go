@@ -85,8 +85,13 @@ func (j *job) project(ctx context.Context) error {
 		if _, err := tx.Exec(ctx, "insert into applied values ($1)", m.MessageID); err != nil {
 			return err
 		}
-		if orderOf(m.Content).Do == "swallow" {
+		switch orderOf(m.Content).Do {
+		case "swallow":
 			_, _ = tx.Exec(ctx, "select 1 / 0")
+		case "rollback":
+			_ = tx.Rollback(ctx)
+		case "abort":
+			_, _ = tx.Exec(ctx, "rollback")
 		}
 		return j.handle(ctx, api.Delivery{MessageID: m.MessageID, RoutingKey: m.RoutingKey, Content: m.Content})
 	})

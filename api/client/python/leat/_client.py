@@ -422,7 +422,7 @@ class AsyncClient(EventStore):
 
         A message that fails is tried alone, as the failure policy of the point says. While the database is unavailable,
         the runner waits, which counts no attempts. It ends as subscribe does with report_failures, or with the Error
-        offset_mismatch if the read model has messages that the stream no longer has.
+        offset_mismatch if the stream cannot continue the read model. Messages that it loses in a restore come again.
 
         :param point: a new one starts at the earliest message.
         :param handle: gets a cursor and a message. It must not end the transaction, or have effects outside it.

@@ -38,7 +38,7 @@ async def until_given_up(
         try:
             result = await client.report_failure(stream, point, message, f"{type(failure).__name__}: {reason(failure)}")
         except Error as error:
-            if error.code in ("point_moved", "point_taken"):
+            if error.code == "point_moved" or (error.code == "point_taken" and "lease" in message.fields):
                 break
             if not error.retryable:
                 error.__context__ = failure

@@ -32,6 +32,8 @@ class Message:
     """the payload, byte for byte"""
     generation: int = 0
     """with a replication point: its generation at the delivery. A commit that names it cannot undo a reset"""
+    reader: str = field(default="", compare=False)
+    """with a point that is no group: identifies the subscription. A commit that names it fails after a takeover"""
 
     @property
     def version(self) -> int:
@@ -52,7 +54,7 @@ class Message:
         return message
 
 
-def read(fields: Any, epoch: int = 0, generation: int = 0) -> tuple[Message, PayloadError | None]:
+def read(fields: Any, epoch: int = 0, generation: int = 0, reader: str = "") -> tuple[Message, PayloadError | None]:
     """Makes a message of fields. If it cannot be decoded, it has the raw payload, and comes with the error."""
     content = fields.get("payload")
     if "payloadBase64" in fields:
@@ -70,7 +72,7 @@ def read(fields: Any, epoch: int = 0, generation: int = 0) -> tuple[Message, Pay
         headers, payload, error = {}, raw, failure
     key, id = fields["routingKey"], fields["messageId"]
     attempt, offset = fields.get("attempt", 0), fields.get("offset", 0)
-    return Message(payload, key, headers, id, attempt, offset, epoch, fields, raw, generation), error
+    return Message(payload, key, headers, id, attempt, offset, epoch, fields, raw, generation, reader), error
 
 
 Handler = Callable[[Message], Awaitable[None] | None]

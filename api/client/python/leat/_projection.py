@@ -1,104 +1,42 @@
-"""Keeps a read model in a PostgreSQL database up to date. The Go and TypeScript clients use the same table."""
+"""Keeps a read model in a PostgreSQL database up to date."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Coroutine, Mapping
-from concurrent.futures import ThreadPoolExecutor
+import itertools
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import Any, cast
+from functools import partial
+from typing import Any, TypeVar, cast
 
+from leat._database import Database, Outage, settled, state_of
 from leat._errors import Error, Stop
-from leat._inbox import quoted
-from leat._message import Message, pauses
+from leat._message import Message, dumps, pauses
+from leat._offsets import Offsets, Rows
 from leat._reader import Work, log
 from leat._subscription import Subscription
 from leat._versions import EventStore
+from leat.types import Alignment
 
-CREATE = """select pg_advisory_xact_lock(hashtext('leat_offsets')); create table if not exists {} (
-    stream text not null, point text not null, partition integer not null, stream_offset bigint not null,
-    message_id bigint not null, primary key (stream, point, partition))"""
-"""runners start together, and "if not exists" alone lets one of them fail"""
-LOCK = """insert into {} as c select distinct %s::text, %s::text, p, -1, 0 from unnest(%s::integer[]) p order by p
-    on conflict (stream, point, partition) do update set stream_offset = c.stream_offset
-    returning partition, stream_offset, message_id"""
-SAVE = """update {} c set stream_offset = n.stream_offset, message_id = n.message_id
-    from unnest(%s::integer[], %s::bigint[], %s::bigint[]) n (partition, stream_offset, message_id)
-    where c.stream = %s and c.point = %s and c.partition = n.partition"""
+T = TypeVar("T")
 
-Offsets = dict[int, tuple[int, int]]
-"""by partition: the offset and the id of the last message that was applied"""
+WATCH_EVERY = 5.0
+ALIGN_TIMEOUT = 15.0
+FROZEN_AFTER = 10.0
+"""how long another runner's transaction may be idle while this one waits for its rows"""
+LOCK_NOT_AVAILABLE = "55P03"
 
 
 class Fatal(Exception):
     """Its argument ends the runner, and is no failure of a message."""
 
 
-class Database:
-    """One connection of psycopg, with a transaction for each step.
-
-    The steps are coroutines. With a plain connection they never suspend, and run in a thread.
-    """
-
-    def __init__(self, connect: Callable[[], Any]) -> None:
-        self.connect = connect
-        self.thread = ThreadPoolExecutor(1, "leat")
-        self.connection: Any = None
-        self.cursor: Any = None
-        self.asynchronous = False
-
-    async def run(self, step: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
-        """Runs a step. After an error it disconnects, which also rolls back."""
-        loop = asyncio.get_running_loop()
-        try:
-            if self.connection is None:
-                opened = await loop.run_in_executor(self.thread, self.connect)
-                self.asynchronous = inspect.isawaitable(opened)
-                self.connection = await settled(opened)
-                self.cursor = self.connection.cursor()
-            return await (step() if self.asynchronous else loop.run_in_executor(self.thread, to_its_end, step))
-        except BaseException:
-            await self.disconnect()
-            raise
-
-    async def disconnect(self) -> None:
-        connection, self.connection = self.connection, None
-        if connection is not None:
-            with suppress(Exception):  # in the thread, so that a running step ends first
-                await settled(await asyncio.shield(asyncio.wrap_future(self.thread.submit(connection.close))))
-
-    async def begin(self) -> None:
-        if self.connection.autocommit:
-            await self.execute("begin")
-
-    async def commit(self) -> None:
-        connection = self.cursor.connection
-        await (self.execute("commit") if connection.autocommit else settled(connection.commit()))
-
-    async def execute(self, statement: str, *values: object) -> None:
-        await settled(self.cursor.execute(statement, values or None))
-
-    async def rows(self, statement: str, *values: object) -> list[Any]:
-        await self.execute(statement, *values)
-        return [
-            list(row.values()) if isinstance(row, Mapping) else row for row in await settled(self.cursor.fetchall())
-        ]
+class Interrupted(Exception):
+    """The runner ended while it waited."""
 
 
-async def settled(result: Any) -> Any:
-    return await result if inspect.isawaitable(result) else result
-
-
-def to_its_end(step: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
-    try:
-        step().send(None)
-    except StopIteration as end:
-        return end.value
-    raise TypeError("a plain connection returned an awaitable")
-
-
-class Projection:
+class Projection(Subscription):
     """Applies each batch of a subscription in one transaction, together with its last offset."""
 
     def __init__(
@@ -115,63 +53,134 @@ class Projection:
             raise TypeError("connect must be a function that returns a new connection")
         if not parameters["point"]:
             raise ValueError("a projection needs a point")
-        self.subscription = Subscription(client, Work(self.handle_batch, 1, max_batch), parameters, True, True)
+        super().__init__(client, Work(self.handle_batch, 1, max_batch), parameters, True, True)
         self.database = Database(connect)
-        self.handle = handle
-        self.names = parameters["name"], parameters["point"]
-        self.table = quoted(table)
-        self.lock_sql, self.save_sql = (sql.format(self.table.replace("%", "%%")) for sql in (LOCK, SAVE))
+        self.offsets = Offsets(self.database, table, parameters["name"], self.point)
+        self.handler = handle
+        self.bases: dict[int, object] = {}
+        """by partition: what its next message follows. While that stays the same, a batch needs no check"""
+        self.stopping = False
+        """whether the handler has raised Stop"""
 
     async def run(self) -> None:
         try:
-            await self.database.run(self.create)
-            await self.subscription.run()
+            with suppress(Interrupted):
+                await super().run()
         finally:
             await self.database.disconnect()
             self.database.thread.shutdown(wait=False)
 
-    async def create(self) -> None:
-        """It needs no right to create tables if the table exists."""
-        await self.database.begin()
-        [[missing]] = await self.database.rows("select to_regclass(%s) is null", self.table)
-        if missing:
-            await self.database.execute(CREATE.format(self.table))
-        await self.database.commit()
-
-    async def handle_batch(self, batch: list[Message]) -> None:
-        if not (batch := [message for message in batch if message.raw or "leat-erased" not in message.headers]):
-            return
-        last = await self.begin(batch)
+    async def _read(self) -> None:
+        # A runner without a database must not take the point from one that works.
+        await self.persist([], partial(self.database.run, self.offsets.create))
+        watching = asyncio.create_task(self.watch())
         try:
-            stop = await self.database.run(lambda: self.apply(batch, last))
-        except Fatal as fatal:
-            self.subscription.fail(fatal.args[0])  # a subscription that is ending reports no failures
-            raise
-        if stop:
-            raise Stop
+            await super()._read()
+        finally:
+            watching.cancel()
+            await asyncio.wait({watching})
 
-    async def begin(self, batch: list[Message]) -> Offsets:
-        """Starts a transaction that holds the offsets of a batch. No message is to blame if that fails."""
+    async def watch(self) -> None:
+        """Notices a restore of the read model while no message arrives."""
+        with suppress(Exception):  # align has ended the runner with it
+            while True:
+                await self.align({})
+                await asyncio.sleep(WATCH_EVERY)
 
-        async def lock() -> list[Any]:
-            await self.database.begin()
-            return await self.database.rows(self.lock_sql, *self.names, [partition_of(message) for message in batch])
-
-        backoff = pauses()
+    async def persist(self, rows: list[int], work: Callable[[], Awaitable[T]]) -> T:
+        """Repeats a transaction that locks these rows until it ends without an outage."""
+        backoff, idle = pauses(), FROZEN_AFTER
         while True:
             try:
-                return {partition: (offset, id) for partition, offset, id in await self.database.run(lock)}
-            except Exception as error:
-                log.warning("point %s: waiting for the database of the read model: %s", self.names[1], error)
-            if (await asyncio.wait({self.subscription.stopped}, timeout=next(backoff)))[0]:
-                self.subscription.cancel(self.subscription.running)
-                await asyncio.sleep(0)  # raises the cancellation
+                return await self.database.transact(work)
+            except Outage as outage:
+                log.warning("point %s: %s", self.point, outage)
+                if state_of(outage) == LOCK_NOT_AVAILABLE and await self.evict(rows, idle):
+                    idle *= 2  # or two runners with a slow handler could interrupt each other for ever
+            if (await asyncio.wait({self.stopped}, timeout=next(backoff)))[0]:
+                raise Interrupted
 
-    async def apply(self, batch: list[Message], last: Offsets) -> bool:
-        """Applies a batch and commits. Returns whether the handler has raised Stop."""
-        stop, passed = False, 0
+    async def evict(self, rows: list[int], idle: float) -> bool:
+        try:
+            if await self.database.transact(partial(self.database.run, self.offsets.evict, rows, idle)):
+                log.warning("point %s: ended the database session of a frozen runner", self.point)
+                return True
+        except Exception as error:
+            log.warning("point %s: looking for a frozen runner: %s", self.point, error)
+        return False
+
+    async def align(self, firsts: Mapping[int, Message]) -> Rows | None:
+        """Has the broker check the stored offsets, and whether these messages follow them.
+
+        Returns the rows that were checked, or None if the messages have to be discarded.
+        """
+        locked: list[int] = []
+        try:
+            while True:
+                rows, result = await self.persist(locked, partial(self.check, firsts, locked))
+                if "warning" in result:
+                    log.warning("point %s: %s", self.point, result["warning"])
+                if "mismatch" in result:
+                    raise Error("offset_mismatch", result["mismatch"])
+                if not (locked := result.get("lock", [])):
+                    return None if result.get("discard") else rows
+        except Interrupted:
+            raise
+        except Exception as error:
+            self.fail(error)  # a subscription that is ending reports no failures
+            raise
+
+    async def check(self, firsts: Mapping[int, Message], locked: list[int]) -> tuple[Rows, Alignment]:
+        held = await self.database.run(self.offsets.lock, locked)
+        body = {
+            "offsets": [{"partition": n, "offset": offset, "messageId": id} for n, (offset, id) in held.rows.items()],
+            "locked": locked,
+            "next": [{"partition": n, "offset": m.offset, "messageId": m.id} for n, m in firsts.items()],
+            "generation": max((m.generation for m in firsts.values()), default=0),
+        }
+        path, names = "/v1/streams/{name}/points/{point}/align", {"name": self.parameters["name"], "point": self.point}
+        try:
+            result: Alignment = await self.client._send("POST", path, names, dumps(body).encode(), ALIGN_TIMEOUT)
+        except Error as error:
+            if error.status != 404:
+                raise Outage(error, "the broker to check the stored offsets") from error
+            # An earlier broker lacks the route. A missing point or stream is for the subscription to handle.
+            result = {"discard": error.code in ("point_not_found", "channel_not_found")}
+        held.rows |= {row["partition"]: (row["offset"], row["messageId"]) for row in result.get("store", [])}
+        await self.database.run(self.offsets.save, held)
+        return held.rows, result
+
+    async def handle_batch(self, batch: list[Message]) -> None:
+        self.stopping = False
+        kept = (message for message in batch if message.raw or "leat-erased" not in message.headers)
+        try:
+            for _, messages in itertools.groupby(kept, source_of):
+                await self.project(list(messages))
+        except Fatal as fatal:
+            self.fail(fatal.args[0])
+            raise
+        if self.stopping:
+            raise Stop
+
+    async def project(self, batch: list[Message]) -> None:
+        """Applies messages of one source, after a check if they may not follow the stored offsets."""
+        firsts = {partition_of(message): message for message in reversed(batch)}
+        while True:
+            applied = await self.persist(list(firsts), partial(self.database.run, self.apply, batch, firsts))
+            if (rows := applied or await self.align(firsts)) is None:
+                self.bases.clear()
+                return
+            self.bases |= {n: basis_of(message, rows) for n, message in firsts.items()}
+            if applied:
+                return
+
+    async def apply(self, batch: list[Message], firsts: Mapping[int, Message]) -> Rows | None:
+        """Applies a batch, and returns the new rows. Returns None instead if the batch needs a check."""
+        held, passed = await self.offsets.lock(list(firsts)), 0
+        if any(self.bases.get(n) != basis_of(message, held.rows) for n, message in firsts.items()):
+            return None
         for message in batch:
-            offset, id = last[partition_of(message)]
+            offset, id = held.rows[partition_of(message)]
             if message.offset <= offset:
                 if message.id > id:  # ids rise with the offsets
                     detail = "the stream has other messages than those that were applied: rebuild the read model"
@@ -179,21 +188,32 @@ class Projection:
                 passed += 1
                 continue
             try:
-                result = self.handle(self.database.cursor, message)
+                result = self.handler(self.database.cursor, message)
                 if inspect.isawaitable(result) != self.database.asynchronous:
                     raise Fatal(TypeError("the handler must be async if the connection is, and only then"))
                 await settled(result)
             except Stop:
-                stop = True  # the whole batch counts as handled, so the rest follows first
-            last[partition_of(message)] = message.offset, message.id
-        offsets, ids = map(list, zip(*last.values(), strict=True))
-        await self.database.execute(self.save_sql, list(last), offsets, ids, *self.names)
-        await self.database.commit()
+                self.stopping = True  # the whole batch counts as handled, so the rest follows first
+            held.rows[partition_of(message)] = message.offset, message.id
+            if not self.database.in_transaction():  # this fails after a rollback, and records what a commit has applied
+                await self.offsets.save(held)
+                await self.database.commit()
+        await self.offsets.save(held)
         if passed:
             text = "point %s: passed %d messages that were applied before; to rebuild, delete its offsets in %s"
-            log.warning(text, self.names[1], passed, self.table)
-        return stop
+            log.warning(text, self.point, passed, self.offsets.table)
+        return held.rows
 
 
 def partition_of(message: Message) -> int:
     return int(message.fields.get("lease", "0").partition(":")[0])
+
+
+def source_of(message: Message) -> object:
+    """Names the connection of a message. Within one source and lease, the broker omits no message."""
+    return message.epoch, message.generation, message.reader
+
+
+def basis_of(message: Message, rows: Rows) -> object:
+    _, partitions = rows.get(-1, (-1, 0))
+    return source_of(message), message.fields.get("lease"), rows.get(partition_of(message)), partitions

@@ -92,6 +92,7 @@ class Subscription(Reader):
         if frame["resumed"] and self.generation not in (0, generation):
             self.moved = True  # while this client was not connected
         self.generation = generation
+        self.parameters["reader"] = frame.get("reader")
         self._note_pause(frame.get("paused", ""))
         self.group = leases is not None
         self.seen = frame["next"]
@@ -149,7 +150,7 @@ class Subscription(Reader):
             if not self.group and fields["offset"] < self.received:
                 continue  # it is here already, or was handled
             self.received = max(self.received, fields["offset"] + 1)
-            message, undecodable = read(fields, self.epoch, self.generation)
+            message, undecodable = read(fields, self.epoch, self.generation, self.parameters["reader"] or "")
             item = Item(message, message.key if self.work.concurrency > 1 else None, undecodable)
             self.progress[fields.get("lease", "")].append(item)
             self.push(item)

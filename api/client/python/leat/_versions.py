@@ -52,7 +52,7 @@ def event_of(payload: Any) -> EventData:
 
 def delivery_of(message: Message) -> dict[str, Any]:
     """Returns the fields by which the broker knows whether a message of a subscription still counts."""
-    fields = {"lease": message.fields.get("lease"), "generation": message.generation}
+    fields = {"lease": message.fields.get("lease"), "generation": message.generation, "reader": message.reader}
     return {name: value for name, value in fields.items() if value}
 
 
@@ -203,7 +203,7 @@ class EventStore(Transport):
         """Commits a message of a subscription without auto_commit, and all earlier ones of its partition.
 
         Repeating this, or committing an earlier message, changes nothing. Neither does a message that was delivered
-        before a reset of the point.
+        before a reset of the point. Raises point_taken if another reader has taken over.
         """
         await self._commit(stream, point, message, message.offset, ("commit_behind", "point_moved"))
 

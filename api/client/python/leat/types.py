@@ -41,6 +41,30 @@ class Alert(TypedDict):
     title: str
 
 
+class AlignRequest(TypedDict):
+    generation: NotRequired[int]
+    """generation of the point in which that batch was delivered"""
+    locked: NotRequired[list[int]]
+    """the rows that the caller locked before it read them"""
+    next: NotRequired[list[StoredOffset]]
+    """the first message of each partition in the batch that the caller is about to apply"""
+    offsets: NotRequired[list[StoredOffset]]
+    """all rows that the read model has for this point"""
+
+
+class Alignment(TypedDict):
+    discard: NotRequired[bool]
+    """true: do not apply the batch, because the point has moved since its delivery"""
+    lock: NotRequired[list[int]]
+    """the check is unfinished: commit, lock these rows, and repeat the request"""
+    mismatch: NotRequired[str]
+    """why the projector has to end"""
+    store: NotRequired[list[StoredOffset]]
+    """new values for locked rows"""
+    warning: NotRequired[str]
+    """why the broker has moved the point, for the projector's log"""
+
+
 class Applied(TypedDict):
     actor: NotRequired[str]
     at: str
@@ -1415,6 +1439,8 @@ class PointCommit(TypedDict):
     """lease of the message, for a member of a group. The commit moves only this partition, and is refused if another member has the partition now"""
     offset: int | None
     """offset of the last message that was processed"""
+    reader: NotRequired[str]
+    """reader from the subscription that delivered the message; the response is point_taken if another one has taken over the point"""
 
 
 class PointFailure(TypedDict):
@@ -1424,6 +1450,8 @@ class PointFailure(TypedDict):
     """lease of the message, for a member of a group"""
     offset: int | None
     """offset of the message; commit those before it first"""
+    reader: NotRequired[str]
+    """reader from the subscription that delivered the message; the response is point_taken if another one has taken over the point"""
     reason: NotRequired[str]
     """human-readable; the log keeps its first 1000 characters"""
 
@@ -2486,6 +2514,15 @@ class StoredMessage(TypedDict):
     """ready, delayed, inFlight and dead messages are in a queue, and streamed messages are in a stream. Other states are history; among them trimmed: the stream has removed the message; redriven: the message was recovered into another channel, as a copy, or replaced by a correction; routed and unroutable: the message was published to an exchange, with or without copies"""
 
 
+class StoredOffset(TypedDict):
+    messageId: int
+    """id of the last applied message; in the record of a check, the number of partitions; 0 if there is none"""
+    offset: int
+    """offset of the last message that was applied or checked; -1 if there is none"""
+    partition: int
+    """a partition n, or -1-n for the record of its last check"""
+
+
 class StreamMessage(TypedDict):
     causedBy: NotRequired[list[int]]
     """messages that caused this one, or the origin of this copy"""
@@ -2565,6 +2602,8 @@ class SubscribedFrame(TypedDict):
     paused: NotRequired[str]
     """why the point delivers no messages now"""
     point: NotRequired[str]
+    reader: NotRequired[str]
+    """identifies the reader of a point without a group; commits and failure reports over HTTP repeat it, and so does the next connection"""
     resumed: bool
     """true: the subscription continues from a point that existed before"""
     stream: str
@@ -2679,6 +2718,8 @@ TransactionCommit = TypedDict(
         # offset of the last message that was processed
         "offset": "int | None",
         "point": "str",
+        # reader from the subscription that delivered the message; the response is point_taken if another one has taken over the point
+        "reader": "NotRequired[str]",
         "stream": "str",
     },
 )

@@ -283,6 +283,10 @@ def project() -> Any:
         if message.headers.get("do") == "swallow":
             with suppress(psycopg.Error):
                 cursor.execute("select 1 / 0")
+        elif message.headers.get("do") == "rollback":
+            cursor.connection.rollback()
+        elif message.headers.get("do") == "abort":
+            cursor.execute("rollback")
         plain(handle)(message)
 
     async def apply_async(cursor: Any, message: leat.Message) -> None:
@@ -290,6 +294,10 @@ def project() -> Any:
         if message.headers.get("do") == "swallow":
             with suppress(psycopg.Error):
                 await cursor.execute("select 1 / 0")
+        elif message.headers.get("do") == "rollback":
+            await cursor.connection.rollback()
+        elif message.headers.get("do") == "abort":
+            await cursor.execute("rollback")
         await handle(message)
 
     def connect() -> Any:

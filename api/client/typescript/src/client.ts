@@ -240,7 +240,7 @@ export class Client extends EventStore {
    *
    * A message that fails is tried alone, as the failure policy of the point says. While the database is unavailable, the runner
    * waits, which counts no attempts. It ends as subscribe does with reportFailures, or with the error offset_mismatch if the
-   * read model has messages that the stream no longer has.
+   * stream cannot continue the read model. Messages that it loses in a restore come again.
    *
    * @param point a new one starts at the earliest message.
    * @param handler it must not end the transaction, or have effects outside it.

@@ -90,7 +90,7 @@ export class FailurePolicy<T> {
     try {
       return await this.client.reportFailure(this.stream, this.point, message, errorClass ? `${errorClass}: ${reason}` : reason)
     } catch (error) {
-      if (error instanceof LeatError && (error.code === 'point_moved' || error.code === 'point_taken')) {
+      if (error instanceof LeatError && (error.code === 'point_moved' || (error.code === 'point_taken' && message.lease))) {
         return undefined
       }
       if (error instanceof LeatError && error.retryable) {

@@ -1,15 +1,13 @@
-// Keeps a read model in a PostgreSQL database up to date. The Go and Python clients use the same table.
+// Keeps a read model in a PostgreSQL database up to date.
 
 import type { BatchOptions } from './consumer.js'
 import { LeatError } from './error.js'
-import { type Database, quoted } from './inbox.js'
+import { type Database, type Emitter, ignore } from './inbox.js'
+import { type Held, Offsets, Outage, type Rows } from './offsets.js'
 import { pauses, sleep } from './pauses.js'
 import type { StreamMessage, SubscribeOptions } from './subscription.js'
-
-interface Emitter {
-  on(event: 'error', listener: () => void): unknown
-  off(event: 'error', listener: () => void): unknown
-}
+import type { Transport } from './transport.js'
+import type { Schemas } from './types.js'
 
 /** A Pool of node-postgres. */
 export interface Pool extends Emitter {
@@ -26,7 +24,7 @@ export interface ProjectOptions extends BatchOptions, Pick<SubscribeOptions, 'si
 }
 
 /** What a projection needs of the client. */
-interface Subscriber {
+interface Subscriber extends Pick<Transport, 'call'> {
   subscribeBatches<T>(
     stream: string,
     handler: (messages: StreamMessage<T>[]) => unknown,
@@ -35,14 +33,29 @@ interface Subscriber {
   warn(text: string, cause?: unknown): void
 }
 
-/** By partition: the last message that was applied. */
-type Offsets = Map<number, { offset: number; messageId: number }>
+/** By partition: the first message of a batch. */
+type Firsts = Map<number, StreamMessage<unknown>>
+
+const watchEvery = 5000
+const alignTimeout = 15_000
+const frozenAfter = 10 // seconds for which another runner's transaction may be idle while this one waits for its rows
+const lockNotAvailable = '55P03'
+
+/**
+ * The SQLSTATEs for which no message is to blame: a lost connection, a deadlock or serialization failure, a lack of resources, a
+ * shutdown, a lock timeout, and a primary that has become read-only.
+ */
+const temporary = /^(08|40|53|57P|55P03|25006)/
 
 /** Applies each batch of a subscription in one transaction, together with its last offset. */
 export class Projection<T> {
-  private readonly table: string
+  private readonly offsets: Offsets
   private readonly stop = new AbortController()
   private readonly signal: AbortSignal
+  /** By partition: what its next message follows. While that stays the same, a batch needs no check. */
+  private readonly bases = new Map<number, string>()
+  /** What has ended the runner, other than a message. */
+  private failure: unknown
 
   constructor(
     private readonly client: Subscriber,
@@ -51,19 +64,22 @@ export class Projection<T> {
     private readonly handler: (tx: Database, message: StreamMessage<T>) => unknown,
     private readonly options: ProjectOptions,
   ) {
-    if (!point || !options.pool) {
+    if (!point || typeof options.pool?.connect !== 'function') {
       throw new TypeError('A projection needs a point and a pool.')
     }
-    this.table = quoted(options.table ?? 'leat_offsets')
+    this.offsets = new Offsets(options.table ?? 'leat_offsets', stream, point)
     this.signal = AbortSignal.any([this.stop.signal, options.signal ?? this.stop.signal])
   }
 
   async run(): Promise<void> {
     const { stream, point, signal } = this
     const { pool, partitions, maxBatch } = this.options
+    let watching: Promise<unknown> | undefined
     pool.on('error', ignore)
     try {
-      await this.transaction((tx) => this.create(tx))
+      // A runner without a database must not take the point from one that works.
+      await this.persist([], (tx) => this.offsets.create(tx))
+      watching = this.watch().catch((error) => this.fail(error))
       const options = { point, from: 'earliest', partitions, maxBatch, signal, reportFailures: true }
       await this.client.subscribeBatches<T>(stream, (batch) => this.handle(batch), options)
     } catch (error) {
@@ -71,114 +87,207 @@ export class Projection<T> {
         throw error
       }
     } finally {
+      this.stop.abort()
+      await watching
       pool.off('error', ignore)
+    }
+    if (this.failure) {
+      throw this.failure
     }
   }
 
-  private async transaction(work: (tx: Database) => Promise<void>): Promise<void> {
-    const connection = await this.options.pool.connect()
+  /** Ends the runner, and returns the error. A subscription that is ending reports no failures. */
+  private fail(error: unknown): unknown {
+    this.failure ??= error === interrupted ? undefined : error
+    this.stop.abort()
+    return error
+  }
+
+  private warn(text: string, cause?: unknown): void {
+    this.client.warn(`point ${this.point}: ${text}`, cause)
+  }
+
+  /** Notices a restore of the read model while no message arrives. */
+  private async watch(): Promise<void> {
+    while (!this.signal.aborted) {
+      await this.align(new Map())
+      await sleep(watchEvery, this.signal)
+    }
+  }
+
+  /** Repeats a transaction that locks these rows until it ends without an outage. */
+  private async persist<R>(rows: number[], work: (tx: Connection) => Promise<R>): Promise<R> {
+    for (let pause = pauses(), idle = frozenAfter; !this.signal.aborted; await sleep(pause(), this.signal)) {
+      try {
+        return await this.transact(work)
+      } catch (error) {
+        if (!(error instanceof Outage)) {
+          throw error
+        }
+        this.warn(error.message, error.cause)
+        if (stateOf(error) === lockNotAvailable && (await this.evict(rows, idle))) {
+          this.warn('ended the database session of a frozen runner')
+          idle *= 2 // or two runners with a slow handler could interrupt each other for ever
+        }
+      }
+    }
+    throw interrupted
+  }
+
+  private evict(rows: number[], idle: number): Promise<unknown> {
+    const ended = this.transact((tx) => this.offsets.evict(tx, rows, idle))
+    return ended.catch((error) => this.warn('looking for a frozen runner', error))
+  }
+
+  /** Runs a transaction, and tells an Outage from a failure of the work. */
+  private async transact<R>(work: (tx: Connection) => Promise<R>): Promise<R> {
+    const connection = await this.options.pool.connect().catch((error) => Promise.reject(new Outage(error)))
     let failed = true
     connection.on('error', ignore)
     try {
       await connection.query('begin')
-      await work(connection)
+      const result = await work(connection)
       await connection.query('commit')
       failed = false
+      return result
+    } catch (error) {
+      if (error instanceof Outage) {
+        throw error
+      }
+      const connected = await connection.query('rollback').catch(() => false)
+      throw connected && !temporary.test(stateOf(error)) ? error : new Outage(error)
     } finally {
       connection.release(failed) // closing it rolls back
       connection.off('error', ignore)
     }
   }
 
-  /** It needs no right to create tables if the table exists. */
-  private async create(tx: Database): Promise<void> {
-    if ((await tx.query('select where to_regclass($1) is null', [this.table])).rowCount) {
-      // Runners start together, and "if not exists" alone lets one of them fail.
-      await tx.query(`select pg_advisory_xact_lock(hashtext('leat_offsets'));
-        create table if not exists ${this.table} (
-          stream text not null,
-          point text not null,
-          partition integer not null,
-          stream_offset bigint not null,
-          message_id bigint not null,
-          primary key (stream, point, partition)
-        )`)
+  /**
+   * Has the broker check the stored offsets, and whether these messages follow them. Resolves to the rows that were checked, or to
+   * undefined if the messages have to be discarded.
+   */
+  private async align(firsts: Firsts): Promise<Rows | undefined> {
+    for (let locked: number[] = []; ; ) {
+      const { rows, warning, mismatch, discard, lock } = await this.persist(locked, async (tx) => {
+        const held = await this.offsets.lock(tx, locked)
+        const result = await this.ask(held, firsts)
+        for (const row of result.store ?? []) {
+          held.rows.set(row.partition, row)
+        }
+        await this.offsets.save(tx, held)
+        return { ...result, rows: held.rows }
+      })
+      if (warning) {
+        this.warn(warning)
+      }
+      if (mismatch) {
+        throw new LeatError('offset_mismatch', mismatch)
+      }
+      if (!lock) {
+        return discard ? undefined : rows
+      }
+      locked = lock
+    }
+  }
+
+  private async ask({ rows, locked }: Held, firsts: Firsts): Promise<Schemas['Alignment']> {
+    const next = [...firsts].map(([partition, { offset, messageId }]) => ({ partition, offset, messageId }))
+    const body = { offsets: [...rows.values()], locked, next, generation: [...firsts.values()][0]?.generation }
+    const input = { path: { name: this.stream, point: this.point }, body }
+    try {
+      const signal = AbortSignal.timeout(alignTimeout)
+      return await this.client.call('post', '/v1/streams/{name}/points/{point}/align', input, { signal })
+    } catch (error) {
+      if (error instanceof LeatError && error.status === 404) {
+        // An earlier broker lacks the route. A missing point or stream is for the subscription to handle.
+        return { discard: error.code === 'point_not_found' || error.code === 'channel_not_found' }
+      }
+      throw new Outage(error, 'the broker to check the stored offsets')
     }
   }
 
   private async handle(messages: StreamMessage<T>[]): Promise<void> {
     const batch = messages.filter((message) => !('leat-erased' in message.headers && message.raw.length === 0))
-    for (const pause = pauses(); batch.length > 0; ) {
-      let began = false
-      try {
-        return await this.transaction(async (tx) => {
-          const last = await this.lock(tx, batch)
-          began = true
-          await this.apply(tx, batch, last)
-        })
-      } catch (error) {
-        if (began) {
-          throw error
-        }
-        this.client.warn(`point ${this.point}: waiting for the database of the read model`, error) // no message is to blame
+    for (const source of new Set(batch.map(sourceOf))) {
+      await this.project(batch.filter((message) => sourceOf(message) === source))
+    }
+  }
+
+  /** Applies messages of one source, after a check if they may not follow the stored offsets. */
+  private async project(batch: StreamMessage<T>[]): Promise<void> {
+    const firsts: Firsts = new Map([...batch].reverse().map((message) => [partitionOf(message), message]))
+    const partitions = [...firsts.keys()]
+    for (let applied: Rows | undefined; !applied; ) {
+      applied = await this.persist(partitions, async (tx) => {
+        const held = await this.offsets.lock(tx, partitions)
+        const follows = [...firsts].every(([n, message]) => this.bases.get(n) === basisOf(message, held.rows))
+        return follows ? this.apply(tx, batch, held) : undefined
+      })
+      const rows = applied ?? (await this.align(firsts).catch((error) => Promise.reject(this.fail(error))))
+      if (!rows) {
+        this.bases.clear()
+        return
       }
-      await sleep(pause(), this.signal)
-      if (this.signal.aborted) {
-        throw interrupted
+      for (const [n, message] of firsts) {
+        this.bases.set(n, basisOf(message, rows))
       }
     }
   }
 
-  /** Returns the offsets of a batch's partitions, and keeps other runners from them until the transaction ends. */
-  private async lock(tx: Database, batch: StreamMessage<T>[]): Promise<Offsets> {
-    const { rows } = await tx.query(
-      `insert into ${this.table} as c select distinct $1::text, $2::text, p, -1, 0 from unnest($3::integer[]) p order by p
-      on conflict (stream, point, partition) do update set stream_offset = c.stream_offset
-      returning partition, stream_offset, message_id`,
-      [this.stream, this.point, batch.map(partitionOf)],
-    )
-    return new Map(
-      rows.map((row) => [Number(row.partition), { offset: Number(row.stream_offset), messageId: Number(row.message_id) }]),
-    )
-  }
-
-  private async apply(tx: Database, batch: StreamMessage<T>[], last: Offsets): Promise<void> {
+  /** Calls the handler for the messages that are new to the read model, and stores their offsets. */
+  private async apply(tx: Connection, batch: StreamMessage<T>[], held: Held): Promise<Rows> {
     let passed = 0
     for (const message of batch) {
       const { offset, messageId } = message
-      const stored = last.get(partitionOf(message))
+      const partition = partitionOf(message)
+      const stored = held.rows.get(partition)
       if (!stored || offset > stored.offset) {
         await this.handler(tx, message)
-        last.set(partitionOf(message), { offset, messageId })
+        held.rows.set(partition, { partition, offset, messageId })
+        if (!inTransaction(tx)) {
+          await this.offsets.save(tx, held) // this fails after a rollback, and records what a commit has applied
+        }
       } else if (messageId <= stored.messageId) {
         passed++ // ids rise with the offsets
       } else {
-        this.stop.abort() // a subscription that is ending reports no failures
-        throw new LeatError(
-          'offset_mismatch',
-          'The stream has other messages than those that were applied: rebuild the read model.',
-        )
+        const detail = 'The stream has other messages than those that were applied: rebuild the read model.'
+        throw this.fail(new LeatError('offset_mismatch', detail))
       }
     }
-    const reached = [...last.values()]
-    await tx.query(
-      `update ${this.table} c set stream_offset = n.stream_offset, message_id = n.message_id
-      from unnest($3::integer[], $4::bigint[], $5::bigint[]) n (partition, stream_offset, message_id)
-      where c.stream = $1 and c.point = $2 and c.partition = n.partition`,
-      [this.stream, this.point, [...last.keys()], reached.map((m) => m.offset), reached.map((m) => m.messageId)],
-    )
+    await this.offsets.save(tx, held)
     if (passed > 0) {
-      const advice = `to rebuild, delete its offsets in ${this.table}`
-      this.client.warn(`point ${this.point}: passed ${passed} messages that were applied before; ${advice}`)
+      this.warn(`passed ${passed} messages that were applied before; to rebuild, delete its offsets in ${this.offsets.table}`)
     }
+    return held.rows
   }
 }
 
-const interrupted = Symbol('The runner ended while it waited for its database.')
+const interrupted = Symbol('The runner ended while it waited.')
 
-/** Without a listener, node-postgres ends the process when a connection breaks. The next query fails anyway. */
-function ignore(): void {}
+/** Older versions of node-postgres do not tell, which costs a statement for each message. */
+function inTransaction(tx: Connection & { getTransactionStatus?(): unknown }): boolean {
+  return tx.getTransactionStatus?.() === 'T'
+}
+
+/** Returns the SQLSTATE of an error of node-postgres, which may be the cause of this one. */
+function stateOf(error: unknown, depth = 10): string {
+  if (!(error instanceof Error) || depth === 0) {
+    return ''
+  }
+  return 'severity' in error && 'code' in error ? String(error.code) : stateOf(error.cause, depth - 1)
+}
 
 function partitionOf({ lease = '0' }: StreamMessage<unknown>): number {
   return Number.parseInt(lease, 10)
+}
+
+/** Names the connection of a message. Within one source and lease, the broker omits no message. */
+function sourceOf({ epoch, generation, reader }: StreamMessage<unknown>): string {
+  return [epoch, generation, reader].join()
+}
+
+function basisOf(message: StreamMessage<unknown>, rows: Rows): string {
+  const applied = rows.get(partitionOf(message))
+  const partitions = rows.get(-1)?.messageId
+  return [sourceOf(message), message.lease, applied?.offset, applied?.messageId, partitions].join()
 }

@@ -6,9 +6,13 @@ import type { Schemas } from './types.js'
 
 /**
  * A message of a stream. The epoch belongs to its offset. The generation is that of the replication point at the delivery: a
- * commit that names it cannot undo a reset.
+ * commit that names it cannot undo a reset. A commit that names the reader fails once another one has taken over the point.
  */
-export type StreamMessage<T = unknown> = Received<Schemas['StreamMessage'], T> & { epoch: number; generation?: number }
+export type StreamMessage<T = unknown> = Received<Schemas['StreamMessage'], T> & {
+  epoch: number
+  generation?: number
+  reader?: string
+}
 
 export interface SubscribeOptions {
   /** Ends the subscription after the message that is being handled. */
@@ -85,6 +89,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private epoch = 0
   /** Of the point. */
   private generation?: number
+  private reader?: string
   private paused?: string
   private member?: string
   /** Of a member of a group. */
@@ -173,7 +178,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   protected override query() {
     const { point, from, key, partitions, epoch } = this.options
     // A point keeps its place, but the broker checks that no restore has lost the received offset.
-    const place = this.epoch ? { epoch: this.epoch, from: this.received } : { epoch, from }
+    const place = this.epoch ? { epoch: this.epoch, from: this.received, reader: this.reader } : { epoch, from }
     return { point, key, partitions, member: this.member, window, handover: this.handover || undefined, ...place }
   }
 
@@ -188,6 +193,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       this.moved = true // while this client was not connected
     }
     this.generation = generation
+    this.reader = frame.reader
     this.notePause(frame.paused)
     this.epoch = epoch
     this.member = member
@@ -260,8 +266,8 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   }
 
   private accept(messages: Schemas['StreamMessage'][], next: number): void {
-    const { era, epoch, generation } = this
-    const place = generation ? { epoch, generation } : { epoch }
+    const { era, epoch, generation, reader } = this
+    const place = generation ? { epoch, generation, ...(reader && { reader }) } : { epoch }
     for (const wire of messages) {
       const { offset, lease = '' } = wire
       if (!this.leases && offset < this.received) {

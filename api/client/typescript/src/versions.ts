@@ -199,15 +199,16 @@ export class EventStore extends Transport {
   /**
    * Commits a message of a subscription without autoCommit, and all earlier ones of its partition. Repeating this, or
    * committing an earlier message, changes nothing. Neither does a message that was delivered before a reset of the point.
+   * Throws point_taken if another reader has taken over.
    */
   async commit(
     stream: string,
     point: string,
-    message: { offset: number; epoch: number; lease?: string; generation?: number },
+    message: { offset: number; epoch: number; lease?: string; generation?: number; reader?: string },
   ): Promise<void> {
-    const { offset, epoch, lease, generation } = message
+    const { offset, epoch, lease, generation, reader } = message
     try {
-      await this.advance(stream, point, { offset, epoch, lease, generation })
+      await this.advance(stream, point, { offset, epoch, lease, generation, reader })
     } catch (error) {
       if (!(error instanceof LeatError && error.code === 'point_moved')) {
         throw error
@@ -223,15 +224,15 @@ export class EventStore extends Transport {
   async reportFailure(
     stream: string,
     point: string,
-    message: { offset: number; epoch: number; lease?: string; generation?: number },
+    message: { offset: number; epoch: number; lease?: string; generation?: number; reader?: string },
     reason: string,
   ): Promise<Schemas['PointOutcome']> {
-    const { offset, epoch, lease, generation } = message
+    const { offset, epoch, lease, generation, reader } = message
     if (offset > 0) {
-      await this.advance(stream, point, { offset: offset - 1, epoch, lease, generation }) // only the next message can fail
+      await this.advance(stream, point, { offset: offset - 1, epoch, lease, generation, reader }) // only the next message can fail
     }
     try {
-      const body = { offset, reason, lease, generation }
+      const body = { offset, reason, lease, generation, reader }
       return await this.call('post', '/v1/streams/{name}/points/{point}/fail', { path: { name: stream, point }, body })
     } catch (error) {
       if (error instanceof LeatError && error.code === 'point_moved' && (error.problem?.resume?.offset ?? 0) > offset) {

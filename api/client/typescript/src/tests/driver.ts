@@ -208,6 +208,8 @@ async function project(): Promise<void> {
     await tx.query('insert into applied values ($1)', [message.messageId])
     if (message.headers.do === 'swallow') {
       await tx.query('select 1 / 0').catch(() => {})
+    } else if (message.headers.do === 'rollback' || message.headers.do === 'abort') {
+      await tx.query('rollback')
     }
     await handle(message)
   }

@@ -1,0 +1,110 @@
+package projection
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"leat/api"
+	"leat/api/client"
+	"leat/eventstore/domain"
+	"leat/eventstore/supervise"
+)
+
+const (
+	watchEvery   = 5 * time.Second
+	alignTimeout = 15 * time.Second
+)
+
+// source names the connection of a message. Within one source and lease, the broker omits no message.
+type source struct {
+	epoch, generation domain.Position
+	reader            domain.Reader
+}
+
+func sourceOf(m client.Message) source { return source{m.Epoch, m.Generation, m.Reader} }
+
+// basis is what the next message of a partition follows. While it stays as the runner left it, a batch needs no check.
+type basis struct {
+	source     source
+	lease      domain.Lease
+	applied    domain.StoredOffset
+	partitions domain.MessageID
+}
+
+func basisOf(m client.Message, stored rows) basis {
+	return basis{sourceOf(m), m.Lease, stored[m.Lease.Partition], stored[-1].MessageID}
+}
+
+// mismatchError is the broker's reason for ErrOffsetMismatch.
+type mismatchError string
+
+func (e mismatchError) Error() string { return string(e) }
+func (mismatchError) Unwrap() error   { return ErrOffsetMismatch }
+
+// watch notices a restore of the read model while no message arrives.
+func (r *runner) watch(ctx context.Context) error {
+	for {
+		if _, err := r.align(ctx, ctx, nil); err != nil || !supervise.Sleep(ctx, watchEvery) {
+			return err
+		}
+	}
+}
+
+// align has the broker check the stored offsets, and whether these messages follow them. It returns the rows that were checked,
+// or nil if the messages have to be discarded.
+func (r *runner) align(running, working context.Context, firsts map[int]client.Message) (stored rows, err error) {
+	var request domain.AlignRequest
+	for partition, m := range firsts {
+		request.Generation = m.Generation
+		request.Next = append(request.Next, domain.StoredOffset{Partition: partition, Offset: m.Offset, MessageID: m.MessageID})
+	}
+	for {
+		var result domain.Alignment
+		err := r.persist(running, working, request.Locked, func(tx pgx.Tx) error {
+			held, err := r.offsets.lock(working, tx, request.Locked)
+			if err != nil {
+				return err
+			}
+			stored, request.Offsets = held.rows, slices.Collect(maps.Values(held.rows))
+			if result, err = r.ask(running, request); err != nil {
+				return err
+			}
+			for _, row := range result.Store {
+				stored[row.Partition] = row
+			}
+			return r.offsets.save(working, tx, held)
+		})
+		if result.Warning != "" {
+			r.log.Warn(result.Warning)
+		}
+		switch {
+		case err != nil || result.Discard:
+			return nil, err
+		case result.Mismatch != "":
+			return nil, mismatchError(result.Mismatch)
+		case len(result.Lock) == 0:
+			return stored, nil
+		}
+		request.Locked = result.Lock
+	}
+}
+
+func (r *runner) ask(ctx context.Context, request domain.AlignRequest) (domain.Alignment, error) {
+	ctx, cancel := context.WithTimeout(ctx, alignTimeout)
+	defer cancel()
+	result, err := r.leat.AlignPoint(ctx, r.offsets.stream, r.offsets.point, request)
+	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Status == http.StatusNotFound {
+		// An earlier broker lacks the route. A missing point or stream is for the subscription to handle.
+		return domain.Alignment{Discard: problem.Code == domain.PointNotFound || problem.Code == domain.ChannelNotFound}, nil
+	}
+	if err != nil {
+		return result, &outageError{"the broker to check the stored offsets", err}
+	}
+	return result, nil
+}

@@ -1,0 +1,83 @@
+"""The table in which a read model stores its offsets. The Go and TypeScript clients use the same statements."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from leat._database import Database, Outage
+from leat._inbox import quoted
+
+CREATE = """select pg_advisory_xact_lock(hashtext('leat_offsets')); create table if not exists {} (
+    stream text not null, point text not null, partition integer not null, stream_offset bigint not null,
+    message_id bigint not null, primary key (stream, point, partition))"""
+"""runners start together, and "if not exists" alone lets one of them fail"""
+KEY = "hashtext(concat_ws('/', to_regclass(%(table)s)::oid, %(stream)s::text, %(point)s::text))"
+ANNOUNCE = f"""select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
+    count(pg_advisory_xact_lock_shared({KEY}, p)) from unnest(%(rows)s::integer[]) p"""
+"""the advisory locks block nobody: they tell EVICT which sessions are runners"""
+LOCK = """insert into {} as c
+    select %(stream)s::text, %(point)s::text, p, -1, 0 from unnest(%(rows)s::integer[]) p order by p
+    on conflict (stream, point, partition) do update set stream_offset = c.stream_offset
+    returning txid_current()"""
+READ = "select partition, stream_offset, message_id from {} where stream = %(stream)s and point = %(point)s"
+SAVE = """update {} c set stream_offset = n.stream_offset, message_id = n.message_id
+    from unnest(%(rows)s::integer[], %(offsets)s::bigint[], %(ids)s::bigint[]) n (partition, stream_offset, message_id)
+    where c.stream = %(stream)s and c.point = %(point)s and c.partition = n.partition
+      and txid_status(%(transaction)s::bigint) <> 'aborted'
+    returning c.partition"""
+EVICT = f"""select pg_terminate_backend(a.pid) from pg_stat_activity a
+    where a.datname = current_database() and a.wait_event_type = 'Client'
+      and a.state_change < clock_timestamp() - make_interval(secs => %(idle)s)
+      and a.pid in (
+        select l.pid from pg_locks l
+        where l.locktype = 'advisory' and l.objsubid = 2 and l.classid = {KEY}::oid
+          and l.objid::integer = any (%(rows)s::integer[]))"""
+
+Rows = dict[int, tuple[int, int]]
+"""by partition: the offset and the id of the last applied message. The broker defines the negative rows"""
+
+
+@dataclass
+class Held:
+    """All rows of a point, of which a transaction has locked some."""
+
+    rows: Rows
+    locked: list[int]
+    transaction: int
+
+
+class Offsets:
+    """The rows of one point. Its methods are steps of a Database."""
+
+    def __init__(self, database: Database, table: str, stream: str, point: str) -> None:
+        self.database, self.table = database, quoted(table)
+        self.names = {"table": self.table, "stream": stream, "point": point}
+
+    async def query(self, statement: str, **values: object) -> list[Any]:
+        return await self.database.rows(statement.format(self.table.replace("%", "%%")), {**self.names, **values})
+
+    async def create(self) -> None:
+        """It needs no right to create tables if the table exists."""
+        if await self.query("select 1 where to_regclass(%(table)s) is null"):
+            await self.database.execute(CREATE.format(self.table))
+
+    async def lock(self, rows: list[int]) -> Held:
+        """Keeps other runners from some rows until the transaction ends. No message is to blame if that fails."""
+        try:
+            await self.query(ANNOUNCE, rows=rows)
+            transaction = (await self.query(LOCK, rows=rows))[0][0] if rows else 0
+            return Held({n: (offset, id) for n, offset, id in await self.query(READ)}, rows, transaction)
+        except Exception as error:
+            raise Outage(error) from error
+
+    async def save(self, held: Held) -> None:
+        """Writes the locked rows, unless their transaction was rolled back."""
+        if held.locked:
+            offsets, ids = map(list, zip(*(held.rows[n] for n in held.locked), strict=True))
+            if not await self.query(SAVE, rows=held.locked, offsets=offsets, ids=ids, transaction=held.transaction):
+                raise RuntimeError("the handler ended the transaction of its batch; use a savepoint instead")
+
+    async def evict(self, rows: list[int], idle: float) -> bool:
+        """Ends the sessions of frozen runners that hold some of these rows, and returns whether there were any."""
+        return bool(await self.query(EVICT, rows=rows, idle=idle))

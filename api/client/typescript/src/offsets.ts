@@ -1,0 +1,106 @@
+// The table in which a read model stores its offsets. The Go and Python clients use the same statements.
+
+import { type Database, quoted } from './inbox.js'
+import type { Schemas } from './types.js'
+
+/** By partition: the last message that was applied. The broker defines the negative rows. */
+export type Rows = Map<number, Schemas['StoredOffset']>
+
+/** All rows of a point, of which a transaction has locked some. */
+export interface Held {
+  rows: Rows
+  locked: number[]
+  transaction: unknown
+}
+
+/** Makes the runner wait and repeat a transaction. */
+export class Outage extends Error {
+  constructor(cause: unknown, of = 'the database of the read model') {
+    super(`waiting for ${of}`, { cause })
+  }
+}
+
+const key = `hashtext(concat_ws('/', to_regclass($4)::oid, $1::text, $2::text))`
+
+/** The rows of one point. */
+export class Offsets {
+  readonly table: string
+  private readonly names: string[]
+
+  constructor(table: string, stream: string, point: string) {
+    this.table = quoted(table)
+    this.names = [stream, point]
+  }
+
+  /** It needs no right to create tables if the table exists. */
+  async create(tx: Database): Promise<void> {
+    if ((await tx.query('select where to_regclass($1) is null', [this.table])).rowCount) {
+      // Runners start together, and "if not exists" alone lets one of them fail.
+      await tx.query(`select pg_advisory_xact_lock(hashtext('leat_offsets'));
+        create table if not exists ${this.table} (
+          stream text not null,
+          point text not null,
+          partition integer not null,
+          stream_offset bigint not null,
+          message_id bigint not null,
+          primary key (stream, point, partition)
+        )`)
+    }
+  }
+
+  /** Keeps other runners from some rows until the transaction ends. No message is to blame if that fails. */
+  async lock(tx: Database, locked: number[]): Promise<Held> {
+    const { table, names } = this
+    try {
+      // The advisory locks block nobody: they tell evict which sessions are runners.
+      await tx.query(
+        `select set_config('lock_timeout', coalesce(nullif(current_setting('lock_timeout'), '0'), '5s'), true),
+        count(pg_advisory_xact_lock_shared(${key}, p)) from unnest($3::integer[]) p`,
+        [...names, locked, table],
+      )
+      const lock = `insert into ${table} as c select $1::text, $2::text, p, -1, 0 from unnest($3::integer[]) p order by p
+        on conflict (stream, point, partition) do update set stream_offset = c.stream_offset
+        returning txid_current()::text as id`
+      const transaction = locked.length > 0 && (await tx.query(lock, [...names, locked])).rows[0]?.id
+      const read = `select partition, stream_offset, message_id from ${table} where stream = $1 and point = $2`
+      const rows: Rows = new Map()
+      for (const row of (await tx.query(read, names)).rows) {
+        const partition = Number(row.partition)
+        rows.set(partition, { partition, offset: Number(row.stream_offset), messageId: Number(row.message_id) })
+      }
+      return { rows, locked, transaction }
+    } catch (error) {
+      throw new Outage(error)
+    }
+  }
+
+  /** Writes the locked rows, unless their transaction was rolled back. */
+  async save(tx: Database, { rows, locked, transaction }: Held): Promise<void> {
+    if (locked.length === 0) {
+      return
+    }
+    const { rowCount } = await tx.query(
+      `update ${this.table} c set stream_offset = n.stream_offset, message_id = n.message_id
+      from unnest($3::integer[], $4::bigint[], $5::bigint[]) n (partition, stream_offset, message_id)
+      where c.stream = $1 and c.point = $2 and c.partition = n.partition and txid_status($6) <> 'aborted'`,
+      [...this.names, locked, locked.map((n) => rows.get(n)?.offset), locked.map((n) => rows.get(n)?.messageId), transaction],
+    )
+    if (!rowCount) {
+      throw new Error('The handler ended the transaction of its batch; use a savepoint instead.')
+    }
+  }
+
+  /** Ends the sessions of frozen runners that hold some of these rows, and resolves to whether there were any. */
+  async evict(tx: Database, rows: number[], idleSeconds: number): Promise<boolean> {
+    const { rowCount } = await tx.query(
+      `select pg_terminate_backend(a.pid) from pg_stat_activity a
+      where a.datname = current_database() and a.wait_event_type = 'Client'
+        and a.state_change < clock_timestamp() - make_interval(secs => $5)
+        and a.pid in (
+          select l.pid from pg_locks l
+          where l.locktype = 'advisory' and l.objsubid = 2 and l.classid = ${key}::oid and l.objid::integer = any ($3::integer[]))`,
+      [...this.names, rows, this.table, idleSeconds],
+    )
+    return Boolean(rowCount)
+  }
+}

@@ -1,0 +1,276 @@
+package replication
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"leat/eventstore"
+	"leat/eventstore/domain"
+)
+
+// alignPage bounds the messages that one request examines.
+const alignPage = 5000
+
+// Align compares a point with the offsets that its read model has stored. If the point has passed a message that the read model
+// lacks, Align resets the point to it. If the point has another number of partitions, it converts the offsets.
+//
+// Other projectors may be at work, so Align relies on a row, or changes it, only after the caller has locked it. The caller repeats
+// the request until the result names no rows to lock.
+func (p *Points) Align(ctx context.Context, actor, stream, point string, request domain.AlignRequest) (domain.Alignment, error) {
+	if err := cmp.Or(checkPoint(actor, stream, point), checkAlignRequest(request)); err != nil {
+		return domain.Alignment{}, err
+	}
+	a := aligner{points: p, actor: actor, stream: stream, point: point, request: request}
+	if err := a.load(ctx); err != nil {
+		return domain.Alignment{}, err
+	}
+	if request.Generation != 0 && request.Generation != a.Generation {
+		return domain.Alignment{Discard: true}, nil
+	}
+	for i, row := range a.applied {
+		if a.IDs[i] > row.MessageID { // ids rise with the offsets
+			return mismatch("The stream has other messages than those that were applied: rebuild the read model."), nil
+		}
+	}
+	partitions, err := a.storedPartitions(ctx)
+	if err != nil {
+		return domain.Alignment{}, err
+	}
+	if partitions != len(a.Cursors) {
+		return a.repartition(ctx, partitions)
+	}
+	return a.check(ctx)
+}
+
+func mismatch(format string, args ...any) domain.Alignment {
+	return domain.Alignment{Mismatch: fmt.Sprintf(format, args...)}
+}
+
+// aligner serves one call of Align.
+type aligner struct {
+	pointState
+
+	points               *Points
+	actor, stream, point string
+	request              domain.AlignRequest
+	applied              []domain.StoredOffset // the rows that name a message
+	start                eventstore.Offset     // where a partition without rows begins
+}
+
+// gap is a range of offsets in which a partition must have no message, because the read model has applied none.
+type gap struct{ low, high eventstore.Offset }
+
+// checkRow returns the row that records the last check of a partition.
+func checkRow(partition int) int { return -1 - partition }
+
+// row returns a stored row, or the values of a new one.
+func (a *aligner) row(n int) domain.StoredOffset {
+	if i := slices.IndexFunc(a.request.Offsets, func(row domain.StoredOffset) bool { return row.Partition == n }); i >= 0 {
+		return a.request.Offsets[i]
+	}
+	return domain.StoredOffset{Partition: n, Offset: nothing}
+}
+
+// known reports whether a projector has ever read the partition into this read model.
+func (a *aligner) known(partition int) bool {
+	return a.row(partition).Offset >= 0 || a.row(checkRow(partition)).MessageID != 0
+}
+
+// complete returns the offset below which the read model has all messages of a partition.
+func (a *aligner) complete(partition int) eventstore.Offset {
+	next := max(a.row(partition).Offset, a.row(checkRow(partition)).Offset) + 1
+	if !a.known(partition) {
+		return max(next, a.start)
+	}
+	return next
+}
+
+// lock returns the rows to lock for the next request, or nil if the caller has locked these already.
+func (a *aligner) lock(rows ...int) []int {
+	if !slices.ContainsFunc(rows, func(n int) bool { return !slices.Contains(a.request.Locked, n) }) {
+		return nil
+	}
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(rows, a.request.Locked))))
+}
+
+// gaps returns what the point or the caller has passed beyond the stored offsets, and the partitions whose check has to be recorded.
+func (a *aligner) gaps() (gaps []gap, due []int) {
+	for partition, cursor := range a.Cursors {
+		g, last := gap{a.complete(partition), cursor}, a.row(checkRow(partition))
+		replayed := false // then an earlier check may have excused messages that are applied now
+		for _, next := range a.request.Next {
+			if next.Partition == partition {
+				g.high = max(g.high, min(next.Offset, a.End))
+				replayed = last.Offset >= g.high
+			}
+		}
+		if gaps = append(gaps, g); g.low < g.high || last.MessageID == 0 || replayed {
+			due = append(due, partition)
+		}
+	}
+	return gaps, due
+}
+
+// check looks for a message that the read model lacks, and records how far it has looked, so that no message is examined twice.
+func (a *aligner) check(ctx context.Context) (result domain.Alignment, err error) {
+	gaps, due := a.gaps()
+	var rows []int
+	for _, partition := range due {
+		rows = append(rows, checkRow(partition))
+	}
+	if result.Lock = a.lock(rows...); result.Lock != nil {
+		return result, nil
+	}
+	found, err := a.search(ctx, gaps)
+	if err != nil {
+		return result, err
+	}
+	if found.Missing != nothing {
+		return a.rewind(ctx, found)
+	}
+	for _, partition := range due {
+		row := a.searched(partition, gaps[partition], found)
+		if !found.more {
+			row.MessageID = eventstore.MessageID(len(a.Cursors))
+		}
+		result.Store = append(result.Store, row)
+	}
+	if found.more {
+		result.Lock = rows
+	}
+	return result, nil
+}
+
+// searched returns the record of a search that has found nothing.
+func (a *aligner) searched(partition int, g gap, found finding) domain.StoredOffset {
+	row := a.row(checkRow(partition))
+	row.Offset = min(g.high, max(g.low, found.reached)) - 1
+	return row
+}
+
+// rewind brings a missing message back.
+func (a *aligner) rewind(ctx context.Context, found finding) (domain.Alignment, error) {
+	switch lock := a.lock(found.Partition); {
+	case lock != nil: // another projector may have applied it just now
+		return domain.Alignment{Lock: lock}, nil
+	case !a.known(found.Partition):
+		return mismatch("Point %s has passed offset %d, but the read model has no stored offset for it. "+
+			"Reset the point to the first message that the read model lacks.", a.point, found.Missing), nil
+	case found.Missing < a.First:
+		return mismatch("The read model lacks offset %d, which retention has removed from the stream. "+
+			"To continue without it, delete the stored offsets and reset point %s.", found.Missing, a.point), nil
+	}
+	warning := fmt.Sprintf("The read model lacks offset %d, which the point had passed. The point was reset to deliver it again.", found.Missing)
+	return domain.Alignment{Discard: true, Warning: warning}, a.move(ctx, min(found.Missing, slices.Min(a.Cursors)))
+}
+
+// repartition converts offsets that were stored for another number of partitions. Keys move between partitions, so the read
+// model must have every message up to its newest one.
+func (a *aligner) repartition(ctx context.Context, before int) (result domain.Alignment, err error) {
+	now := len(a.Cursors)
+	for partition := range max(before, now) {
+		result.Lock = append(result.Lock, partition, checkRow(partition))
+	}
+	if a.lock(result.Lock...) != nil {
+		return result, nil
+	}
+	newest, gaps, complete := a.newest(), make([]gap, before), a.End
+	for partition := range gaps {
+		gaps[partition] = gap{a.complete(partition), min(newest.Offset+1, a.End)}
+		complete = min(complete, max(gaps[partition].low, gaps[partition].high))
+	}
+	found, err := a.search(ctx, gaps)
+	switch {
+	case err != nil:
+		return result, err
+	case found.Missing != nothing:
+		return mismatch("The read model has offset %d but lacks offset %d, so it cannot change from %d to %d partitions yet. "+
+			"Recreate point %s with %[3]d, and let a single projector catch up first.", newest.Offset, found.Missing, before, now, a.point), nil
+	case found.more:
+		for partition, g := range gaps {
+			result.Store = append(result.Store, a.searched(partition, g, found))
+		}
+		return result, nil
+	}
+	for _, n := range result.Lock {
+		row := domain.StoredOffset{Partition: n, Offset: nothing}
+		if n >= 0 && n < now {
+			row.Offset, row.MessageID = newest.Offset, newest.MessageID
+		} else if n < 0 && n >= -now {
+			row.Offset, row.MessageID = complete-1, eventstore.MessageID(now)
+		}
+		result.Store = append(result.Store, row)
+	}
+	if complete > max(slices.Min(a.Cursors), a.First) { // or the new point would deliver the whole stream again
+		err = a.move(ctx, complete)
+	}
+	return result, err
+}
+
+// newest returns the row with the highest applied offset.
+func (a *aligner) newest() domain.StoredOffset {
+	if len(a.applied) == 0 {
+		return domain.StoredOffset{Offset: nothing}
+	}
+	return slices.MaxFunc(a.applied, func(x, y domain.StoredOffset) int { return cmp.Compare(x.Offset, y.Offset) })
+}
+
+// storedPartitions returns the number of partitions for which the offsets were stored. Before the first check, the rows do not
+// say so. Then it is that of the point, unless they fit only a deleted point of the same name, or this one has not passed them.
+func (a *aligner) storedPartitions(ctx context.Context) (int, error) {
+	if recorded := a.row(checkRow(0)).MessageID; recorded != 0 {
+		return int(recorded), nil
+	}
+	past, err := a.history(ctx)
+	if err != nil {
+		return 0, err
+	}
+	now := len(a.Cursors)
+	passed := func(row domain.StoredOffset) bool {
+		return past.Created <= row.Offset && row.Offset < a.Cursors[row.Partition]
+	}
+	if len(a.applied) == 0 || a.fits(now) && (!a.fits(past.Partitions) || slices.ContainsFunc(a.applied, passed)) {
+		a.start = max(a.First, past.Placed)
+		return now, nil
+	}
+	a.start = a.First
+	if a.fits(past.Partitions) {
+		return past.Partitions, nil
+	}
+	for partitions := 1; partitions <= MaxPartitions; partitions++ {
+		if a.fits(partitions) {
+			return partitions, nil
+		}
+	}
+	return now, nil
+}
+
+// fits reports whether each applied message is in the partition of its row, as far as its key is still known.
+func (a *aligner) fits(partitions int) bool {
+	for i, row := range a.applied {
+		if row.Partition >= partitions || a.Keys[i] != "" && partitionOf(a.Keys[i], partitions) != row.Partition {
+			return false
+		}
+	}
+	return true
+}
+
+func checkAlignRequest(r domain.AlignRequest) error {
+	const maxOffset = 1 << 62
+	badNumber := func(n int) bool { return n < -MaxPartitions || n >= MaxPartitions }
+	badRow := func(row domain.StoredOffset) bool {
+		return badNumber(row.Partition) || row.Offset < nothing || row.Offset > maxOffset || row.MessageID < 0 ||
+			row.Partition < 0 && row.MessageID > MaxPartitions
+	}
+	switch {
+	case len(r.Offsets) > 2*MaxPartitions || slices.ContainsFunc(r.Offsets, badRow):
+		return invalid("offsets", "must be the stored rows of at most %d partitions", MaxPartitions)
+	case len(r.Locked) > 2*MaxPartitions || slices.ContainsFunc(r.Locked, badNumber):
+		return invalid("locked", "must be the value of lock in the last response")
+	case len(r.Next) > MaxPartitions || slices.ContainsFunc(r.Next, badRow):
+		return invalid("next", "must have at most one message for each partition")
+	}
+	return nil
+}
