@@ -220,7 +220,7 @@ const firstEventSQL = `-- queries.firstEvent
 select b.first_position, e.at from leat.log_begin b, leat_core.next_event(b.first_position) e`
 
 // beginSearch gives a filter its default beginning, and returns the time of that; it is zero for the beginning of all history. A
-// scan goes back a day. A search by key covers the whole log, but the archive behind the log has no index, and so gets the same day.
+// scan goes back a day. A search by key covers the whole log, but only the same day of the archive, which is slower to read.
 func (q *Queries) beginSearch(ctx context.Context, f *FindFilter) (since time.Time, err error) {
 	var (
 		first   eventstore.Position

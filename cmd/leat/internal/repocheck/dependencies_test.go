@@ -35,7 +35,7 @@ var leaves = []string{"eventstore/supervise", "eventstore/pgsession"}
 var homes = map[string][]string{
 	"github.com/gin-gonic/":                  {"api/http"},
 	"github.com/danielgtaylor/huma/":         {"api/http"},
-	"net/http":                               {"api", "cmd"},
+	"net/http":                               {"api", "cmd", "eventstore/archive/internal/storage"},
 	"go.opentelemetry.io/":                   {"api/server", "commands"},
 	"github.com/prometheus/":                 {"api/http", "api/server", "commands"},
 	"github.com/jackc/pglogrepl":             {"replication"},
