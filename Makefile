@@ -199,11 +199,11 @@ bench: postgres ## run the benchmarks
 	go test -run '^$$' -bench . -benchmem $(or $(PKG),./...)
 
 .PHONY: compare
-compare: postgres build ## measure Leat against RabbitMQ, PostgreSQL alone and the last release: make compare ROWS=drain TURN=2s
+compare: postgres build ## measure Leat against RabbitMQ, JetStream, Message DB and the last release: make compare ROWS=drain TURN=2s
 	@go test -vet=off -c -o bin/compare/run ./cmd/leat/internal/cli
-	@release=$$(.ci/released $$(.ci/released | tail -n 1)) && RABBITMQ_PLAIN=1 .ci/rabbitmq bin/compare/run -test.run='^$$' -test.bench='^BenchmarkCompare$$' -test.benchtime=1x \
+	@peers=$$(.ci/peers) && release=$$(.ci/released $$(.ci/released | tail -n 1)) && RABBITMQ_PLAIN=1 .ci/rabbitmq bin/compare/run -test.run='^$$' -test.bench='^BenchmarkCompare$$' -test.benchtime=1x \
 		-compare.leat='$(abspath $(BINARY))' -compare.release="$$release/leat" -compare.rows='$(ROWS)' -compare.turns=$(TURNS) -compare.turn=$(TURN) \
-		-compare.out=bin/compare $(if $(UPDATE),-compare.page=docs/operations/performance.md)
+		-compare.peers="$$peers" -compare.out=bin/compare $(if $(UPDATE),-compare.page=docs/operations/performance.md)
 
 .PHONY: lint
 lint: ## check the code and its format without running it

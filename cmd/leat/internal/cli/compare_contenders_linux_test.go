@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,7 +25,7 @@ func (a *arena) prepare(l *load, workload, contender string) (on *contestant, re
 	switch {
 	case released:
 		on = a.server("release")
-	case way == "rabbitmq" || way == "postgresql":
+	case slices.Contains([]string{"rabbitmq", "postgresql", "jetstream", "messagedb", "log-1x", "log-10x"}, way):
 		on = a.server(way)
 	default:
 		on = a.server("leat")
@@ -34,8 +35,16 @@ func (a *arena) prepare(l *load, workload, contender string) (on *contestant, re
 		return on, a.overSQL(l, on)
 	case "rabbitmq", "amqp":
 		return on, a.overAMQP(l, on)
+	case "jetstream":
+		return on, a.overJetStream(l, on)
+	case "messagedb":
+		return on, a.overMessageDB(l, on, workload)
+	case "log-1x", "log-10x":
+		l.send = auditQuery(on, workload)
+		return on, func() {}
 	}
-	remove = a.overHTTP(l, on, way)
+	remove = a.overHTTP(l, on, way, workload)
+	a.withEntities(l, workload, loadOverHTTP(on.http, l.channel))
 	if strings.HasPrefix(workload, "lone") {
 		l.send = polledAtOnce(l, workload == "lone-carried")
 	}
@@ -54,12 +63,15 @@ func stamped(send sender) sender {
 
 // overHTTP prepares the load of leat bench. The ways all-standard and all-fifo add what else such a queue supports:
 // a topic exchange, a limit, a TTL, and in a standard queue priorities and a delay.
-func (a *arena) overHTTP(l *load, on *contestant, way string) (remove func()) {
+func (a *arena) overHTTP(l *load, on *contestant, way, workload string) (remove func()) {
 	ctx, queue := a.b.Context(), l.channel
 	l.broker, l.bare = on.http, way == "bare"
 	channel := api.ChannelSpec{}
 	if l.work == benchStream {
 		channel.Kind = commands.Stream
+	}
+	if eventSourced(workload) {
+		channel.Kind, channel.Policy.Versioned = commands.Stream, new(true)
 	}
 	if strings.HasSuffix(way, "fifo") {
 		channel.Mode = commands.FIFO
@@ -201,8 +213,8 @@ func ackEach(ctx context.Context, l *load, ch *amqp.Channel, connected func()) e
 	return err
 }
 
-// overSQL is the least that PostgreSQL needs for a queue or a log: a table of payloads. Consumers lease rows and delete
-// them, in two durable commits. Subscribers read on from their position, every 5 ms when idle, and store no position.
+// overSQL is the least that PostgreSQL needs for a queue: a table of payloads. Consumers lease rows and delete
+// them, in two durable commits.
 func (a *arena) overSQL(l *load, on *contestant) (remove func()) {
 	table := pgx.Identifier{l.channel}.Sanitize()
 	exec := func(ctx context.Context, sql string, args ...any) error {
@@ -221,22 +233,18 @@ func (a *arena) overSQL(l *load, on *contestant) (remove func()) {
 	}
 	lease := fmt.Sprintf(`update %[1]s set leased_until = clock_timestamp() + '30 s' where id = any (array(
 		select id from %[1]s where leased_until < clock_timestamp() order by id limit $1 for update skip locked)) returning id, payload`, table)
-	tail := fmt.Sprintf(`select id, payload from %s where id > $1 order by id limit 1000`, table)
 	l.consumer = func(ctx context.Context, connected func()) {
 		connected()
 		var (
-			id      int64 // of the last row
+			id      int64
 			payload []byte
 		)
 		for ctx.Err() == nil {
-			sql, argument, ids := lease, int64(l.batch), []int64{}
-			if l.work == benchStream {
-				sql, argument = tail, id
-			}
+			var ids []int64
 			// A cancelled statement would cost the pool its connection.
-			rows, _ := on.pool.Query(context.WithoutCancel(ctx), sql, argument) // ForEachRow returns the error
+			rows, _ := on.pool.Query(context.WithoutCancel(ctx), lease, l.batch) // ForEachRow returns the error
 			_, err := pgx.ForEachRow(rows, []any{&id, &payload}, func() error { ids = append(ids, id); return nil })
-			if err == nil && len(ids) > 0 && l.work != benchStream {
+			if err == nil && len(ids) > 0 {
 				err = exec(context.WithoutCancel(ctx), `delete from %s where id = any ($1)`, ids)
 			}
 			if err != nil {

@@ -16,6 +16,7 @@ import (
 var (
 	compareLeat    = flag.String("compare.leat", "", "the program to measure")
 	compareRelease = flag.String("compare.release", "", "the program of the newest release")
+	comparePeers   = flag.String("compare.peers", "", "the folder that .ci/peers prints")
 	compareRows    = flag.String("compare.rows", "", "regular expression for the names of the rows")
 	compareTurns   = flag.Int("compare.turns", 5, "turns of each contender in each workload")
 	compareTurn    = flag.Duration("compare.turn", 700*time.Millisecond, "length of a turn")
@@ -42,9 +43,15 @@ var workloads = []workload{
 	{"lone-carried", "a lone publish and poll with ack", benchConfig{work: benchPublish, workers: 1, batch: 1}},
 	{"features-1", "publish singly with features", benchConfig{work: benchPublish, workers: 1, batch: 1}},
 	{"features-100", "publish by 100 with features", benchConfig{work: benchPublish, workers: 1, batch: 100}},
-	// Streams come last, because a broker goes on decoding the WAL for a minute after its last reader.
+	{"append-8", "append with a version, 8 writers", benchConfig{work: benchPublish, workers: 8, batch: 1}},
+	{"append-64", "append with a version, 64 writers", benchConfig{work: benchPublish, workers: 64, batch: 1}},
+	{"load", "load a key of 20 events", benchConfig{work: benchPublish, workers: 1, batch: 1}},
+	// Subscriptions come late, because a broker goes on decoding the WAL for a minute after its last reader.
 	{"stream-1", "stream with 10 points, singly", benchConfig{work: benchStream, workers: 1, batch: 1, subscribers: 10, points: true}},
 	{"stream-100", "stream with 10 points, by 100", benchConfig{work: benchStream, workers: 1, batch: 100, subscribers: 10, points: true}},
+	{"audit-queue", "a queue at a past moment", benchConfig{work: benchPublish, workers: 1, batch: 1}},
+	{"audit-key", "search by key", benchConfig{work: benchPublish, workers: 1, batch: 1}},
+	{"audit-flow", "a flow of 20", benchConfig{work: benchPublish, workers: 1, batch: 1}},
 }
 
 // comparisons returns the rows of the table, with the ratio that each aims at. An aim of 0 is none.
@@ -60,8 +67,16 @@ func comparisons() []comparison {
 		{"steady", "amqp", "rabbitmq", latency, 1.3},
 		{"steady", "amqp", "rabbitmq", cpu, 1.4},
 		{"drain-1", "http", "postgresql", throughput, 0.8},
-		{"stream-1", "http", "postgresql", throughput, 0.4},
-		{"stream-100", "http", "postgresql", throughput, 0.4},
+		{"stream-1", "http", "jetstream", throughput, 0},
+		{"stream-100", "http", "jetstream", throughput, 0},
+		{"stream-1", "http", "messagedb", throughput, 0},
+		{"stream-100", "http", "messagedb", throughput, 0},
+		{"append-8", "http", "messagedb", throughput, 0},
+		{"append-64", "http", "messagedb", throughput, 0},
+		{"load", "http", "messagedb", throughput, 0},
+		{"audit-queue", "log-10x", "log-1x", latency, 2},
+		{"audit-key", "log-10x", "log-1x", latency, 2},
+		{"audit-flow", "log-10x", "log-1x", latency, 2},
 		{"mixed", "http", "amqp", throughput, 1},
 		{"batches", "fifo", "http", throughput, 0.75},
 		{"drain-100", "fifo", "http", throughput, 0.75},
@@ -78,6 +93,7 @@ func comparisons() []comparison {
 		rows = append(rows, comparison{"steady", way, way + "-release", latency, 1 / 0.9}, comparison{"steady", way, way + "-release", cpu, 1 / 0.9})
 	}
 	return append(rows,
+		comparison{"append-8", "http", "http-release", throughput, 0.9}, comparison{"load", "http", "http-release", throughput, 0.9},
 		comparison{"batches", "fifo", "fifo-release", throughput, 0.9}, comparison{"drain-100", "fifo", "fifo-release", throughput, 0.9},
 		comparison{"stream-1", "http", "http-release", throughput, 0.9}, comparison{"stream-100", "http", "http-release", throughput, 0.9})
 }

@@ -56,7 +56,8 @@ func (c comparison) labels() (work, ratio string) {
 		work += ": " + c.measure.String()
 	}
 	names := strings.NewReplacer("all-standard", "all features", "all-fifo", "all features, FIFO", "amqp", "AMQP", "http", "HTTP",
-		"fifo", "HTTP FIFO", "rabbitmq", "RabbitMQ", "postgresql", "PostgreSQL alone", "-", " ")
+		"fifo", "HTTP FIFO", "rabbitmq", "RabbitMQ", "postgresql", "PostgreSQL alone", "jetstream", "JetStream", "messagedb", "Message DB",
+		"log-10x", "10× log", "log-1x", "1× log", "-", " ")
 	return work, names.Replace(c.of + " ÷ " + c.to)
 }
 

@@ -35,7 +35,10 @@ type contestant struct {
 	pid  int // its other processes descend from this one
 	http *client.Client
 	amqp string
+	nats string
 	pool *pgxpool.Pool
+
+	samples []auditSample // what the audit queries ask about
 }
 
 func newArena(b *testing.B) *arena {
@@ -50,6 +53,10 @@ func (a *arena) server(name string) *contestant {
 			"release":    func() *contestant { return a.startLeat(*compareRelease) },
 			"postgresql": a.startPostgreSQL,
 			"rabbitmq":   a.findRabbitMQ,
+			"jetstream":  a.startNATS,
+			"messagedb":  a.startMessageDB,
+			"log-1x":     func() *contestant { return a.startAudited(auditOrders) },
+			"log-10x":    func() *contestant { return a.startAudited(10 * auditOrders) },
 		}[name]()
 	}
 	return a.servers[name]
@@ -107,6 +114,7 @@ func (a *arena) startPostgreSQL() *contestant {
 	require.NoError(b, err)
 	config.MaxConns = 16
 	config.ConnConfig.RuntimeParams["enable_seqscan"] = "off" // its tables are too new to have statistics
+	config.ConnConfig.RuntimeParams["search_path"] = "public, message_store"
 	pool, err := pgxpool.NewWithConfig(b.Context(), config)
 	require.NoError(b, err)
 	b.Cleanup(pool.Close)

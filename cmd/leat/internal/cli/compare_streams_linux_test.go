@@ -1,0 +1,232 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/stretchr/testify/require"
+
+	"leat/api"
+	"leat/api/client"
+)
+
+const (
+	// peerCommitInterval is how often the subscribers of other servers store their position, as Leat does for its own.
+	peerCommitInterval = time.Second
+	// The workloads append and load begin with this many keys, each with this many events.
+	entityKeys, entityEvents = 200, 20
+)
+
+// startNATS runs JetStream with an fsync before each confirmation, which makes it as durable as the other servers.
+func (a *arena) startNATS() *contestant {
+	b, dir, address := a.b, a.folder(), a.freeAddress()
+	config := filepath.Join(dir, "nats.conf")
+	require.NoError(b, os.WriteFile(config, fmt.Appendf(nil, "listen: %q\njetstream {store_dir: %q, sync_interval: always}\n", address, dir), 0o600))
+	cmd := exec.Command(filepath.Join(*comparePeers, "nats-server"), "--config", config)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	require.NoError(b, cmd.Start())
+	b.Cleanup(func() { require.NoError(b, errors.Join(cmd.Process.Signal(syscall.SIGINT), cmd.Wait())) })
+	require.Eventually(b, func() bool {
+		connection, err := nats.Connect(address)
+		connection.Close()
+		return err == nil
+	}, time.Minute, 100*time.Millisecond, "NATS does not start")
+	return &contestant{pid: cmd.Process.Pid, nats: address}
+}
+
+// overJetStream publishes to a stream on disk, with the routing key in the subject. Each subscriber has a connection and a
+// durable consumer. A batch is pipelined.
+func (a *arena) overJetStream(l *load, on *contestant) (remove func()) {
+	ctx := a.b.Context()
+	connections := make([]jetstream.JetStream, 1+l.subscribers)
+	for i := range connections {
+		connection, err := nats.Connect(on.nats)
+		require.NoError(a.b, err)
+		connections[i], err = jetstream.New(connection)
+		require.NoError(a.b, err)
+	}
+	producer := connections[0]
+	_, err := producer.CreateStream(ctx, jetstream.StreamConfig{Name: l.channel, Subjects: []string{l.channel + ".>"}})
+	require.NoError(a.b, err)
+	consumers := make(chan jetstream.Consumer, l.subscribers)
+	for i, connection := range connections[1:] {
+		consumer, err := connection.CreateConsumer(ctx, l.channel, jetstream.ConsumerConfig{Durable: strconv.Itoa(i), AckPolicy: jetstream.AckAllPolicy, MaxAckPending: -1})
+		require.NoError(a.b, err)
+		consumers <- consumer
+	}
+	l.send = func(_ context.Context, messages []api.Message) error {
+		return publishToJetStream(producer, l.channel, messages)
+	}
+	l.consumer = func(ctx context.Context, connected func()) {
+		var committed time.Time
+		consuming, err := (<-consumers).Consume(func(m jetstream.Msg) {
+			if l.consume.done(1, messageAge(api.Content{Payload: m.Data()})); time.Since(committed) > peerCommitInterval {
+				committed = time.Now()
+				l.consume.fail(ctx, m.Ack())
+			}
+		})
+		if connected(); err != nil {
+			l.consume.fail(ctx, err)
+			return
+		}
+		<-ctx.Done()
+		consuming.Stop()
+	}
+	return func() {
+		require.NoError(a.b, producer.DeleteStream(ctx, l.channel))
+		for _, connection := range connections {
+			connection.Conn().Close()
+		}
+	}
+}
+
+func publishToJetStream(producer jetstream.JetStream, stream string, messages []api.Message) (err error) {
+	confirms := make([]jetstream.PubAckFuture, len(messages))
+	for i, m := range messages {
+		var headers struct{ Type, Traceparent string }
+		if err := json.Unmarshal(m.Headers, &headers); err != nil {
+			return err
+		}
+		confirms[i], err = producer.PublishMsgAsync(&nats.Msg{
+			Subject: stream + "." + m.RoutingKey, Data: m.Payload, Header: nats.Header{"type": {headers.Type}, "traceparent": {headers.Traceparent}},
+		}, jetstream.WithMsgID(m.DedupID))
+		if err != nil {
+			return err
+		}
+	}
+	for _, confirm := range confirms {
+		select {
+		case <-confirm.Ok():
+		case err := <-confirm.Err():
+			return err
+		}
+	}
+	return nil
+}
+
+// startMessageDB runs a PostgreSQL with an empty message store.
+func (a *arena) startMessageDB() *contestant {
+	on := a.startPostgreSQL()
+	for _, part := range []string{"schema", "types", "tables", "functions", "indexes"} {
+		files, err := filepath.Glob(filepath.Join(*comparePeers, "message-db", part, "*.sql"))
+		require.NoError(a.b, err)
+		require.NotEmpty(a.b, files, ".ci/peers installs Message DB")
+		for _, file := range files {
+			script, err := os.ReadFile(file)
+			require.NoError(a.b, err)
+			_, err = on.pool.Exec(a.b.Context(), string(script))
+			require.NoError(a.b, err, file)
+		}
+	}
+	return on
+}
+
+// overMessageDB writes each routing key to a stream of one category, and a batch in one transaction. Subscribers poll the
+// category, every 5 ms when idle.
+func (a *arena) overMessageDB(l *load, on *contestant, workload string) (remove func()) {
+	const writeSQL = `select write_message($1, $2, 'OrderPlaced', $3, $4, $5::bigint - 1)` // its versions begin at 0
+	l.send = func(ctx context.Context, messages []api.Message) error {
+		var batch pgx.Batch
+		for _, m := range messages {
+			batch.Queue(writeSQL, m.DedupID, "orders-"+m.RoutingKey, m.Payload, m.Headers, m.ExpectedVersion)
+		}
+		return on.pool.SendBatch(ctx, &batch).Close()
+	}
+	l.consumer = func(ctx context.Context, connected func()) {
+		connected()
+		var (
+			position         int64
+			payload, headers []byte
+			committed        time.Time
+		)
+		point, uncancelled := fmt.Sprint("orders:position-", rand.Int()), context.WithoutCancel(ctx) // cancelling would close the connection
+		for ctx.Err() == nil {
+			rows, _ := on.pool.Query(uncancelled, `select global_position, data, metadata from get_category_messages('orders', $1)`, position+1)
+			read, err := pgx.ForEachRow(rows, []any{&position, &payload, &headers}, func() error { return nil })
+			if err == nil && position > 0 && time.Since(committed) > peerCommitInterval {
+				committed = time.Now()
+				_, err = on.pool.Exec(uncancelled, writeSQL, everydayMessage().DedupID, point, strconv.FormatInt(position, 10), nil, nil)
+			}
+			if err != nil {
+				l.consume.fail(ctx, err)
+				return
+			}
+			if l.consume.done(int(read.RowsAffected())); read.RowsAffected() == 0 {
+				wait(ctx, 5*time.Millisecond)
+			}
+		}
+	}
+	a.withEntities(l, workload, func(ctx context.Context, key string) (int, error) {
+		read, err := on.pool.Exec(ctx, `select * from get_stream_messages($1)`, "orders-"+key)
+		return int(read.RowsAffected()), err
+	})
+	return func() {
+		_, err := on.pool.Exec(a.b.Context(), `truncate messages`)
+		require.NoError(a.b, err)
+	}
+}
+
+func eventSourced(workload string) bool {
+	return workload == "load" || strings.HasPrefix(workload, "append")
+}
+
+// loadOverHTTP returns a function that reads all events of a key, and counts them.
+func loadOverHTTP(broker *client.Client, stream string) func(context.Context, string) (int, error) {
+	return func(ctx context.Context, key string) (int, error) {
+		page, err := broker.Load(ctx, stream, key)
+		return len(page.Messages), err
+	}
+}
+
+// withEntities fills the stream of an event-sourced workload. It then replaces each publish by an append with an expected
+// version, or by loading a key.
+func (a *arena) withEntities(l *load, workload string, loadKey func(ctx context.Context, key string) (events int, err error)) {
+	if !eventSourced(workload) {
+		return
+	}
+	send, events := l.send, make([]api.Message, entityKeys*entityEvents)
+	for i := range events {
+		events[i] = everydayMessage()
+		events[i].RoutingKey, events[i].Payload = strconv.Itoa(i%entityKeys), benchPayload(time.Now(), l.size)
+	}
+	for batch := range slices.Chunk(events, benchMaxBatch) {
+		require.NoError(a.b, send(a.b.Context(), batch))
+	}
+	free, versions := make(chan int, entityKeys), slices.Repeat([]int64{entityEvents}, entityKeys) // a key has one writer at a time
+	for key := range entityKeys {
+		free <- key
+	}
+	l.send = func(ctx context.Context, messages []api.Message) error {
+		key := <-free
+		defer func() { free <- key }()
+		if workload == "load" {
+			got, err := loadKey(ctx, strconv.Itoa(key))
+			return expectMessages(entityEvents, got, err)
+		}
+		messages[0].RoutingKey, messages[0].ExpectedVersion = strconv.Itoa(key), new(versions[key])
+		versions[key]++
+		return send(ctx, messages)
+	}
+}
+
+// expectMessages keeps a wrong result from counting as a fast one.
+func expectMessages(want, got int, err error) error {
+	if err == nil && got != want {
+		return fmt.Errorf("got %d messages instead of %d", got, want)
+	}
+	return err
+}
