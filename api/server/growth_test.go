@@ -25,7 +25,7 @@ const (
 )
 
 // An operation costs the same, with all its pages, after the history, the backlog or the catalog has grown tenfold. The
-// only exceptions are those in the table of docs/operations/scaling.md, and each of them has to be true.
+// only exceptions are those in the table of docs/operations/performance.md, and each of them has to be true.
 //
 // With -v, the test lists the steps that grow as they may, and those that come near their limit.
 func TestOperationsDoNotGrow_System(t *testing.T) { // not parallel: other tests would only slow it down
@@ -59,7 +59,7 @@ func TestOperationsDoNotGrow_System(t *testing.T) { // not parallel: other tests
 	}
 	for exception, dimensions := range allowed {
 		for _, dimension := range dimensions {
-			assert.Contains(t, grown[exception], dimension, "scaling.md says that %q grows with the %s, and no step does", exception, dimension)
+			assert.Contains(t, grown[exception], dimension, "performance.md says that %q grows with the %s, and no step does", exception, dimension)
 		}
 	}
 }
@@ -117,7 +117,7 @@ func (c change) String() string {
 // exceptions reads the table of what still grows. It returns the dimensions in bold type, by operation.
 func exceptions(t *testing.T) map[string][]string {
 	t.Helper()
-	_, section, _ := strings.Cut(readFile(t, "../../docs/operations/scaling.md"), "\n## What still grows\n")
+	_, section, _ := strings.Cut(readFile(t, "../../docs/operations/performance.md"), "\n## What still grows\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	allowed, bold := map[string][]string{}, regexp.MustCompile(`\*\*(history|backlog|catalog)\*\*`)
 	for _, row := range regexp.MustCompile(`(?m)^\| ([^:|]+?)(?::[^|]*)? \|(.*)`).FindAllStringSubmatch(section, -1) {
@@ -125,7 +125,7 @@ func exceptions(t *testing.T) map[string][]string {
 			allowed[row[1]] = append(allowed[row[1]], dimension[1])
 		}
 	}
-	require.NotEmpty(t, allowed, "scaling.md has no table of what still grows")
+	require.NotEmpty(t, allowed, "performance.md has no table of what still grows")
 	return allowed
 }
 
@@ -141,7 +141,7 @@ func TestTourTakesEveryRoute(t *testing.T) {
 	var requests []string
 	for _, line := range tourLines(t) {
 		if line.exception != "" {
-			assert.Contains(t, allowed, line.exception, "scaling.md does not list the exception of %s", line.line)
+			assert.Contains(t, allowed, line.exception, "performance.md does not list the exception of %s", line.line)
 		}
 		requests = append(requests, strings.Replace(line.verb, "SOCKET", "GET", 1)+" "+line.rest)
 	}
