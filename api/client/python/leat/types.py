@@ -493,6 +493,8 @@ class Counts(TypedDict):
     openCircuits: int
     """routing keys of a FIFO queue whose circuit is not closed"""
     ready: int
+    retrying: int
+    """those of the delayed messages that have failed before, and wait for their next attempt"""
 
 
 class Database(TypedDict):
@@ -578,7 +580,7 @@ class Delivery(TypedDict):
     payload: NotRequired[Any]
     """the published bytes, if they are a JSON value with a JSON content type"""
     payloadBase64: NotRequired[str]
-    """the published bytes, if payload is absent"""
+    """the published bytes, if payload is absent or lacks their white space"""
     priority: int
     publishedAt: str
     publishedTo: NotRequired[str]
@@ -729,7 +731,7 @@ class Event(TypedDict):
     payload: NotRequired[Any]
     """the published bytes, if they are a JSON value with a JSON content type"""
     payloadBase64: NotRequired[str]
-    """the published bytes, if payload is absent"""
+    """the published bytes, if payload is absent or lacks their white space"""
     position: int
     priority: NotRequired[int]
     routingKey: NotRequired[str]
@@ -1208,7 +1210,7 @@ class Match(TypedDict):
     pattern: NotRequired[str]
     """exact: the routing key; topic: words with dots between them, where * is one word and # is any number of words; all, headers: the key of an AMQP binding, which routing ignores"""
     type: NotRequired[Literal["all", "exact", "topic", "headers", "unmatched"]]
-    """unmatched: messages that match no other link of the source; default: the type that the exchange fixes; all for links of queues and streams"""
+    """unmatched: messages that match no other link of the source; default: the type that the exchange fixes; otherwise headers with headers, topic with a pattern, or all"""
 
 
 class Message(TypedDict):
@@ -1376,6 +1378,8 @@ class Overview(TypedDict):
     """number of queues"""
     ready: int
     """ready messages of all queues"""
+    retrying: int
+    """those of the delayed messages that have failed before, and wait for their next attempt"""
 
 
 class Permission(TypedDict):
@@ -2247,7 +2251,7 @@ class Schedule(TypedDict):
     payload: NotRequired[Any]
     """the published bytes, if they are a JSON value with a JSON content type"""
     payloadBase64: NotRequired[str]
-    """the published bytes, if payload is absent"""
+    """the published bytes, if payload is absent or lacks their white space"""
     priority: int
     routingKey: str
     schedule: str
@@ -2502,7 +2506,7 @@ class StoredMessage(TypedDict):
     payload: NotRequired[Any]
     """the published bytes, if they are a JSON value with a JSON content type"""
     payloadBase64: NotRequired[str]
-    """the published bytes, if payload is absent"""
+    """the published bytes, if payload is absent or lacks their white space"""
     payloadSize: NotRequired[int]
     """bytes of the payload, if payloadBase64 has only its beginning, or the response has none of it"""
     priority: int
@@ -2537,7 +2541,7 @@ class StreamMessage(TypedDict):
     payload: NotRequired[Any]
     """the published bytes, if they are a JSON value with a JSON content type"""
     payloadBase64: NotRequired[str]
-    """the published bytes, if payload is absent"""
+    """the published bytes, if payload is absent or lacks their white space"""
     publishedAt: str
     """for a copy, when the copy was made"""
     routingKey: str
