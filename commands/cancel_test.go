@@ -63,8 +63,8 @@ func TestCancelByKey(t *testing.T) {
 		require.Equal(t, []string{"now"}, payloads(b.receive(queue, 1)), "the key no longer waits for its delayed message")
 	}
 	b.verify()
-	require.Empty(t, texts(t, b.pool, `select e::text from leat.events e where kind = 'message.purged' and e::text like '%order-4711%'`),
-		"an erasure would not find the key there")
+	b.erase(commands.EraseRequest{RoutingKey: new(key)})
+	require.Empty(t, b.traces(key))
 
 	for _, bad := range []string{"", strings.Repeat("k", 256)} {
 		_, err := b.Cancel(ctx, commands.CancelRequest{Queue: "fifo", RoutingKey: bad})
