@@ -27,6 +27,7 @@ var (
 		vhosts views_alive channel_totals`)
 
 	growing = map[string]string{
+		"wide_runs":          "filled once, after the upgrade from a release up to 1.3.0; a rebuild empties it",
 		"channels":           "a deleted channel keeps its row, because seals, archives and kept events name it",
 		"epochs":             "one row for each stream and restore tells returning readers what they have lost",
 		"mirror_checkpoints": "one row for each target lets a later mirror resume",
