@@ -106,7 +106,7 @@ with held as materialized (
 update leat.point_cursors c
 set owner = case when (c.owner).joined <> h.joined then c.owner end,
     successor = case when (c.successor).joined <> h.joined then c.successor end,
-    lease = nextval('leat.position_seq'),
+    lease = case when (c.owner).joined <> h.joined then c.lease else nextval('leat.position_seq') end,
     leased_until = case
         when (c.owner).joined <> h.joined then c.leased_until
         when (c.successor).joined <> h.joined then clock_timestamp() + $5::interval
@@ -117,7 +117,7 @@ where c.channel_id = h.channel_id and c.name = h.name and c.partition = h.partit
 
 // release gives up the partitions that this broker's members no longer read. A partition
 // stays reserved for its successor for a moment. If another transaction has locked a cursor,
-// release leaves it for the next time.
+// release leaves it for the next time. A successor that leaves does not end the lease of the owner, which has yet to commit.
 func (p *Points) release(ctx context.Context, members, leaving []*membership) error {
 	var (
 		channels   []int32

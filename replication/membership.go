@@ -322,7 +322,9 @@ func (m *membership) see(asked time.Time, cursors []cursorState) (wanted []curso
 	m.leases = map[int]lease{}
 	for _, c := range cursors {
 		if c.Owner == m.joined {
-			m.leases[c.Partition] = lease{id: c.Lease, next: c.Next, until: asked.Add(c.Left), idle: c.Idle, wanted: c.Successor != 0}
+			// A handover goes on if its successor leaves, because the subscriber has dropped the messages that were waiting.
+			begun := before[c.Partition].wanted && before[c.Partition].id == c.Lease
+			m.leases[c.Partition] = lease{id: c.Lease, next: c.Next, until: asked.Add(c.Left), idle: c.Idle, wanted: c.Successor != 0 || begun}
 		}
 	}
 	same := m.paused == cursors[0].Paused
