@@ -41,6 +41,7 @@ type PointFailure struct {
 	Lease      domain.Lease    `json:"lease,omitzero" doc:"lease of the message, for a member of a group"`
 	Generation domain.Position `json:"generation,omitempty" doc:"generation of the point from the subscription that delivered the message; the response is point_moved if the point has another one now"`
 	Reader     domain.Reader   `json:"reader,omitzero" doc:"reader from the subscription that delivered the message; the response is point_taken if another one has taken over the point"`
+	ReportID   int64           `json:"reportId,omitempty" doc:"a random number that makes the request idempotent: repeating the last report with it counts no attempt"`
 }
 
 // PointOutcome says what the failure policy of a point did.

@@ -73,10 +73,10 @@ end
 $$;
 
 -- Counts a failed attempt at the next message of a point or partition, and applies the policy. The outcome is retry,
--- after the delay, or stopped or parked.
+-- after the delay, or stopped or parked. A repeated report is not counted again.
 create function leat_core.count_failure(
     stream text, point text, place bigint, reason text, actor text, generation bigint default null, part integer default 0, held bigint default null,
-    reader bigint default null, out outcome text, out delay interval
+    reader bigint default null, report bigint default null, out outcome text, out delay interval
 )
 language plpgsql set search_path = '' as $$
 declare
@@ -93,6 +93,10 @@ begin
     if p.paused <> '' then
         outcome := 'stopped';
         return;
+    elsif attempts > 1 and (before ->> 'report')::bigint = report then
+        outcome := 'retry';
+        delay := leat_core.point_backoff(p, attempts - 1);
+        return;
     elsif attempts < (leat_core.failure_policy(p) ->> 'maxAttempts')::integer then
         outcome := 'retry';
         delay := leat_core.point_backoff(p, attempts);
@@ -104,8 +108,8 @@ begin
         p.paused := format('offset %s failed%s: %s', place, case when p.failures ->> 'parkIn' <> '' then ', and the parking queue is gone' end,
             regexp_replace(left(reason, 180), '[[:cntrl:]]+', ' ', 'g'));
     end if;
-    failure := failure || jsonb_build_object('attempts', case outcome when 'retry' then attempts else 0 end);
-    p.failures := p.failures - 'retryAt' || failure || jsonb_strip_nulls(jsonb_build_object(
+    failure := failure || jsonb_strip_nulls(jsonb_build_object('attempts', case outcome when 'retry' then attempts else 0 end, 'report', report));
+    p.failures := p.failures - 'retryAt' - 'report' || failure || jsonb_strip_nulls(jsonb_build_object(
         'retryAt', extract(epoch from clock_timestamp() + delay),
         'partitions', case when p.partitions > 1 then coalesce(p.failures -> 'partitions', '{}') || jsonb_build_object(part, failure) end));
     perform leat_core.record_point(p, actor, jsonb_build_object('reason', reason, 'outcome', outcome));

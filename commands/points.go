@@ -68,11 +68,13 @@ type PointFailure struct {
 	Lease                eventstore.Lease    // of the message, for a member of a group
 	Generation           eventstore.Position // of the point when the message was delivered; 0 is not checked
 	Reader               domain.Reader       // that got it; zero is not checked
+	ReportID             int64               // a repetition of the last report with its ID counts no attempt; 0 is none
 }
 
 const failSQL = `-- commands.failPoint
 select f.outcome, coalesce(f.delay, '0')
-from leat_core.count_failure($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 0), $7, nullif($8::bigint, 0), nullif($9::bigint, 0)) f`
+from leat_core.count_failure($1, $2, $3, $4, nullif($5, ''), nullif($6::bigint, 0), $7, nullif($8::bigint, 0), nullif($9::bigint, 0),
+    nullif($10::bigint, 0)) f`
 
 // ReportFailure counts a failed attempt. The outcome is retry, after the delay, or stopped or parked. The error is
 // point_moved if the point is at another message or in another generation, and point_taken if the lease has ended.
@@ -80,7 +82,7 @@ func (b Broker) ReportFailure(ctx context.Context, f PointFailure) (outcome stri
 	if err := points.Check(f.Actor, f.Stream, f.Point); err != nil {
 		return "", 0, err
 	}
-	args := []any{f.Stream, f.Point, f.Offset, storable(f.Reason), f.Actor, f.Generation, f.Lease.Partition, f.Lease.Generation, f.Reader.Subscription}
+	args := []any{f.Stream, f.Point, f.Offset, storable(f.Reason), f.Actor, f.Generation, f.Lease.Partition, f.Lease.Generation, f.Reader.Subscription, f.ReportID}
 	err = stmt.QueryRow(ctx, b.env.Pool, failSQL, args, &outcome, &delay)
 	return outcome, delay, err
 }

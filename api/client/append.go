@@ -60,7 +60,8 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 		return result, &UnansweredError{err}
 	}
 	// The conflict may be with the lost request, if the stream has forgotten its dedup IDs.
-	if ch, failed := c.Channel(ctx, stream); failed != nil || ch.Policy == nil || time.Since(began) >= time.Duration(ch.Policy.DedupWindow) {
+	ch, _, failed := untilAnswered(ctx, func() (api.Channel, error) { return c.Channel(ctx, stream) })
+	if failed != nil || ch.Policy == nil || time.Since(began) >= time.Duration(ch.Policy.DedupWindow) {
 		return result, &UnansweredError{lost}
 	}
 	return result, err

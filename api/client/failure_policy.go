@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 	"time"
@@ -22,7 +23,18 @@ var errNotOurs = errors.New("the message was withdrawn")
 // failure policy of the point decides the outcome. It is also parked if the point has passed the message
 // already, as after a report whose response was lost. The error is point_moved if the point was reset since the
 // delivery, and point_taken if another reader has the point or the partition.
+//
+// If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
 func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Message, reason string) (api.PointOutcome, error) {
+	id := 1 + int64(rand.Int32())
+	result, _, err := untilAnswered(ctx, func() (api.PointOutcome, error) { return c.sendFailure(ctx, stream, point, m, reason, id) })
+	if refusedWith(err, domain.UnknownField) { // an older broker would count each repetition
+		return c.sendFailure(ctx, stream, point, m, reason, 0)
+	}
+	return result, err
+}
+
+func (c *Client) sendFailure(ctx context.Context, stream, point string, m Message, reason string, id int64) (api.PointOutcome, error) {
 	if m.Offset > 0 { // only the next message of a point can fail
 		commit := m.PointCommit()
 		commit.Offset = new(m.Offset - 1)
@@ -30,7 +42,7 @@ func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Mess
 			return api.PointOutcome{}, err
 		}
 	}
-	body := api.PointFailure{Offset: &m.Offset, Reason: reason, Lease: m.Lease, Generation: m.Generation, Reader: m.Reader}
+	body := api.PointFailure{Offset: &m.Offset, Reason: reason, Lease: m.Lease, Generation: m.Generation, Reader: m.Reader, ReportID: id}
 	result, err := call[api.PointOutcome](ctx, c, request{method: http.MethodPost, path: pointPath(stream, point, "fail"), body: body})
 	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code == domain.PointMoved && problem.Resume != nil && problem.Resume.Offset > m.Offset {
 		return api.PointOutcome{Outcome: "parked"}, nil

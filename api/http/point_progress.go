@@ -104,7 +104,7 @@ func (s *server) failPoint(c *call) error {
 	s.Points.Flush(c.ctx(), c.name(), c.param("point"))
 	outcome, delay, err := s.Commands.ReportFailure(c.ctx(), commands.PointFailure{
 		Stream: c.name(), Point: c.param("point"), Actor: c.actor, Offset: *failure.Offset, Reason: failure.Reason,
-		Lease: failure.Lease, Generation: failure.Generation, Reader: failure.Reader,
+		Lease: failure.Lease, Generation: failure.Generation, Reader: failure.Reader, ReportID: failure.ReportID,
 	})
 	if err != nil {
 		return err

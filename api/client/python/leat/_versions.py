@@ -4,6 +4,7 @@ import asyncio
 import dataclasses
 import inspect
 import logging
+import secrets
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -132,7 +133,7 @@ class EventStore(Transport):
     async def _remembers(self, stream: str, since: float) -> bool:
         """Returns whether a stream still knows dedup ids of that time. If not, a retry conflicts with its original."""
         try:
-            channel = await self.call("GET", "/v1/channels/{name}", name=stream)
+            channel = await until_answered(lambda: self.call("GET", "/v1/channels/{name}", name=stream), [])
         except Error:
             return False
         return time.monotonic() - since < seconds("dedupWindow", channel["policy"]["dedupWindow"])
@@ -221,11 +222,22 @@ class EventStore(Transport):
         The failure policy of the point decides the outcome. It is also parked if the point has passed the message
         already, as after a report whose response was lost. Raises point_moved if the point was reset since the
         delivery, and point_taken if another member has the partition.
+
+        If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
         """
+        report = {"reason": reason, "reportId": 1 + secrets.randbits(31)}
+        try:
+            return await until_answered(lambda: self._send_failure(stream, point, message, report), [])
+        except Error as error:
+            if error.code != "unknown_field":  # an older broker, which would count each repetition
+                raise
+        return await self._send_failure(stream, point, message, {"reason": reason})
+
+    async def _send_failure(self, stream: str, point: str, message: Message, report: Mapping[str, Any]) -> PointOutcome:
         if message.offset > 0:  # only the next message of a point can fail
             await self._commit(stream, point, message, message.offset - 1, ("commit_behind",))
         path = "/v1/streams/{name}/points/{point}/fail"
-        body = {"offset": message.offset, "reason": reason, **delivery_of(message)}
+        body = {"offset": message.offset, **report, **delivery_of(message)}
         try:
             result: PointOutcome = await self.call("POST", path, body, name=stream, point=point)
         except Error as error:

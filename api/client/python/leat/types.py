@@ -1458,6 +1458,8 @@ class PointFailure(TypedDict):
     """reader from the subscription that delivered the message; the response is point_taken if another one has taken over the point"""
     reason: NotRequired[str]
     """human-readable; the log keeps its first 1000 characters"""
+    reportId: NotRequired[int]
+    """a random number that makes the request idempotent: repeating the last report with it counts no attempt"""
 
 
 class PointMember(TypedDict):

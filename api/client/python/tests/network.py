@@ -33,6 +33,7 @@ class Network:
         self.port, self.seed, self.cuts, self.anywhere = port, seed, cuts, anywhere
         self.may_cut: Callable[[bytes], bool] = lambda _: True
         """whether a request or its response may be lost"""
+        self.loses_response: Callable[[bytes], bool] = lambda _: False
         self.faults: Counter[str] = Counter()
         self.open = Event()
         """while this is clear, all data waits"""
@@ -53,6 +54,11 @@ class Network:
                 else:
                     self.connections.append(Connection(self, client, broker, f"{self.seed}/{n}"))
 
+    def heal(self) -> None:
+        """Ends the faults, and waits for the data that is on its way."""
+        self.seed = None
+        time.sleep(2 * SILENCE)
+
     def forget(self) -> None:
         """Drops all data of the present connections from now on, and tells neither side, as a firewall may."""
         for connection in self.connections:
@@ -69,7 +75,7 @@ class Network:
 class Connection:
     def __init__(self, network: Network, client: socket.socket, broker: socket.socket, seed: str) -> None:
         self.network, self.ends = network, (client, broker)
-        self.websocket = self.may_cut = self.forgotten = False
+        self.websocket = self.may_cut = self.loses_response = self.forgotten = False
         for source, target, way in (client, broker, "up"), (broker, client, "down"):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             Thread(target=self._relay, args=[source, target, random.Random(f"{seed}/{way}")], daemon=True).start()
@@ -79,6 +85,8 @@ class Connection:
         with suppress(OSError), source.makefile("rb") as stream:
             while data := self._request(stream) if upstream and not self.websocket else stream.read1(1 << 20):
                 self.network.open.wait()
+                if self.loses_response and not upstream:
+                    break
                 if not self.forgotten:
                     self._pass(data, target, dice)
         self.network.open.wait()
@@ -94,6 +102,7 @@ class Connection:
         if length := re.search(rb"(?i)content-length: (\d+)", request):
             request += stream.read(int(length[1]))
         self.may_cut = self.network.may_cut(request)
+        self.loses_response = bool(request) and self.network.loses_response(request)
         return request
 
     def _pass(self, data: bytes, target: socket.socket, dice: random.Random) -> None:

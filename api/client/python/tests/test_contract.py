@@ -113,6 +113,11 @@ class Stage:
         self.drivers.append(Driver(command, self.folder / f"{self.client}-{len(self.drivers)}"))
         return self.drivers[-1]
 
+    def heal(self) -> None:
+        """Precedes a step that relies on what one side has told the other."""
+        for network in self.networks:
+            network.heal()
+
     def declare(self, kind: Any = "queue", mode: Any = None, **policy: Any) -> None:
         patch: Any = policy if kind == "stream" else {"retry": QUICK, **policy}
         self.api.declare(self.channel, kind=kind, mode=mode, policy=patch)
@@ -322,6 +327,7 @@ def a_timeout_cancels_the_handler(s: Stage) -> None:
     worker = s.start("consume")
     if s.client == "python":  # nothing cancels a thread
         eventually(lambda: s.call("GET", "channels/{name}")["counts"]["dead"])
+        s.heal()
         s.gate.touch()
     else:
         assert worker.says(1, "cancelled", "id") == [stuck]
@@ -343,6 +349,7 @@ def an_operator_relieves_a_worker(s: Stage) -> None:
     if s.client != "python":
         assert worker.says(1, "cancelled", "id") == [stuck]
     assert s.call("POST", "queues/{name}/consumers/disconnect", whose) == {"connections": 1, "released": 0}
+    s.heal()
     s.gate.touch()
     assert worker.process.wait(60) != 0 and "disconnected" in worker.err.read_text()
     assert behind not in worker.said("begin", "id")
@@ -582,6 +589,7 @@ def test_handlers_outlast_a_restart_of_the_broker(broker: Broker, name: str, tmp
         [id] = s.publish("", until=str(s.gate))
         worker = s.start("consume", concurrency=2)
         worker.says(1, "begin", "id")
+        s.heal()
         all_working.wait(60)
         [later] = s.publish("")
         assert worker.says(1, "end", "id") == [later]

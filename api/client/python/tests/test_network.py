@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 
+import psycopg
 import pytest
 from conftest import Broker
 from network import Network
-from test_contract import CLIENTS, FAULTS, Stage, eventually, together
+from test_contract import CLIENTS, FAULTS, QUICK, Stage, eventually, together
 
 KEYS = "abc"
 
@@ -64,6 +66,45 @@ def nothing_begins_after_its_lease_on_a_silent_link(s: Stage) -> None:
     assert not s.dead_letters() and worker.said("begin", "id").count(prefetched) == 1
 
 
+def a_lost_failure_report_counts_once(s: Stage) -> None:
+    s.declare("stream")
+    s.call("PUT", "streams/{name}/points/p", {"from": "earliest"})
+    s.call("PATCH", "streams/{name}/points/p", {"maxAttempts": 3, "retry": QUICK})
+    s.publish("throw")
+    network, reports = s.network(), count()
+    network.loses_response = lambda request: b"/fail " in request and next(reports) % 2 == 0
+    reader = s.start("subscribe", report=True, url=network.url)
+    assert reader.process.wait(60) != 0 and len(reader.said("begin", "id")) == 3
+
+
+def a_conflict_is_certain_after_lost_responses(s: Stage) -> None:
+    s.declare("stream", versioned=True)
+    network, requests = s.network(), count()
+    network.loses_response = lambda _: next(requests) % 4 < 3  # an HTTP library may repeat a GET by itself
+    stale = {"method": "append", "key": "ann", "expected": 1, "events": [{"payload": 1}]}
+    assert s.start("keys", calls=[stale], url=network.url).says(1, "called", "seen") == [{"error": "version_conflict"}]
+
+
+def a_handover_outlasts_the_new_member(s: Stage) -> None:
+    def successors() -> int:
+        asked = """select from leat.point_cursors p join leat.channels c on c.id = p.channel_id
+            where c.name = %s and (p.successor).joined > 0"""
+        return database.execute(asked, [s.channel]).rowcount
+
+    s.declare("stream")
+    ids = [id for key in "abab" for id in s.publish("", key=key, until=str(s.gate))]
+    old = s.start("subscribe", partitions=2, concurrency=2)
+    old.says(1, "begin", "id")
+    new = s.start("subscribe", partitions=2)
+    with psycopg.connect(s.database, autocommit=True) as database:
+        eventually(lambda: successors() or new.said("begin", "id"))
+        new.process.kill()
+        eventually(lambda: not successors())
+    s.gate.touch()
+    eventually(lambda: s.point()["lag"] == 0)
+    assert sorted(old.said("end", "id")) == ids
+
+
 def a_dead_connection_is_replaced(s: Stage) -> None:
     s.declare(lease="3s")
     stream = s.channel + ".stream"
@@ -89,6 +130,9 @@ SCENARIOS = [
     cuts_keep_the_order_of_a_stream,
     cuts_keep_the_order_of_a_group,
     nothing_begins_after_its_lease_on_a_silent_link,
+    a_lost_failure_report_counts_once,
+    a_conflict_is_certain_after_lost_responses,
+    a_handover_outlasts_the_new_member,
     pytest.param(a_dead_connection_is_replaced, marks=pytest.mark.skipif(not FAULTS, reason="clients wait for 45 s")),
 ]
 

@@ -88,7 +88,13 @@ export class FailurePolicy<T> {
   private async report(message: StreamMessage<T>, failure: unknown): Promise<Schemas['PointOutcome'] | undefined> {
     const { reason, errorClass } = describe(failure)
     try {
-      return await this.client.reportFailure(this.stream, this.point, message, errorClass ? `${errorClass}: ${reason}` : reason)
+      return await this.client.reportFailure(
+        this.stream,
+        this.point,
+        message,
+        errorClass ? `${errorClass}: ${reason}` : reason,
+        this.signal,
+      )
     } catch (error) {
       if (error instanceof LeatError && (error.code === 'point_moved' || (error.code === 'point_taken' && message.lease))) {
         return undefined

@@ -47,7 +47,7 @@ type Decide<T, S> = (history: HistoryAfter<T, S>) => (T | EventData<T>)[] | Prom
  *
  * @param lost gets the errors of the attempts with an unknown outcome.
  */
-async function untilAnswered<T>(call: () => Promise<T>, lost: LeatError[] = []): Promise<T> {
+async function untilAnswered<T>(call: () => Promise<T>, lost: LeatError[] = [], signal?: AbortSignal): Promise<T> {
   const until = performance.now() + retryFor
   for (const pause = pauses(); ; ) {
     try {
@@ -56,10 +56,10 @@ async function untilAnswered<T>(call: () => Promise<T>, lost: LeatError[] = []):
       if (error instanceof LeatError && error.uncertain) {
         lost.push(error)
       }
-      if (!(error instanceof LeatError && error.retryable && lost.length > 0 && performance.now() < until)) {
+      if (signal?.aborted || !(error instanceof LeatError && error.retryable && lost.length > 0 && performance.now() < until)) {
         throw error
       }
-      await sleep(Math.max(pause(), error.retryAfter))
+      await sleep(Math.max(pause(), error.retryAfter), signal)
     }
   }
 }
@@ -135,7 +135,7 @@ export class EventStore extends Transport {
 
   /** Whether a stream still knows dedup ids of that time. If not, a retry conflicts with its original. */
   private remembers(stream: string, since: number): Promise<boolean> {
-    return this.call('get', '/v1/channels/{name}', { path: { name: stream } }).then(
+    return untilAnswered(() => this.call('get', '/v1/channels/{name}', { path: { name: stream } })).then(
       ({ policy }) => performance.now() - since < milliseconds(policy?.dedupWindow ?? ''),
       () => false,
     )
@@ -220,19 +220,40 @@ export class EventStore extends Transport {
    * Reports a failed attempt at a message of a subscription, whose earlier messages are processed. The failure policy of the
    * point decides the outcome. It is also parked if the point has passed the message already, as after a report whose response
    * was lost. Throws point_moved if the point was reset since the delivery, and point_taken if another member has the partition.
+   *
+   * If the response is lost, it repeats the report for up to a minute or until the signal aborts, and the attempt counts once.
    */
   async reportFailure(
     stream: string,
     point: string,
     message: { offset: number; epoch: number; lease?: string; generation?: number; reader?: string },
     reason: string,
+    signal?: AbortSignal,
+  ): Promise<Schemas['PointOutcome']> {
+    const reportId = 1 + Math.floor(Math.random() * 2 ** 31)
+    try {
+      return await untilAnswered(() => this.sendFailure(stream, point, message, { reason, reportId }), [], signal)
+    } catch (error) {
+      if (error instanceof LeatError && error.code === 'unknown_field') {
+        return this.sendFailure(stream, point, message, { reason }) // an older broker would count each repetition
+      }
+      throw error
+    }
+  }
+
+  /** @internal */
+  private async sendFailure(
+    stream: string,
+    point: string,
+    message: Parameters<EventStore['reportFailure']>[2],
+    report: { reason: string; reportId?: number },
   ): Promise<Schemas['PointOutcome']> {
     const { offset, epoch, lease, generation, reader } = message
     if (offset > 0) {
       await this.advance(stream, point, { offset: offset - 1, epoch, lease, generation, reader }) // only the next message can fail
     }
     try {
-      const body = { offset, reason, lease, generation, reader }
+      const body = { offset, ...report, lease, generation, reader }
       return await this.call('post', '/v1/streams/{name}/points/{point}/fail', { path: { name: stream, point }, body })
     } catch (error) {
       if (error instanceof LeatError && error.code === 'point_moved' && (error.problem?.resume?.offset ?? 0) > offset) {
