@@ -115,7 +115,7 @@ func TestInboxPassesRepublishedMessages(t *testing.T) {
 	pool := dbtest.New(t)
 	leat := newBroker(t, pool).client(t)
 	require.NoError(t, publisher(t, leat, pubsub.Topics{}).Publish("q", message.NewMessage("uuid", nil), message.NewMessage("", nil)))
-	_, err := pool.Exec(t.Context(), "select leat.publish('q', '1'::jsonb)")
+	_, err := pool.Exec(t.Context(), "select leat.publish('q', '1'::json)")
 	require.NoError(t, err)
 	_, err = leat.Republish(t.Context(), api.RepublishRequest{Source: "q", Target: "q"}, nil)
 	require.NoError(t, err)
