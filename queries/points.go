@@ -9,7 +9,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"leat/eventstore"
+	"leat/eventstore/domain"
 	"leat/eventstore/spec"
+	"leat/queries/internal/align"
 )
 
 const streamIDSQL = `-- queries.streamID
@@ -128,6 +130,22 @@ func (q *Queries) PointOutcome(ctx context.Context, stream, name string, offset 
 		outcome, err = one(rows, pgx.RowTo[string], missing)
 	}
 	return outcome, wrap(err, "look at point %q of %q", name, stream)
+}
+
+// PointAlignment is the result of comparing a point with its read model.
+type PointAlignment struct {
+	Response   domain.Alignment    // for the projector
+	ResetTo    *eventstore.Offset  // where the caller has to move the point first; nil if it stays
+	Generation eventstore.Position // of the point that was compared
+}
+
+// PointAlignment compares a point with the offsets that its read model has stored.
+func (q *Queries) PointAlignment(ctx context.Context, stream, name string, stored domain.AlignRequest) (PointAlignment, error) {
+	if checkText("stream", stream) != nil || checkText("point", name) != nil {
+		return PointAlignment{}, eventstore.NewError(eventstore.PointNotFound, "Stream %.300q has no point %.300q.", stream, name)
+	}
+	result, err := align.Compare(ctx, q.pool, stream, name, stored)
+	return PointAlignment(result), wrap(err, "compare point %q of %q with its read model", name, stream)
 }
 
 const declaredPointsSQL = `-- queries.declaredPoints

@@ -97,8 +97,6 @@
 // A skip and a new filter begin a generation as a reset does, so a subscription's filter never changes. Commits from outside a
 // subscription have no lease unless they are a group's, and name the generation and the reader instead.
 //
-// A projector stores its offsets in another database, which can be restored by itself. Points.Align compares the two (align.go).
-//
 // # When things fail
 //
 // Subscriptions wait while the database is unavailable, and then continue (TestF28DatabaseAway).

@@ -171,6 +171,18 @@ func (p *Points) Reset(ctx context.Context, actor, stream, point string, start e
 	return p.change(ctx, resetPointSQL, stream, point, append(at, actor)...)
 }
 
+const alignPointSQL = `-- replication.alignPoint
+select leat_core.align_point($1, $2, $3, $4, nullif($5, ''))`
+
+// Align resets a point to the offset at which its read model continues, unless the point has another generation by now. Unlike
+// Reset, it is no decision to omit messages.
+func (p *Points) Align(ctx context.Context, actor, stream, point string, generation eventstore.Position, to eventstore.Offset) error {
+	if err := checkPoint(actor, stream, point); err != nil {
+		return err
+	}
+	return p.change(ctx, alignPointSQL, stream, point, generation, to, actor)
+}
+
 const pausePointSQL = `-- replication.pausePoint
 with altered as (
     update leat.points p

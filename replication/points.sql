@@ -221,6 +221,19 @@ begin
 end
 $$;
 
+-- Resets a point to where its read model is, unless it has begun another generation.
+create function leat_core.align_point(stream text, point text, known_generation bigint, place bigint, actor text) returns void
+language plpgsql set search_path = '' as $$
+declare
+    channel integer := (leat_core.find_start(stream, hold => true)).channel_id;
+begin
+    perform from leat.points p where p.channel_id = channel and p.name = point and p.generation = known_generation for update;
+    if found then
+        perform leat_core.reset_point(stream, point, 'offset', place, null, null, actor, skips => false);
+    end if;
+end
+$$;
+
 -- Deletes a point. Returns false if there is none.
 create function leat_core.delete_point(stream text, point text, actor text) returns boolean
 language plpgsql set search_path = '' as $$

@@ -155,11 +155,14 @@ func (s *server) alignPoint(c *call) error {
 	if err := c.decode(&request); err != nil {
 		return err
 	}
-	alignment, err := s.Points.Align(c.ctx(), c.actor, c.name(), c.param("point"), request)
+	alignment, err := s.Queries.PointAlignment(c.ctx(), c.name(), c.param("point"), request)
+	if err == nil && alignment.ResetTo != nil {
+		err = s.Points.Align(c.ctx(), c.actor, c.name(), c.param("point"), alignment.Generation, *alignment.ResetTo)
+	}
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, alignment)
+	return c.answer(http.StatusOK, alignment.Response)
 }
 
 // answerPoint answers with the present state of the point in the path.

@@ -1,4 +1,4 @@
-package replication
+package align
 
 import (
 	"context"
@@ -9,7 +9,7 @@ import (
 	"leat/eventstore"
 )
 
-const pointStateSQL = `-- replication.pointState
+const pointStateSQL = `-- align.pointState
 select p.channel_id, p.generation, s.first_offset, s.end_offset,
        array(select c.next_offset from leat.point_cursors c where c.channel_id = p.channel_id and c.name = p.name order by c.partition),
        a.ids, a.keys
@@ -39,21 +39,29 @@ func (a *aligner) load(ctx context.Context) (err error) {
 			a.applied, offsets = append(a.applied, row), append(offsets, int64(row.Offset))
 		}
 	}
-	a.pointState, err = queryStruct[pointState](ctx, a.points.pool, pointStateSQL, a.stream, a.point, offsets)
-	return a.orNotFound(err)
-}
-
-func (a *aligner) orNotFound(err error) error {
-	if errors.Is(err, pgx.ErrNoRows) {
-		return eventstore.NewError(eventstore.PointNotFound, "Stream %s has no point %s.", a.stream, a.point)
-	}
+	a.pointState, err = query[pointState](ctx, a, pointStateSQL, a.stream, a.point, offsets)
 	return err
 }
 
-const pointHistorySQL = `-- replication.pointHistory
+// query runs a statement that returns one row if the point exists.
+func query[T any](ctx context.Context, a *aligner, sql string, args ...any) (T, error) {
+	rows, _ := a.pool.Query(ctx, sql, args...)
+	row, err := pgx.CollectExactlyOneRow(rows, pgx.RowToStructByPos[T])
+	if errors.Is(err, pgx.ErrNoRows) {
+		return row, eventstore.NewError(eventstore.PointNotFound, "Stream %s has no point %s.", a.stream, a.point)
+	}
+	return row, err
+}
+
+const pointHistorySQL = `-- align.pointHistory
 select coalesce((array_agg(d.next order by e.position desc) filter (where e.kind = 'point.created'))[1], 0),
        coalesce((array_agg(d.next order by e.position desc))[1], 0),
-       coalesce((array_agg(d.partitions order by e.position desc) filter (where d.partitions <> $3))[1], 0)
+       coalesce((array_agg(d.partitions order by e.position desc) filter (where d.partitions <> $3))[1], 0),
+       array(
+           select n from generate_series(1, $6::integer) n
+           where not exists (
+               select from unnest($4::integer[], $5::text[]) r (partition, key)
+               where r.partition >= n or r.key <> '' and leat_core.partition_of(r.key, n) <> r.partition))
 from leat_core.rare_events('{point.created,point.reset}', array[$1::integer], 0) e
 cross join lateral jsonb_to_record(e.data) d (point text, next bigint, partitions integer)
 where d.point = $2`
@@ -63,13 +71,18 @@ type pointHistory struct {
 	Created    eventstore.Offset // where the point began
 	Placed     eventstore.Offset // the same, or where its last reset put it
 	Partitions int               // of the last deleted point that had another number; 0 if there is none
+	Fitting    []int             // the numbers of partitions with which each applied message belongs to its row, if its key is still known
 }
 
 func (a *aligner) history(ctx context.Context) (pointHistory, error) {
-	return queryStruct[pointHistory](ctx, a.points.pool, pointHistorySQL, a.Channel, a.point, len(a.Cursors))
+	var partitions []int32
+	for _, row := range a.applied {
+		partitions = append(partitions, int32(row.Partition))
+	}
+	return query[pointHistory](ctx, a, pointHistorySQL, a.Channel, a.point, len(a.Cursors), partitions, a.Keys, maxPartitions)
 }
 
-const firstMissingSQL = `-- replication.firstMissing
+const firstMissingSQL = `-- align.firstMissing
 select coalesce(m.place, -1), coalesce(case when m.place is not null then leat_core.partition_at(p, m.place) end, 0)
 from leat.points p
 cross join lateral leat_core.first_missing(p, array(select int8range(g.low, g.high) from unnest($3::bigint[], $4::bigint[]) g (low, high)), $5, $6) m (place)
@@ -97,14 +110,7 @@ func (a *aligner) search(ctx context.Context, gaps []gap) (finding, error) {
 		return finding{Missing: nothing}, nil
 	}
 	end := min(all.high, all.low+alignPage)
-	found, err := queryStruct[finding](ctx, a.points.pool, firstMissingSQL, a.Channel, a.point, lows, highs, all.low, end)
+	found, err := query[finding](ctx, a, firstMissingSQL, a.Channel, a.point, lows, highs, all.low, end)
 	found.reached, found.more = end, end < all.high
-	return found, a.orNotFound(err)
-}
-
-const alignPointSQL = `-- replication.alignPoint
-select leat_core.align_point($1, $2, $3, $4, nullif($5, ''))`
-
-func (a *aligner) move(ctx context.Context, to eventstore.Offset) error {
-	return a.points.change(ctx, alignPointSQL, a.stream, a.point, a.Generation, to, a.actor)
+	return found, err
 }

@@ -1,4 +1,4 @@
--- What the log knows about a read model that stores its own offsets. See align.go.
+-- What the log knows about a read model that stores its own offsets. See queries/internal/align.
 
 -- Returns the offsets that a point has passed on purpose since a position: parked and skipped messages, and those that a reset
 -- has jumped over. A later reset to an earlier offset brings them back.
@@ -54,18 +54,5 @@ begin
           and not exists (
               select from filters f
               where f.until > m.message_id and (f.rule is null or f.rule <> 'null' and not leat_core.selects(f.rule, m.routing_key, m.headers))));
-end
-$$;
-
--- Resets a point to where its read model is, unless it has begun another generation.
-create function leat_core.align_point(stream text, point text, known_generation bigint, place bigint, actor text) returns void
-language plpgsql set search_path = '' as $$
-declare
-    channel integer := (leat_core.find_start(stream, hold => true)).channel_id;
-begin
-    perform from leat.points p where p.channel_id = channel and p.name = point and p.generation = known_generation for update;
-    if found then
-        perform leat_core.reset_point(stream, point, 'offset', place, null, null, actor, skips => false);
-    end if;
 end
 $$;

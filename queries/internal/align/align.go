@@ -1,4 +1,9 @@
-package replication
+// Package align compares a replication point with the offsets that its read model has stored in another database. If the point
+// has passed a message that the read model lacks, it has to go back. If it has another number of partitions, the offsets are converted.
+//
+// Other projectors may be at work, so a verdict relies on a row, or changes it, only after the caller has locked it. The caller
+// repeats the request until the result names no rows to lock.
+package align
 
 import (
 	"cmp"
@@ -6,27 +11,40 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/jackc/pgx/v5/pgxpool"
+
 	"leat/eventstore"
 	"leat/eventstore/domain"
 )
 
-// alignPage bounds the messages that one request examines.
-const alignPage = 5000
+const (
+	alignPage                       = 5000 // bounds the messages that one request examines
+	maxPartitions                   = 64
+	nothing       eventstore.Offset = -1
+)
 
-// Align compares a point with the offsets that its read model has stored. If the point has passed a message that the read model
-// lacks, Align resets the point to it. If the point has another number of partitions, it converts the offsets.
-//
-// Other projectors may be at work, so Align relies on a row, or changes it, only after the caller has locked it. The caller repeats
-// the request until the result names no rows to lock.
-func (p *Points) Align(ctx context.Context, actor, stream, point string, request domain.AlignRequest) (domain.Alignment, error) {
-	if err := cmp.Or(checkPoint(actor, stream, point), checkAlignRequest(request)); err != nil {
-		return domain.Alignment{}, err
+// Result is queries.PointAlignment.
+type Result struct {
+	Response   domain.Alignment
+	ResetTo    *eventstore.Offset
+	Generation eventstore.Position
+}
+
+// Compare serves one request. It changes nothing.
+func Compare(ctx context.Context, pool *pgxpool.Pool, stream, point string, request domain.AlignRequest) (Result, error) {
+	if err := checkAlignRequest(request); err != nil {
+		return Result{}, err
 	}
-	a := aligner{points: p, actor: actor, stream: stream, point: point, request: request}
+	a := aligner{pool: pool, stream: stream, point: point, request: request}
+	response, err := a.compare(ctx)
+	return Result{response, a.resetTo, a.Generation}, err
+}
+
+func (a *aligner) compare(ctx context.Context) (domain.Alignment, error) {
 	if err := a.load(ctx); err != nil {
 		return domain.Alignment{}, err
 	}
-	if request.Generation != 0 && request.Generation != a.Generation {
+	if a.request.Generation != 0 && a.request.Generation != a.Generation {
 		return domain.Alignment{Discard: true}, nil
 	}
 	for i, row := range a.applied {
@@ -48,15 +66,16 @@ func mismatch(format string, args ...any) domain.Alignment {
 	return domain.Alignment{Mismatch: fmt.Sprintf(format, args...)}
 }
 
-// aligner serves one call of Align.
+// aligner serves one call of Compare.
 type aligner struct {
 	pointState
 
-	points               *Points
-	actor, stream, point string
-	request              domain.AlignRequest
-	applied              []domain.StoredOffset // the rows that name a message
-	start                eventstore.Offset     // where a partition without rows begins
+	pool          *pgxpool.Pool
+	stream, point string
+	request       domain.AlignRequest
+	applied       []domain.StoredOffset // the rows that name a message
+	start         eventstore.Offset     // where a partition without rows begins
+	resetTo       *eventstore.Offset
 }
 
 // gap is a range of offsets in which a partition must have no message, because the read model has applied none.
@@ -128,7 +147,7 @@ func (a *aligner) check(ctx context.Context) (result domain.Alignment, err error
 		return result, err
 	}
 	if found.Missing != nothing {
-		return a.rewind(ctx, found)
+		return a.rewind(found), nil
 	}
 	for _, partition := range due {
 		row := a.searched(partition, gaps[partition], found)
@@ -151,19 +170,20 @@ func (a *aligner) searched(partition int, g gap, found finding) domain.StoredOff
 }
 
 // rewind brings a missing message back.
-func (a *aligner) rewind(ctx context.Context, found finding) (domain.Alignment, error) {
+func (a *aligner) rewind(found finding) domain.Alignment {
 	switch lock := a.lock(found.Partition); {
 	case lock != nil: // another projector may have applied it just now
-		return domain.Alignment{Lock: lock}, nil
+		return domain.Alignment{Lock: lock}
 	case !a.known(found.Partition):
 		return mismatch("Point %s has passed offset %d, but the read model has no stored offset for it. "+
-			"Reset the point to the first message that the read model lacks.", a.point, found.Missing), nil
+			"Reset the point to the first message that the read model lacks.", a.point, found.Missing)
 	case found.Missing < a.First:
 		return mismatch("The read model lacks offset %d, which retention has removed from the stream. "+
-			"To continue without it, delete the stored offsets and reset point %s.", found.Missing, a.point), nil
+			"To continue without it, delete the stored offsets and reset point %s.", found.Missing, a.point)
 	}
 	warning := fmt.Sprintf("The read model lacks offset %d, which the point had passed. The point was reset to deliver it again.", found.Missing)
-	return domain.Alignment{Discard: true, Warning: warning}, a.move(ctx, min(found.Missing, slices.Min(a.Cursors)))
+	a.resetTo = new(min(found.Missing, slices.Min(a.Cursors)))
+	return domain.Alignment{Discard: true, Warning: warning}
 }
 
 // repartition converts offsets that were stored for another number of partitions. Keys move between partitions, so the read
@@ -204,9 +224,9 @@ func (a *aligner) repartition(ctx context.Context, before int) (result domain.Al
 		result.Store = append(result.Store, row)
 	}
 	if complete > max(slices.Min(a.Cursors), a.First) { // or the new point would deliver the whole stream again
-		err = a.move(ctx, complete)
+		a.resetTo = &complete
 	}
-	return result, err
+	return result, nil
 }
 
 // newest returns the row with the highest applied offset.
@@ -231,46 +251,39 @@ func (a *aligner) storedPartitions(ctx context.Context) (int, error) {
 	passed := func(row domain.StoredOffset) bool {
 		return past.Created <= row.Offset && row.Offset < a.Cursors[row.Partition]
 	}
-	if len(a.applied) == 0 || a.fits(now) && (!a.fits(past.Partitions) || slices.ContainsFunc(a.applied, passed)) {
+	fitsNow, fitsDeleted := slices.Contains(past.Fitting, now), slices.Contains(past.Fitting, past.Partitions)
+	a.start = a.First
+	switch {
+	case len(a.applied) == 0, len(past.Fitting) == 0, fitsNow && (!fitsDeleted || slices.ContainsFunc(a.applied, passed)):
 		a.start = max(a.First, past.Placed)
 		return now, nil
-	}
-	a.start = a.First
-	if a.fits(past.Partitions) {
+	case fitsDeleted:
 		return past.Partitions, nil
+	default:
+		return slices.Min(past.Fitting), nil
 	}
-	for partitions := 1; partitions <= MaxPartitions; partitions++ {
-		if a.fits(partitions) {
-			return partitions, nil
-		}
-	}
-	return now, nil
-}
-
-// fits reports whether each applied message is in the partition of its row, as far as its key is still known.
-func (a *aligner) fits(partitions int) bool {
-	for i, row := range a.applied {
-		if row.Partition >= partitions || a.Keys[i] != "" && partitionOf(a.Keys[i], partitions) != row.Partition {
-			return false
-		}
-	}
-	return true
 }
 
 func checkAlignRequest(r domain.AlignRequest) error {
 	const maxOffset = 1 << 62
-	badNumber := func(n int) bool { return n < -MaxPartitions || n >= MaxPartitions }
+	badNumber := func(n int) bool { return n < -maxPartitions || n >= maxPartitions }
 	badRow := func(row domain.StoredOffset) bool {
 		return badNumber(row.Partition) || row.Offset < nothing || row.Offset > maxOffset || row.MessageID < 0 ||
-			row.Partition < 0 && row.MessageID > MaxPartitions
+			row.Partition < 0 && row.MessageID > maxPartitions
 	}
 	switch {
-	case len(r.Offsets) > 2*MaxPartitions || slices.ContainsFunc(r.Offsets, badRow):
-		return invalid("offsets", "must be the stored rows of at most %d partitions", MaxPartitions)
-	case len(r.Locked) > 2*MaxPartitions || slices.ContainsFunc(r.Locked, badNumber):
+	case len(r.Offsets) > 2*maxPartitions || slices.ContainsFunc(r.Offsets, badRow):
+		return invalid("offsets", "must be the stored rows of at most %d partitions", maxPartitions)
+	case len(r.Locked) > 2*maxPartitions || slices.ContainsFunc(r.Locked, badNumber):
 		return invalid("locked", "must be the value of lock in the last response")
-	case len(r.Next) > MaxPartitions || slices.ContainsFunc(r.Next, badRow):
+	case len(r.Next) > maxPartitions || slices.ContainsFunc(r.Next, badRow):
 		return invalid("next", "must have at most one message for each partition")
 	}
 	return nil
+}
+
+func invalid(field, format string, args ...any) error {
+	e := eventstore.NewError(eventstore.InvalidField, format, args...)
+	e.Field = field
+	return e
 }
