@@ -1,5 +1,5 @@
 // Package pgtx publishes and cancels inside a transaction of the application, so that this commits or rolls back with the
-// application's data. The transaction has to be in the broker's database, with the role leat_publisher.
+// application's data. The transaction has to be in the broker's database, with the role leat_publisher, or leat_operator to cancel.
 package pgtx
 
 import (
@@ -16,6 +16,7 @@ import (
 	"leat/api"
 	"leat/api/client"
 	"leat/eventstore/domain"
+	"leat/eventstore/spec"
 	"leat/eventstore/wire"
 )
 
@@ -64,16 +65,19 @@ func publish(channel string, m api.Message, causes []domain.MessageID, query fun
 	if err := check(&m); err != nil {
 		return 0, fmt.Errorf("publish to %s: %w", channel, err)
 	}
-	payload, contentType := []byte(m.Payload), api.ContentJSON
-	if m.PayloadBase64 != nil {
-		payload, contentType = m.PayloadBase64, "application/octet-stream"
+	if len(m.Payload) == 0 {
+		m.Payload = nil
+	}
+	payload, contentType, err := spec.Payload(m.Payload, m.PayloadBase64, m.ContentType)
+	if err != nil {
+		return 0, fmt.Errorf("publish to %s: %w", channel, err)
 	}
 	if m.CausedBy != nil {
 		causes = m.CausedBy
 	}
 	var id int64
-	err := query(channel, base64.StdEncoding.EncodeToString(payload), m.RoutingKey, cmp.Or(string(m.Headers), "{}"),
-		cmp.Or(m.ContentType, contentType), fmt.Sprint(m.Priority), moment(m.DeliverAt), interval(m.Delay), moment(m.ExpiresAt),
+	err = query(channel, base64.StdEncoding.EncodeToString(payload), m.RoutingKey, cmp.Or(string(m.Headers), "{}"),
+		cmp.Or(contentType, api.ContentJSON), fmt.Sprint(m.Priority), moment(m.DeliverAt), interval(m.Delay), moment(m.ExpiresAt),
 		interval(m.TTL), m.DedupID, api.FormatCauses(causes)).Scan(&id)
 	if err != nil {
 		return 0, fmt.Errorf("publish to %s: %w", channel, err)
@@ -84,8 +88,6 @@ func publish(channel string, m api.Message, causes []domain.MessageID, query fun
 // check refuses what the statement cannot express. The database checks the rest.
 func check(m *api.Message) error {
 	switch {
-	case (len(m.Payload) == 0) == (m.PayloadBase64 == nil):
-		return errors.New("the message needs either a Payload or a PayloadBase64")
 	case len(m.Payload) > 0 && !wire.Valid(m.Payload):
 		return errors.New("the Payload is not JSON: put other bytes in PayloadBase64")
 	case m.Delay != 0 && m.DeliverAt != nil, m.TTL != 0 && m.ExpiresAt != nil:

@@ -63,6 +63,7 @@ func TestPublishInTransaction(t *testing.T) {
 		{Payload: []byte(`{"a": "\\x41"}`), RoutingKey: "k", Headers: []byte(`{"h":1}`), Priority: 3, DeliverAt: &later, CausedBy: []domain.MessageID{cause, effect}},
 		{PayloadBase64: []byte{0, 255}, ExpiresAt: &later},
 		{PayloadBase64: []byte{}, ContentType: "text/plain"},
+		{Payload: []byte("[1]"), PayloadBase64: []byte("[ 1 ]\n")},
 	} {
 		id, err := publish(ctx, m)
 		require.NoError(t, err)
@@ -74,6 +75,7 @@ func TestPublishInTransaction(t *testing.T) {
 	}
 	for _, bad := range []api.Message{
 		{},
+		{Payload: []byte("1"), PayloadBase64: []byte("2")},
 		{Payload: []byte("{")},
 		{Payload: []byte("1"), TTL: api.Duration(-time.Hour)},
 		{Payload: []byte("1"), Delay: 1, DeliverAt: &later},
