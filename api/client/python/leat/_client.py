@@ -11,6 +11,7 @@ from leat._causes import Causes, causes_of, id_of
 from leat._consumer import Consumer
 from leat._errors import Error
 from leat._flows import await_flow, complete, page_of
+from leat._history import key_of
 from leat._message import BatchHandler, Handler, Message, dumps
 from leat._payload import encode
 from leat._projection import Projection
@@ -174,7 +175,7 @@ class AsyncClient(EventStore):
 
         Messages in flight and dead letters stay. To replace the messages, cancel and publish with transact.
         """
-        result = await self.call("POST", "/v1/queues/{name}/cancel", {"routingKey": str(key or "")}, name=queue)
+        result = await self.call("POST", "/v1/queues/{name}/cancel", {"routingKey": key_of(key or "")}, name=queue)
         return int(result["cancelled"])
 
     async def cancel_tx(self, tx: Any, queue: str, key: Key) -> int:
@@ -184,7 +185,9 @@ class AsyncClient(EventStore):
         """
         return await execute_async(tx, cancel_statement(queue, key))
 
-    async def flow(self, message: int | Message, *, scope: Literal["all", "direct", "ancestors", "descendants"] = "all") -> Flow:
+    async def flow(
+        self, message: int | Message, *, scope: Literal["all", "direct", "ancestors", "descendants"] = "all"
+    ) -> Flow:
         """Returns the messages that led to a message and those that followed from them, by ascending id.
 
         The scope direct has its ancestors and descendants, and all also has whatever else descends from the ancestors.

@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import Any, TypedDict
 
 from leat._causes import Causes, causes_of
+from leat._history import key_of
 from leat._payload import dumps, encode
 from leat._transport import Transport
 from leat._values import Duration, Key, duration, moment, seconds
@@ -67,7 +68,7 @@ def publish_statement(
     return PUBLISH, (
         channel,
         data,
-        str(key or ""),
+        key_of(key or ""),
         dumps(content.get("headers", {})),
         content_type or default_type,
         priority,
@@ -75,13 +76,13 @@ def publish_statement(
         duration("delay", delay or None),
         moment("expires_at", expires_at),
         duration("ttl", ttl or None),
-        str(dedup_id) if dedup_id else None,
+        key_of(dedup_id) if dedup_id else None,
         causes_of(client, caused_by) or None,
     )
 
 
 def cancel_statement(queue: str, key: Key) -> Statement:
-    return "select leat.cancel(%s::text, %s::text) as id", (queue, str(key or ""))
+    return "select leat.cancel(%s::text, %s::text) as id", (queue, key_of(key or ""))
 
 
 def is_async(tx: Any) -> bool:

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from decimal import Decimal
+from enum import Enum
 from pathlib import Path
 from typing import Any
 
@@ -122,6 +123,18 @@ def test_cancel_by_key(kit: Broker) -> None:
     assert [kit.client.cancel("jobs", key) for key in "ab"] == [2, 0]
 
 
+def test_an_enum_is_the_same_key_in_every_call(kit: Broker) -> None:
+    Region = Enum("Region", {"EU": "eu"}, type=str)  # str() of its member is "Region.EU"
+    key: Any = Region.EU
+    kit.publish("jobs", 1, key=key)
+    assert kit.client.cancel("jobs", key) == 1
+    first = kit.client.publish("jobs", 2, key=key, dedup_id=key)
+    with psycopg.connect(kit.database_url) as db:
+        assert kit.client.publish_tx(db, "jobs", 2, key=key, dedup_id=key) == first["messageId"]
+        kit.client.publish_tx(db, "jobs", 3, key=key)
+        assert kit.client.cancel_tx(db, "jobs", key) == 2
+
+
 def test_publish_in_a_transaction(kit: Broker) -> None:
     cases: list[tuple[Any, dict[str, Any]]] = [
         (Price(Decimal("1.10")), {"key": "ann", "headers": {"a": 1}, "priority": 2, "dedup_id": ""}),
@@ -136,7 +149,9 @@ def test_publish_in_a_transaction(kit: Broker) -> None:
             kit.client.publish_tx(db.cursor(), "results", payload, **options)
             db.commit()
             kit.publish("results", payload, **options)
-        seen = [(m.raw, m.key, m.headers, m.fields["contentType"], m.fields["priority"]) for m in kit.published("results")]
+        seen = [
+            (m.raw, m.key, m.headers, m.fields["contentType"], m.fields["priority"]) for m in kit.published("results")
+        ]
         assert len(seen) == 2 * len(cases) and seen[::2] == seen[1::2]
         assert {(m.fields["state"], m.fields.get("expiresAt")) for m in kit.published("results")} == {("ready", None)}
         with pytest.raises(ValueError, match="negative"):
