@@ -330,6 +330,7 @@ func (m *archiveModel) restore() {
 }
 
 func (m *archiveModel) compare() {
+	m.index() // it removes the hashes of what retention has dropped
 	m.project()
 	text := m.archived() // its verification also compares the indexes with the files
 	for name := range m.files() {
