@@ -327,6 +327,11 @@ func (m *archiveModel) restore() {
 	before := m.files()
 	require.ErrorContains(m, original.Run(m.Context()), "another log")
 	require.Equal(m, before, m.files())
+
+	// The log has the events again that its original had dropped, so it can repair their files.
+	first := m.listed()[0].Name
+	m.flipBit(filepath.Join(m.dir, first))
+	m.backups[first] = nil
 }
 
 func (m *archiveModel) compare() {

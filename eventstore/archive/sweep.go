@@ -107,11 +107,13 @@ type extent struct {
 }
 
 func readExtent(ctx context.Context, from Source) (x extent, err error) {
+	begins := map[eventstore.ChainPoint]extent{{}: {}} // by where the chain would begin, without the digest
 	for _, kind := range []eventstore.Kind{eventstore.LogDropped, eventstore.LogRestored} {
 		for e, err := range from.Events(ctx, kind, 0) {
 			var data struct {
 				To           eventstore.Position `json:"to"`
 				LastPosition eventstore.Position `json:"lastPosition"`
+				Digest       string              `json:"digest"`
 			}
 			if err != nil {
 				return x, fmt.Errorf("ask which events the log has: %w", err)
@@ -119,10 +121,28 @@ func readExtent(ctx context.Context, from Source) (x extent, err error) {
 			// The "to" of log.restored is an object. Unmarshal skips it, and a missing lastPosition errs on the safe side.
 			if err := json.Unmarshal(e.Data, &data); kind == eventstore.LogRestored {
 				x.undone = append(x.undone, [2]eventstore.Position{data.LastPosition + 1, e.Position - 1})
-			} else if x.dropped, x.droppedAt = data.To, e.Position; err != nil {
+				continue
+			} else if err != nil {
 				return x, fmt.Errorf("read the event at position %d: %w", e.Position, err)
 			}
+			x.dropped, x.droppedAt = data.To, e.Position
+			begins[eventstore.ChainPoint{Seal: e.Position}] = x // if retention has kept events
+			if data.Digest == "" {
+				data.To = 0 // the log had no seals yet
+			}
+			begins[eventstore.ChainPoint{To: data.To}] = x
 		}
+	}
+	if x.dropped == 0 || len(x.undone) == 0 || x.undone[len(x.undone)-1][1] < x.droppedAt {
+		return x, nil
+	}
+	// A restore from an archive brings dropped events back, so the log may begin at an earlier log.dropped event, or before all of them.
+	page, err := from.Verify(ctx, eventstore.ChainPoint{})
+	if err != nil {
+		return x, fmt.Errorf("ask where the log begins: %w", err)
+	}
+	if then, known := begins[eventstore.ChainPoint{To: page.Begin.To, Seal: page.Begin.Seal}]; known {
+		x.dropped, x.droppedAt = then.dropped, then.droppedAt
 	}
 	return x, nil
 }
