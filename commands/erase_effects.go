@@ -61,11 +61,12 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 	}
 	for _, m := range s.subject.Messages() {
 		_, archived := j.archived.effects[m.ID]
-		if archived && !s.intact[m.ID] { // the log has erased it
+		switch {
+		case archived && !s.intact[m.ID]: // the log has erased it
 			delete(j.archived.effects, m.ID)
-		} else if selected[m.ID] && !archived {
+		case selected[m.ID] && !archived:
 			delete(j.effects.channels, m.ID) // an earlier batch has found it as an effect
-		} else if s.intact[m.ID] && !j.counted[m.ID] {
+		case s.intact[m.ID] && !j.counted[m.ID]:
 			j.effects.channels[m.ID] = subjectChannel(m.Channel)
 		}
 	}

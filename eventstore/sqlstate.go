@@ -227,7 +227,7 @@ func Unreachable(err error) bool {
 		return false
 	}
 	if e, ok := errors.AsType[net.Error](err); ok {
-		if _, bare := e.(syscall.Errno); !bare { //nolint:errorlint // each Errno has the methods of a net.Error
+		if _, bare := e.(syscall.Errno); !bare { // each Errno has the methods of a net.Error
 			return true
 		}
 	}

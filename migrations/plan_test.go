@@ -90,7 +90,7 @@ func TestNewMigrationsReadNoLargeTable(t *testing.T) {
 	plan, err := migrations.ReadPlan(t.Context(), pool)
 	require.NoError(t, err)
 	require.Len(t, plan.Steps, len(names)-len(released))
-	for _, large := range strings.Fields(`events dedup queue_runs lanes circuits checkpoint_runs stream_keys spent_versions message_causes
+	for large := range strings.FieldsSeq(`events dedup queue_runs lanes circuits checkpoint_runs stream_keys spent_versions message_causes
 		pending_messages tree_segments stream_spans`) {
 		require.Equal(t, "true", text(t, pool, `select (to_regclass('leat.`+large+`') is not null)::text`), large)
 		for _, step := range plan.Steps {

@@ -63,7 +63,9 @@ func BenchmarkProperties(b *testing.B) {
 func TestChangedHeaders(t *testing.T) {
 	t.Parallel()
 	kept := codec.Table{
-		{Name: "placed", Value: codec.Timestamp(7)}, {Name: "rate", Value: 2.0}, {Name: "id", Value: int64(1700000000123456789)},
+		{Name: "placed", Value: codec.Timestamp(7)},
+		{Name: "rate", Value: 2.0},
+		{Name: "id", Value: int64(1700000000123456789)},
 		{Name: "nested", Value: codec.Table{{Name: "bb", Value: int8(1)}, {Name: "a", Value: []any{[]byte("x")}}}},
 	}
 	p := codec.Properties{ContentType: "text/plain", CorrelationID: "old", AppID: "shop", Type: "order", Headers: append(codec.Table{

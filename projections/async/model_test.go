@@ -387,7 +387,7 @@ func requireTotals(t testing.TB, pool *pgxpool.Pool) {
 			case "acked":
 				bound := time.Millisecond
 				for step := 0; bound < e.At.Sub(delivered[id]); step++ {
-					bound = bound * []time.Duration{5, 4, 4}[step%3] / 2
+					bound = time.Duration(float64(bound) * []float64{2.5, 2, 2}[step%3])
 				}
 				want[[2]any{e.Channel, strconv.FormatInt(int64(bound), 10)}]++
 			}

@@ -76,11 +76,11 @@ func borrow(ctx context.Context, configuration []byte) (l loan, err error) {
 
 // post calls the sandbox, and returns the body of a successful response.
 func post(ctx context.Context, url string, body []byte) (io.ReadCloser, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body)) //nolint:gosec // the URL is the developer's own setting, not a remote caller's input
 	if err != nil {
 		return nil, err
 	}
-	response, err := http.DefaultClient.Do(request)
+	response, err := http.DefaultClient.Do(request) //nolint:gosec // the same URL
 	if err != nil {
 		return nil, fmt.Errorf("call the sandbox: %w", err)
 	}
