@@ -70,7 +70,7 @@ type Session struct {
 	Features    []string     `json:"features,omitempty" nullable:"false" doc:"what this broker accepts and older ones refuse; causes: the fields causedBy and noAutoCause"`
 }
 
-// Ticket lets a browser open one connection.
+// Ticket is a single-use credential with which a browser opens one connection.
 type Ticket struct {
 	Ticket    string    `json:"ticket" doc:"value of the query parameter ticket"`
 	ExpiresAt time.Time `json:"expiresAt"`

@@ -64,7 +64,7 @@ func TestMarshalMatchesEncodingJSON(t *testing.T) {
 			}
 			value := reflect.ValueOf(v).Elem().Interface()
 			if m, ok := value.(api.Message); ok && filled {
-				m.PayloadBase64 = nil // a message has only one of the two
+				m.PayloadBase64 = nil // Payload and PayloadBase64 are mutually exclusive
 				value = m
 			}
 			if r, ok := value.(api.PublishRequest); ok {
@@ -112,7 +112,7 @@ func TestContentIsExact(t *testing.T) {
 		content := api.NewContent(payload, contentType, nil)
 		require.Equal(t, string(payload), string(content.Bytes()))
 
-		// The content survives JSON, as an answer and as a line.
+		// The content survives a JSON round trip, both in a response and as an NDJSON line.
 		event := api.Event{Content: content}
 		whole, err := api.Marshal(event)
 		require.NoError(t, err)

@@ -70,7 +70,7 @@ type FlowMessage struct {
 	Erased    bool   `json:"erased,omitempty" doc:"true: its content was erased"`
 }
 
-// ObservedFlows lists between which channels messages have caused others.
+// ObservedFlows lists the pairs of channels that are connected by message causes.
 type ObservedFlows struct {
 	Flows    []ObservedFlow `json:"flows" nullable:"false" doc:"the busiest first"`
 	Complete bool           `json:"complete" doc:"false: there are more than 1000"`

@@ -46,15 +46,15 @@ type Counts struct {
 	OpenCircuits          int64   `json:"openCircuits" doc:"routing keys of a FIFO queue whose circuit is not closed"`
 	OldestReadySeconds    Seconds `json:"oldestReadySeconds" doc:"time since the oldest ready message was published; 0 if no message is ready"`
 	OldestInFlightSeconds Seconds `json:"oldestInFlightSeconds" doc:"time since the oldest delivery that is not settled; 0 if no message is in flight"`
-	// Full is nil for a queue without a limit, and for the past.
+	// Full is nil for a queue without a limit, and in point-in-time queries.
 	Full *float64 `json:"full,omitempty" doc:"share of the limit that is used; 1: the queue is full"`
-	// Consumers is nil for the past.
+	// Consumers is nil in point-in-time queries.
 	Consumers *int64 `json:"consumers,omitempty" doc:"consumers that are connected to any broker; polls do not count"`
 
 	OldestReadyAge Duration `json:"oldestReadyAge" deprecated:"true" doc:"deprecated: use oldestReadySeconds"`
 }
 
-// ChannelList lists channels. The fields after Channels are only in pages.
+// ChannelList lists channels. The fields after Channels are set only in paginated responses.
 type ChannelList struct {
 	Channels   []Channel `json:"channels" nullable:"false"`
 	NextCursor string    `json:"nextCursor,omitempty" doc:"absent on the last page"`

@@ -18,7 +18,7 @@ type KeyCircuit struct {
 	ChangedAt  time.Time          `json:"changedAt"`
 	ProbeAt    *time.Time         `json:"probeAt,omitempty" doc:"open: when the broker delivers the first dead letter as a probe; absent if it never does"`
 	Admitted   []domain.MessageID `json:"admitted" nullable:"false" doc:"messages that may pass while the circuit is not closed"`
-	// DeadLetters is nil for the past, and while the views are rebuilt.
+	// DeadLetters is nil in point-in-time queries, and while the views are rebuilt.
 	DeadLetters *int64 `json:"deadLetters,omitempty" doc:"dead letters of the routing key now; absent with asOf, and while the queue views are rebuilt"`
 }
 

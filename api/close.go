@@ -15,7 +15,7 @@ const (
 	CloseGoingAway    CloseCode = 1001 // the broker stops
 	CloseNotReady     CloseCode = 4000 // the broker, or its database, cannot serve now
 	CloseNoPong       CloseCode = 4001 // a ping got no answer
-	CloseTooSlow      CloseCode = 4002 // the client did not take a frame for a minute
+	CloseTooSlow      CloseCode = 4002 // the client has not read a frame for a minute
 	ClosePointMoved   CloseCode = 4003 // the point was reset: the next connection begins at its new place
 	CloseTooMany      CloseCode = 4004 // there were too many wrong passwords
 	CloseTokenExpired CloseCode = 4005 // the credentials have expired: the next connection needs new ones
@@ -34,19 +34,17 @@ const (
 	CloseDisconnected CloseCode = 4511 // an operator has disconnected the consumer
 )
 
-// Reasons of closed connections that no HTTP answer has. The client no longer reads frames
-// when they occur.
+// Close reasons that have no HTTP equivalent. When they occur, the client is no longer reading frames.
 const (
 	NoPong  domain.Code = "no_pong"
 	TooSlow domain.Code = "too_slow"
 )
 
-// Reconnect reports whether the client should connect again, after a pause that grows, because
-// the same request can succeed later. This also holds for codes that the broker does not send,
-// for example after a broken connection. It does not hold for 1000, which is no failure.
+// Reconnect reports whether the client should reconnect with backoff, because the same request can succeed later. That
+// includes codes that the broker does not send, for example after a broken connection, but not 1000 (normal closure).
 func (c CloseCode) Reconnect() bool { return c != 1000 && (c < 4500 || c > 4999) }
 
-// CloseMeaning explains a close code to people.
+// CloseMeaning is a human-readable description of a close code.
 type CloseMeaning struct {
 	Code    CloseCode
 	Meaning string

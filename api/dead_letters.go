@@ -58,7 +58,7 @@ type RecoverResult struct {
 	Position    domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
 }
 
-// CorrectRequest replaces a dead letter with a corrected message. What is absent stays as the dead letter has it.
+// CorrectRequest replaces a dead letter with a corrected message. Omitted fields keep the dead letter's values.
 type CorrectRequest struct {
 	Payload       json.RawMessage `json:"payload,omitempty" doc:"any JSON value, kept byte for byte"`
 	PayloadBase64 []byte          `json:"payloadBase64,omitzero" doc:"any bytes, in base64; instead of payload"`

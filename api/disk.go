@@ -39,7 +39,7 @@ func (d Disk) String() string {
 	return text.String()
 }
 
-// byteText writes a size for people, such as 1.5 GB.
+// byteText formats a human-readable size, such as 1.5 GB.
 func byteText(size int64) string {
 	value, unit := float64(size), "bytes"
 	for _, next := range []string{"kB", "MB", "GB", "TB"} {

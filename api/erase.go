@@ -6,8 +6,7 @@ import (
 	"leat/eventstore/domain"
 )
 
-// EraseRequest erases messages for good. It selects them either by messageIds, or by routingKey and
-// headers.
+// EraseRequest erases messages permanently. It selects them either by messageIds, or by routingKey and headers.
 type EraseRequest struct {
 	MessageIDs []domain.MessageID `json:"messageIds,omitempty" maxItems:"1000" doc:"ids of messages, or of copies of them"`
 	Channel    string             `json:"channel,omitempty" maxLength:"255" doc:"only messages that were published or copied to this channel, which may be deleted; default: all channels"`
@@ -49,7 +48,7 @@ type ErasureEffects struct {
 	Complete bool            `json:"complete" doc:"false: there may be more, because a dry run without withEffects stops at about 10,000, or the projection causes is far behind"`
 }
 
-// ErasureEffect is a published message.
+// ErasureEffect is a published message that the selected messages caused.
 type ErasureEffect struct {
 	MessageID domain.MessageID `json:"messageId"`
 	Channel   string           `json:"channel"`

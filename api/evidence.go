@@ -20,7 +20,7 @@ type LogCheckpoint struct {
 	Keys        []string        `json:"keys,omitempty" nullable:"false" doc:"public keys of this broker, newest first, and then the same keys under the name of the checkpoint's origin"`
 }
 
-// LogSegments is a page of what an archive stores of the Merkle tree.
+// LogSegments is a page of Merkle tree segments, as archives store them.
 type LogSegments struct {
 	Segments []json.RawMessage `json:"segments" nullable:"false" doc:"hashes and salts for each seal; to is its last position"`
 }

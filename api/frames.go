@@ -86,8 +86,8 @@ type HeartbeatFrame struct {
 	Paused string `json:"paused,omitempty" doc:"streams: why the point delivers no messages now; a heartbeat follows each change at once"`
 }
 
-// CommittedFrame says that a commit is durable. If several commits came soon after each other,
-// one frame answers all of them, with the offset of the last commit.
+// CommittedFrame confirms that a commit is durable. Commits in quick succession share one frame, with the offset of the
+// last.
 type CommittedFrame struct {
 	Type   string        `json:"type" enum:"committed"`
 	Lease  domain.Lease  `json:"lease,omitzero" doc:"lease of the commit"`
@@ -108,7 +108,7 @@ type AssignedFrame struct {
 	Partitions []int `json:"partitions" nullable:"false" deprecated:"true" doc:"deprecated: use leases"`
 }
 
-// ConsumingFrame says how a push consumer began.
+// ConsumingFrame confirms that a push consumer has started, and reports its settings.
 type ConsumingFrame struct {
 	Type     string   `json:"type" enum:"consuming"`
 	Queue    string   `json:"queue"`
@@ -140,8 +140,8 @@ type SettledFrame struct {
 	Position       domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the change"`
 }
 
-// ErrorFrame reports a problem with one frame, whose offset or id it has, or with the connection.
-// If it has a close code, the broker closes the connection next.
+// ErrorFrame reports a problem with the connection, or with one frame, identified by its offset or id. If it has a
+// close code, the broker closes the connection next.
 type ErrorFrame struct {
 	Type    string         `json:"type" enum:"error"`
 	Problem *Problem       `json:"problem"`
@@ -166,8 +166,8 @@ type CommitFrame struct {
 	Epoch  domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the commit is refused if the stream has another epoch now"`
 }
 
-// HandoverFrame comes from a member of a group that subscribed with handover=true, when no handler works on a
-// partition that it has lost. Only then does the next member get the partition.
+// HandoverFrame is sent by a group member that subscribed with handover=true, once its handlers have finished with a
+// revoked partition. Only then does the next member get the partition.
 type HandoverFrame struct {
 	Type   string         `json:"type" enum:"handover"`
 	Lease  domain.Lease   `json:"lease" doc:"a lease that the last AssignedFrame no longer had"`

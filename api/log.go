@@ -38,7 +38,7 @@ type ChainPage struct {
 	Erasures     []domain.Position `json:"erasures,omitempty" nullable:"false" doc:"the message.erased events of this part, and those that account for its rewritten fields"`
 }
 
-// ChainFault is a part of the log that is not as it was sealed.
+// ChainFault is a range of the log that no longer matches its seal.
 type ChainFault struct {
 	Kind   string          `json:"kind" enum:"changed,removed,added,seal,link" doc:"changed, removed or added: there are other, fewer or more events than were sealed; seal: no sealer wrote this seal; link: the seal does not continue the seal before"`
 	From   domain.Position `json:"from" doc:"first position where the fault may be"`
@@ -97,7 +97,7 @@ type LogPartition struct {
 	Pins     []LogPin        `json:"pins" nullable:"false" doc:"what needs this or an earlier partition; messages, unplaced, stream and dedup keep only their own events"`
 }
 
-// LogPin is something that needs the log from a position on.
+// LogPin is something that keeps retention from dropping the log from a position on.
 type LogPin struct {
 	What     string          `json:"what" doc:"what needs the partition: messages (of a queue, dead letters included), unplaced (messages that are not in their queues yet), stream (messages that it keeps), dedup, republish (of the source channel), checkpoint, projection or mirror (of the log; the name is in channel); or the state of the partition: open, young, unsealed, unarchived"`
 	Channel  string          `json:"channel,omitempty"`
@@ -121,7 +121,7 @@ type ArchiveResult struct {
 	Receipt  string          `json:"receipt,omitempty" doc:"with erased: a note that confirms the file to an archive which gets no further events; signed if the broker has a key"`
 }
 
-// LogTransactions says where a range of the log cannot be cut.
+// LogTransactions lists the spans of transactions in a range of the log, within which the log must not be split.
 type LogTransactions struct {
 	Spans [][2]domain.Position `json:"spans" nullable:"false" doc:"first and last positions of transactions whose events have different times; neighbours are merged, so that there are at most 1,000"`
 }

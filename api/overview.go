@@ -32,7 +32,7 @@ type Alert struct {
 	Findings []Finding `json:"findings" nullable:"false" doc:"up to 10, the worst first"`
 }
 
-// Finding is something to which an alert applies.
+// Finding is one instance of an alert, such as a stuck queue.
 type Finding struct {
 	Labels map[string]string `json:"labels,omitempty" doc:"labels of the alert in Prometheus, such as queue, or stream and point"`
 	Detail string            `json:"detail"`

@@ -14,7 +14,7 @@ const (
 	UnsupportedMediaType domain.Code = "unsupported_media_type" // the body has a content type that the broker does not take
 	NotAcceptable        domain.Code = "not_acceptable"         // the broker serves none of the content types in Accept
 	RequestTimeout       domain.Code = "request_timeout"        // the client stopped in the middle of the body
-	CrossOrigin          domain.Code = "cross_origin"           // a page of another site makes the call
+	CrossOrigin          domain.Code = "cross_origin"           // a cross-origin browser request
 	HostNotAllowed       domain.Code = "host_not_allowed"       // the Host header is not a name of the broker
 	Unauthenticated      domain.Code = "unauthenticated"        // the credentials are missing, wrong, revoked or expired
 	Forbidden            domain.Code = "forbidden"              // the user lacks the right
@@ -26,8 +26,7 @@ const (
 // ContentProblem is the content type of a Problem.
 const ContentProblem = "application/problem+json"
 
-// Problem is the body of every answer that refuses a request, as in RFC 9457. The Go client
-// returns it as the error.
+// Problem is the body of every error response, as in RFC 9457. The Go client returns it as the error.
 type Problem struct { //nolint:errname // the name is that of RFC 9457
 	Type      string          `json:"type" doc:"urn:leat:problem: followed by the code"`
 	Title     string          `json:"title" doc:"the same for every problem with this code"`

@@ -69,8 +69,8 @@ type ExtendRequest struct {
 	Lease    Duration `json:"lease,omitempty" doc:"time from now until the leases end; default: the lease of the queue's policy"`
 }
 
-// SettleResult answers ack, nack, extend and release. Each receipt that is not in Failed was
-// settled or extended, by this request or by an earlier one.
+// SettleResult is the response to an ack, nack, extend or release. Each receipt that is not in Failed was settled or
+// extended, by this request or an earlier one.
 type SettleResult struct {
 	Settled        int             `json:"settled" doc:"receipts that this request has settled or extended"`
 	AlreadySettled int             `json:"alreadySettled" doc:"receipts that were settled in the same way before"`

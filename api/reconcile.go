@@ -56,7 +56,7 @@ type ReconciledMessage struct {
 	Took        Duration           `json:"took,omitempty" doc:"time until the first of them"`
 }
 
-// ReconciledApart counts messages that are neither matched nor a difference.
+// ReconciledApart counts the messages that are neither matched nor discrepancies, such as dead or expired ones.
 type ReconciledApart struct {
 	Reason   string `json:"reason" enum:"underWay,dead,expired,cancelled,undecided"`
 	Channel  string `json:"channel,omitempty" doc:"where the messages, or those that they led to, have stopped; absent if they are undecided"`

@@ -6,8 +6,7 @@ import (
 	"leat/eventstore/domain"
 )
 
-// RepublishRequest publishes again the messages that a channel had in a range of the past. A
-// missing field does not narrow the range.
+// RepublishRequest republishes a range of a channel's past messages. A missing field does not narrow the range.
 type RepublishRequest struct {
 	Source     string          `json:"source" doc:"channel that held the messages; it may be deleted"`
 	Target     string          `json:"target" doc:"channel that gets the new messages; it may be the source"`
@@ -23,7 +22,7 @@ type RepublishRequest struct {
 	Wait       Duration        `json:"wait,omitempty" doc:"how long to wait for open transactions that have published, at most 1h; default 5s. After that the response is busy, and names the session"`
 }
 
-// Republish is a range of the past that is published again, with its progress.
+// Republish describes a republish: its range of past messages, and its progress.
 type Republish struct {
 	ID         domain.Position `json:"id,omitempty" doc:"id of the republish; absent for a dry run"`
 	Source     string          `json:"source"`

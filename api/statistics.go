@@ -100,7 +100,7 @@ type ProjectionList struct {
 	Projections []Projection `json:"projections" nullable:"false" doc:"by name; a projection that is being rebuilt is listed twice"`
 }
 
-// Projection is one generation of a projection, a view that follows the log after its commits.
+// Projection is one generation of a projection, a read model that follows the log asynchronously.
 type Projection struct {
 	Name         string             `json:"name"`
 	Generation   int                `json:"generation" doc:"number of this build; each rebuild makes a new generation"`

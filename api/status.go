@@ -39,7 +39,7 @@ type Status struct {
 	Sessions        []Sessions      `json:"sessions" nullable:"false" doc:"sessions of the database, by application name"`
 }
 
-// Restored says when a broker noticed that the database is another one than before.
+// Restored says when a broker detected that the database was restored or replaced.
 type Restored struct {
 	Position domain.Position `json:"position" doc:"position of the log.restored event; since then, streams have another epoch"`
 	At       time.Time       `json:"at"`
@@ -74,7 +74,7 @@ type Database struct {
 	Now           time.Time `json:"now" doc:"time by the server's clock, which decides about leases, delays, expiry and ages"`
 }
 
-// Holder is a session of the server, or a prepared transaction, for which something has to wait.
+// Holder is a database session or prepared transaction that is blocking other work.
 type Holder struct {
 	PID         int        `json:"pid" doc:"0 for a prepared transaction"`
 	User        string     `json:"user"`
@@ -137,7 +137,7 @@ type RebuildResult struct {
 	Took Duration `json:"took" deprecated:"true" doc:"deprecated: use tookSeconds"`
 }
 
-// Readiness returns the health routes.
+// Readiness is the response of the health routes.
 type Readiness struct {
 	Status string  `json:"status" enum:"ok,unavailable"`
 	Checks []Check `json:"checks,omitempty" nullable:"false" doc:"with ?verbose, or if a check fails"`
@@ -152,7 +152,7 @@ type Check struct {
 	Alert  string `json:"alert,omitempty" doc:"the alert rule that has found the problem; if ok is true, the problem is a notice"`
 }
 
-// Examination says what is wrong with a database.
+// Examination is the result of the diagnostic checks on a database.
 type Examination struct {
 	OK     bool    `json:"ok" doc:"true: nothing is wrong"`
 	Checks []Check `json:"checks" nullable:"false" doc:"one for each thing that is wrong, and one for each thing where nothing is wrong"`

@@ -19,10 +19,9 @@ type Streams interface {
 type Subscription interface {
 	// Subscribed says where the subscription began.
 	Subscribed() domain.Subscribed
-	// Next waits for messages, and for room in the window. If there are none for the time idle,
-	// it returns a batch without messages. Such a batch says how far Next has read, because it
-	// skips messages that do not match. An *domain.Error ends the subscription, and says
-	// why. While the database is unavailable, Next waits and returns no error.
+	// Next waits for messages, and for room in the window. After the idle timeout it returns an empty batch, which
+	// reports how far it has read past non-matching messages. A *domain.Error ends the subscription and says why. While
+	// the database is unavailable, Next waits and returns no error.
 	Next(ctx context.Context, idle time.Duration) (domain.StreamBatch, error)
 	// Ack makes room in the window: the consumer has processed this message, and all that were
 	// delivered before it by the same lease. Without a group, the lease is zero.
@@ -33,7 +32,7 @@ type Subscription interface {
 	Close()
 }
 
-// StreamPosition is a place in a stream.
+// StreamPosition is an offset in a stream, with its epoch.
 type StreamPosition struct {
 	Epoch  domain.Position `json:"epoch" doc:"epoch of the stream; it changes when the stream is deleted and declared again, or restored with its database"`
 	Offset domain.Offset   `json:"offset"`
@@ -63,7 +62,7 @@ type StreamPage struct {
 	Next     domain.Offset   `json:"next" doc:"the value of from for the next page; equal to end if there are no more messages now"`
 }
 
-// Point is a replication point: a named, durable place of a consumer in a stream.
+// Point is a replication point: the named, durable offset of a consumer in a stream.
 type Point struct {
 	Stream     string           `json:"stream"`
 	Point      string           `json:"point"`
@@ -89,7 +88,7 @@ type Point struct {
 	Outcome    string          `json:"outcome,omitempty" enum:"committed,parked,skipped" doc:"only with minOffset: what the point did with that message. The read model lacks a message that was parked or skipped"`
 }
 
-// PointPartition is the place of a group in one partition.
+// PointPartition is a consumer group's offset in one partition.
 type PointPartition struct {
 	Partition   int           `json:"partition"`
 	Next        domain.Offset `json:"next"`
@@ -116,7 +115,7 @@ type PointSpec struct {
 	Match      *Match          `json:"match,omitempty" doc:"filter for all readers, with a pattern or headers as in a link. An existing point must have the same one; default: the filter that the point has, or none"`
 }
 
-// PointStart resets a point to a new place.
+// PointStart resets a point to a new start position.
 type PointStart struct {
 	From  string          `json:"from" doc:"new start offset: earliest, latest, an offset, or a time (RFC 3339)"`
 	Epoch domain.Position `json:"epoch,omitempty" doc:"epoch of the offset; the request is refused if the stream has another epoch now"`

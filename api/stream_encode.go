@@ -28,7 +28,7 @@ func StreamMessageOf(m *domain.StreamMessage) StreamMessage {
 	}
 }
 
-// EncodeStreamMessage returns the JSON of a message. It is the argument of Encoded.
+// EncodeStreamMessage returns the JSON of a message. It is the encoder to pass to domain.StreamMessage.Encoded.
 func EncodeStreamMessage(m *domain.StreamMessage) []byte {
 	wire := StreamMessageOf(m)
 	return mustAppend(make([]byte, 0, len(m.Payload)+len(m.Headers)+len(m.RoutingKey)+200), &wire)

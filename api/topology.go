@@ -1,6 +1,6 @@
 package api
 
-// Topology is a part of the graph that links and the forwarding of dead letters make of the channels.
+// Topology is part of the channel graph, whose edges are links and dead-letter forwarding.
 type Topology struct {
 	Channels []Channel      `json:"channels" nullable:"false"`
 	Edges    []Edge         `json:"edges" nullable:"false" doc:"all edges between these channels"`

@@ -6,8 +6,8 @@ import (
 	"leat/commands/internal/access"
 )
 
-// Secret is a random text that proves a log-in: a token, or the cookie of a session. Its method Reveal returns the
-// text. Printed, it shows only its field ID.
+// Secret is a random credential: an API token or a session cookie. Reveal returns its value; printing it shows only its
+// ID.
 type Secret = access.Secret
 
 // NewSecret makes a secret with 32 random bytes.
@@ -18,6 +18,5 @@ func ParseSecret(text string) (id string, digest [sha256.Size]byte, ok bool) {
 	return access.ParseSecret(text)
 }
 
-// CheckPassword reports whether a password has this hash. It takes about 30 ms. A hash of "" belongs to
-// no password.
+// CheckPassword reports whether a password matches the hash. It takes about 30 ms. An empty hash matches no password.
 func CheckPassword(hash, password string) bool { return access.CheckPassword(hash, password) }

@@ -24,7 +24,7 @@ func (b broker) transactions(after eventstore.Position) int {
 // pollInBackground returns a function that waits for the result of AckAndPoll.
 func (b broker) pollInBackground(acks []commands.Delivery, req commands.PollRequest) func() (commands.PollResult, error) {
 	result := sync.OnceValues(func() (commands.PollResult, error) { return b.AckAndPoll(ctx, receipts(acks), req) })
-	go func() { _, _ = result() }() // the caller gets the same values
+	go func() { _, _ = result() }() // start the call now; OnceValues keeps its result for the caller
 	return result
 }
 
@@ -144,7 +144,8 @@ func TestInvalidPollAcksNothing(t *testing.T) {
 	require.Equal(t, "in_flight:1 ready:1", b.states("q"))
 }
 
-// An ack that meets a lock waits by itself. So does a claim, and the acks of its polls go ahead.
+// An ack that is blocked by a lock waits in its own transaction. So does a blocked claim, while the acks of its polls
+// commit.
 func TestAckAndPollMeetLocks(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

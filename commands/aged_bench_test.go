@@ -33,7 +33,7 @@ func BenchmarkAgedLog(b *testing.B) {
 					end := x.costs(b)
 					return end.at.Sub(start.at), end.cpu - start.cpu
 				}
-				for range 5 { // until the sessions have their plans
+				for range 5 { // warm up the sessions' plan caches
 					turn(servers[0])
 					turn(servers[1])
 				}

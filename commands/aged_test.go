@@ -13,7 +13,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// routine lists what runs all the time. Its cost must not depend on the age of the log.
+// routine lists the statements that run constantly. Their cost must not depend on the age of the log.
 var routine = []struct{ name, setup, sql string }{
 	{"publish", "", `select leat.publish('new', 'x')`},
 	{"publish to a FIFO queue", "", `select leat.publish('aged-fifo', 'x', 'c')`},
@@ -105,7 +105,7 @@ func TestClosedPartitionsAreRead(t *testing.T) {
 	defer conn.Release()
 	for _, change := range []string{
 		`select`,
-		`delete from leat.closed_partitions where low > 2 * 8388608`, // the session's plans still take them for closed
+		`delete from leat.closed_partitions where low > 2 * 8388608`, // the session's cached plans still treat these partitions as closed
 		`select leat.make_partitions()`,
 	} {
 		exec(t, pool, change)

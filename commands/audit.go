@@ -22,14 +22,14 @@ const noteReadSQL = `-- commands.noteRead
 select leat_core.append('access.read', c.id, nullif($2, ''), null, jsonb_strip_nulls(jsonb_build_object('request', $3::text, 'message', $4::bigint)))
 from unnest($1::integer[]) c (id)`
 
-// A client that repeats a request has an event every noteReadsEvery. So a page that shows a queue for hours
-// does not fill the log. maxReads bounds the memory for this.
+// A client's repeated read is audited only once per noteReadsEvery, so that a console page left open for hours does not
+// flood the log. maxReads limits how many reads are remembered for this.
 const (
 	noteReadsEvery = 10 * time.Minute
 	maxReads       = 10_000
 )
 
-// reads has the times when requests were noted.
+// reads remembers when each request was last audited.
 type reads struct {
 	mu    sync.Mutex
 	noted map[read]time.Time
@@ -58,12 +58,12 @@ func (r *reads) note(which read) {
 	r.noted[which] = time.Now()
 }
 
-// NoteRead appends an access.read event for each of the channels that is audited, before a client gets messages
-// without taking them. The channel "" stands for all channels. request is the id of the request in the OpenAPI
-// document. message is the message that the client asks for, or 0.
+// NoteRead audits a read that does not consume messages. Call it before the read: it appends an access.read event for
+// each of the channels that has auditing enabled. The channel "" means all channels. request is the operation ID in the
+// OpenAPI document, and message the requested message, or 0.
 func (b Broker) NoteRead(ctx context.Context, actor, request string, message eventstore.MessageID, channels ...string) error {
 	if slices.ContainsFunc(channels, func(name string) bool { return !check.Storable(name) }) {
-		return nil // no channel has such a name
+		return nil // the name is invalid, so no channel has it
 	}
 	rows, _ := b.env.Pool.Query(ctx, auditedSQL, channels)
 	ids, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.ChannelID])

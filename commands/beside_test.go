@@ -31,7 +31,7 @@ func declareQueues(t *testing.T, pool *pgxpool.Pool) {
 			('aged', 'standard', '{"priority_ageing": "1 s"}'), ('fifo', 'fifo', '{}')) c (name, mode, policy)`)
 }
 
-// requireFlatAfter measures statements after grow(n), and again after grow(9 * n).
+// requireFlatAfter checks that statements cost about the same after grow(n) as after a further grow(9 * n).
 func requireFlatAfter(t *testing.T, pool *pgxpool.Pool, n int, grow func(n int), setup string, statements ...string) {
 	t.Helper()
 	var costs [2][]dbtest.Cost

@@ -19,7 +19,7 @@ import (
 	"leat/eventstore"
 )
 
-// Config says what a Broker works with. Only Pool is required.
+// Config configures a Broker. Only Pool is required.
 type Config struct {
 	// Pool reaches a migrated database, directly or through a transaction pooler.
 	Pool *pgxpool.Pool
@@ -58,7 +58,7 @@ type Broker struct {
 	tracker        *usage.Tracker
 	reads          *reads
 	tallies        *tallies
-	transactions   chan struct{} // one slot for each Transact, which leaves connections for other commands and for its own lookups
+	transactions   chan struct{} // semaphore for Transact, which leaves connections for other commands and for its own lookups
 	publishWait    time.Duration
 	deadLetterPage int
 }
@@ -93,7 +93,7 @@ func New(cfg Config) *Broker {
 	return b
 }
 
-// outdate is catalog.Host.Outdate.
+// outdate invalidates the caches for a channel. It implements catalog.Host.Outdate.
 func (b Broker) outdate(channel string) {
 	if channel == "" {
 		b.env.Channels.ForgetAll()
@@ -102,9 +102,8 @@ func (b Broker) outdate(channel string) {
 	}
 }
 
-// Run does the work that depends on time, until the context ends. After that, new commands
-// and waiting polls get the error shutting_down. Run returns nil when all running commands
-// have ended. Call it once.
+// Run runs the time-driven background tasks until the context ends. After that, new commands and waiting polls fail
+// with shutting_down. Run returns nil when all running commands have finished. Call it once.
 func (b Broker) Run(ctx context.Context) error {
 	sweeper := Sweeper{Pool: b.env.Pool, Tasks: b.env.Tasks, Wake: b.env.Notifier.Committed, alarm: b.env.Alarm}
 	b.env.Notifier.Subscribe(b.env.Alarm.Arrived)
@@ -119,13 +118,13 @@ func (b Broker) Run(ctx context.Context) error {
 		return err
 	}
 	b.env.Close()
-	b.deliverer.WakeAll() // a dispatcher that rests has to answer its polls, or to end
+	b.deliverer.WakeAll() // sleeping dispatchers must respond to their polls, or exit
 	b.env.Wait()
 	return nil
 }
 
-// Go runs a function on another goroutine, which is likely to have a large stack already.
+// Go runs a function on a pooled goroutine, whose stack has probably grown already.
 func (b Broker) Go(f func()) { b.env.Workers.Run(f) }
 
-// Metrics returns what the broker counts, for Prometheus.
+// Metrics returns the broker's Prometheus collectors.
 func (b Broker) Metrics() []prometheus.Collector { return b.env.Metrics.All }

@@ -42,7 +42,7 @@ type (
 	DeleteLink     = catalog.DeleteLink
 )
 
-// What the catalog holds. Fields: go doc commands/internal/catalog ChannelSpec, and so on.
+// The types of catalog objects. Fields: go doc commands/internal/catalog ChannelSpec, and so on.
 //
 //nolint:revive // documented at their definitions
 type (
@@ -102,7 +102,7 @@ const (
 // RelayEvery is the default time between two reads of a relay's table.
 const RelayEvery = catalog.RelayEvery
 
-// MirrorVariable begins the names of environment variables with the passwords of mirrors.
+// MirrorVariable is the required prefix of environment variables that hold mirror passwords.
 const MirrorVariable = catalog.MirrorVariable
 
 // ParseMirrorTarget parses a URL such as nats://host:4222/STREAM or kafka+tls://a:9092,b:9092/topic.

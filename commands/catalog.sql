@@ -1,12 +1,12 @@
--- The catalog command. It makes a list of changes in the caller's transaction, and returns a row
--- for each. A change is an object with "op" and the arguments of the function that decides it.
--- These functions check, lock and call leat_core.record_catalog; none writes the catalog itself.
+-- Applies a list of catalog changes in the caller's transaction, and returns a row for each. A change is an object with
+-- "op" and the arguments of the function that handles it. These functions validate, lock and call
+-- leat_core.record_catalog; none writes to the catalog directly.
 create function leat_core.change_catalog(changes jsonb, actor text) returns table (
     created    boolean,
-    messages   bigint,      -- deleted with a channel, or dropped by its new policy
-    "position" bigint,      -- of config.applied
-    created_at timestamptz, -- of a user or token
-    expires_at timestamptz, -- of a token
+    messages   bigint,      -- messages deleted with a channel, or dropped by its new policy
+    "position" bigint,      -- position of the config.applied event
+    created_at timestamptz, -- set for a user or token
+    expires_at timestamptz, -- set for a token
     channel    leat.channels,
     link       leat.links
 )
@@ -18,11 +18,11 @@ declare
     name   text;
     result record;
 begin
-    -- Lists wait for each other, so the order of their other locks cannot deadlock.
+    -- Calls with several changes are serialized, so they cannot deadlock on their other locks.
     if cardinality(ops) > 1 and not ops <@ access then
         perform leat_core.lock_topology();
     end if;
-    -- Changes of access wait for each other on this row, so each knows the remaining administrators.
+    -- Access control changes are serialized on this row, so each sees which administrators remain.
     if ops && (access || '{declare_vhost,delete_vhost}'::text[]) then
         update leat.access set version = gen_random_uuid();
     end if;

@@ -51,7 +51,7 @@ func BenchmarkCauses(b *testing.B) {
 	}
 }
 
-// lowDecile returns the time within which the fastest tenth has ended. Other work on the machine hardly changes it.
+// lowDecile returns the 10th percentile of the times, which other load on the machine hardly affects.
 func lowDecile(times []time.Duration) float64 {
 	return float64(slices.Sorted(slices.Values(times))[len(times)/10])
 }

@@ -1,7 +1,6 @@
--- Declares a queue, a stream or an exchange. The mode of an exchange is its type. If the channel
--- exists, this function changes nothing, and created is false. In that case, a kind, a mode or a
--- given setting that differs from the channel's is a conflict. But the caller compares amqp and
--- durable_stream.
+-- Declares a queue, a stream or an exchange. For an exchange, mode is its type. If the channel already exists, nothing
+-- changes and created is false; a different kind, mode or explicit setting then raises a conflict. Comparing amqp and
+-- durable_stream is left to the caller.
 create function leat_core.declare_channel(name text, kind text, mode text, policy jsonb, actor text,
     out channel leat.channels, out created boolean)
 language plpgsql set search_path = '' set lock_timeout = '10s' set enable_seqscan = off as $$
@@ -12,7 +11,7 @@ begin
     policy := leat_core.check_policy(kind, mode, policy);
     wanted := leat_core.new_channel(name, kind, mode, policy);
     select c.* into channel from leat.channels c where c.name = wanted.name and c.deleted_at is null;
-    if channel.delete_after > '0' then -- a declaration is a use, unless a deletion comes first
+    if channel.delete_after > '0' then -- redeclaring resets the idle timer, unless a deletion wins the race
         perform leat_core.touch(channel.id, '0');
         perform from leat.channels c where c.id = channel.id and c.deleted_at is null;
     end if;
@@ -35,7 +34,8 @@ begin
                 raise exception 'Channel % exists with % %, not %. A channel keeps its %: choose another name, or delete it first.',
                     wanted.name, setting.key, setting.have, setting.wanted, setting.key using errcode = 'LE004', column = setting.key;
             end if;
-            -- With the detail, catalog.conflictOf words this for clients: a duration is in seconds, and a channel is a name.
+            -- catalog.conflictOf builds the client's error message from the detail, which has durations in seconds and
+            -- channels by name.
             raise exception 'Channel % exists with % %, not %.', wanted.name, setting.key, setting.have, setting.wanted
                 using errcode = 'LE004', column = setting.key, detail = to_jsonb(wanted.name) || (
                     select jsonb_agg(case
@@ -62,7 +62,8 @@ begin
 end
 $$;
 
--- Returns why a channel of this kind and mode has no settings of a scope, or null if it has them.
+-- Returns the reason why settings of this scope do not apply to a channel of this kind and mode, or null if they do
+-- apply.
 create function leat_core.no_setting(kind text, mode text, scope text) returns text
 language sql immutable as $$
     select case
@@ -142,14 +143,14 @@ begin
             select r.ids from leat_core.leased_runs(channel.id, null) r
             union all
             select r.ids from leat.queue_runs r where r.channel_id = channel.id and r.state = 3 and dead
-            union all -- another transaction may be placing these
+            union all -- another transaction may be moving these into the queue
             select u.ids from leat.unplaced u where u.channel_id = channel.id and (u.state < 3 or dead)
         ) r);
 end
 $$;
 
--- Waits for open publishes into a channel, and keeps new ones out. A publish locks only the channel
--- that it names, so this locks all channels from which links lead here. The caller holds the topology.
+-- Waits for uncommitted publishes into a channel, and blocks new ones. A publish locks only the channel that it names,
+-- so this also locks all upstream channels. The caller holds the topology lock.
 create function leat_core.exclude_publishes(channel integer) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -158,13 +159,13 @@ begin
 end
 $$;
 
--- Locks a channel, checks a precondition under the lock, and returns the channel. The precondition
--- has any of these keys. Each but id excludes publishes, as exclusive does.
+-- Locks a channel, checks a precondition under the lock, and returns the channel. The precondition may have these keys.
+-- All but id also block publishes, as the parameter exclusive does.
 --   id        the name still belongs to this channel
---   empty     it holds no message; for an AMQP client, dead letters are gone
+--   empty     it holds no message; dead letters of AMQP queues do not count
 --   unused    it has no consumer (leat_core.channel_in_use)
---   idle      its time without use is over
---   unlinked  no link leads from it, except one for unmatched messages
+--   idle      its idle timeout has expired
+--   unlinked  it has no outgoing link, except one for unmatched messages
 create function leat_core.hold_channel(name text, precondition jsonb, exclusive boolean, actor text) returns leat.channels
 language plpgsql set search_path = '' set lock_timeout = '2s' set enable_seqscan = off as $$
 declare
@@ -211,13 +212,13 @@ begin
     end if;
     patch := (select coalesce(jsonb_object_agg(s.name, patch -> s.name), '{}') from leat_core.channel_settings() s where patch ? s.name);
     if channel.max_priority > greatest(9, (patch ->> 'max_priority')::integer) and patch ? 'max_priority' then
-        -- Claims would no longer look for the messages with a higher priority.
+        -- Claims would no longer find existing messages above the new maximum priority.
         raise exception 'cannot be lowered once it is above 9' using errcode = 'LE003', column = 'max_priority';
     end if;
     channel := jsonb_populate_record(channel, leat_core.check_policy(channel.kind, channel.mode, patch));
     perform leat_core.record_catalog('channel.altered', channel.id, actor, leat_core.channel_data(channel));
     if channel.kind = 'queue' and exists (select from leat.views_alive) then
-        if patch ?| '{limit_messages,limit_bytes}' then -- this reads all waiting messages
+        if patch ?| '{limit_messages,limit_bytes}' then -- recounting reads all waiting messages
             perform leat_core.mend_sizes(channel.id);
         end if;
         perform leat_core.drop_oldest(channel.id, clock_timestamp());
@@ -227,7 +228,7 @@ begin
         end if;
     end if;
     perform leat_core.record_use(array[channel.id], '0');
-    perform leat_core.notify('0'); -- the brokers read the settings of channels again
+    perform leat_core.notify('0'); -- makes all brokers reload their cached channel settings
     return leat_core.live_channel(name);
 end
 $$;

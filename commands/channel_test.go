@@ -196,7 +196,7 @@ func TestAlterEveryField(t *testing.T) {
 	}
 }
 
-// What an AMQP client declared stays with the channel, also if it is declared again.
+// A channel keeps its AMQP attributes, even if it is declared again.
 func TestDeclaredByAMQP(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -18,9 +18,9 @@ type CircuitRequest struct {
 
 // CircuitResult says what a command did with a circuit.
 type CircuitResult struct {
-	Changed   bool  // false: the circuit was in this state before
-	Messages  int64 // messages that went to the dead letters with the opening, or were recovered with the closing
-	Remaining int64 // after a closing: dead letters that the key still has; newer messages overtake them
+	Changed   bool  // false if the circuit was already in this state
+	Messages  int64 // messages dead-lettered by opening the circuit, or recovered by closing it
+	Remaining int64 // after closing: the key's remaining dead letters, which newer messages will overtake
 }
 
 // OpenCircuit opens a circuit by hand. The waiting messages of the key go to the dead

@@ -32,7 +32,7 @@ func TestG5G4FS01OrderInSpiteOfFailures(t *testing.T) {
 	left.Store(keys * perKey)
 	deadline := time.Now().Add(2 * forgiving)
 	for k := range keys {
-		work.Go(func() { // half of the messages, from transactions that stay open for a while
+		work.Go(func() { // publishes half of the messages, in transactions that stay open for a while
 			for i := range perKey {
 				tx, err := b.pool.Begin(ctx)
 				if !assert.NoError(t, err) {
@@ -76,7 +76,7 @@ func TestG5G4FS01OrderInSpiteOfFailures(t *testing.T) {
 			}
 		})
 	}
-	work.Go(func() { // the operator
+	work.Go(func() { // this goroutine acts as the operator
 		random := rand.New(rand.NewPCG(9, 9))
 		for left.Load() > 0 && time.Now().Before(deadline) {
 			req := commands.CircuitRequest{Queue: "f", RoutingKey: fmt.Sprint(random.IntN(keys))}

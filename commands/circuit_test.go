@@ -336,7 +336,7 @@ func TestG1G5RecoveredAloneIsNoProbe(t *testing.T) {
 	b.verify()
 }
 
-// G1, G5: the same holds for the message that opened the circuit.
+// G1, G5: the message that opened a circuit is not a probe either, if it is recovered by ID and then discarded.
 func TestG1G5CulpritDiscarded(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, time.Hour, 1)
@@ -469,8 +469,8 @@ func TestG5OldSnapshotPublishes(t *testing.T) {
 	b.verify()
 }
 
-// G4, G5: an old snapshot, from before the closing, still shows an open circuit. A publish
-// with it would break the order of the key, so it is told to begin again.
+// G4, G5: a snapshot from before a circuit closed still shows it as open. Publishing with it would break the key's
+// order, so it gets a serialization failure.
 func TestG5OldSnapshotPublishesAfterItClosed(t *testing.T) {
 	t.Parallel()
 	b := circuits(t, 0, 1)

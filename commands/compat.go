@@ -12,7 +12,7 @@ import (
 	"leat/eventstore"
 )
 
-// Limits are the bounds of one request.
+// Limits are the per-request limits.
 //
 // Deprecated: They are fixed, except for Config.DeadLetterPage and Config.PublishWait.
 type Limits struct {
@@ -25,7 +25,7 @@ type Limits struct {
 	PublishWait                        time.Duration
 }
 
-// DefaultLimits returns the bounds of a Broker with the default Config.
+// DefaultLimits returns the limits of a Broker with the default Config.
 //
 // Deprecated: See Limits.
 func DefaultLimits() Limits {

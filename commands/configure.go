@@ -13,8 +13,8 @@ import (
 // ConfigureRequest says what to do with a configuration. Fields: go doc commands/internal/configure Request.
 type ConfigureRequest = configure.Request
 
-// Configure plans or applies a configuration. An apply makes all changes or none. If req.Once skips a file
-// that a later one has replaced, instead is the catalog with that later configuration.
+// Configure plans or applies a configuration. Applying is atomic. If req.Once skips a file because a later one has
+// superseded it, the result named instead holds the catalog with that later configuration.
 func (b Broker) Configure(ctx context.Context, req ConfigureRequest) (plan spec.Plan, instead *spec.Catalog, err error) {
 	return configure.Run(ctx, b.Declarations, req)
 }
@@ -30,14 +30,15 @@ func (b Broker) Amend(ctx context.Context, req ConfigureRequest, edit func(spec.
 	return configure.Amend(ctx, b.Declarations, req, edit)
 }
 
-// DeleteVHost deletes an AMQP virtual host, with its permissions, its policies and the channels that record it, even if they hold
-// messages. After an error, some channels may be gone. The error is not_found if there is nothing to delete, and channel_in_use
-// if a channel that records no virtual host falls under this one. Of the request it uses Reader and Actor.
+// DeleteVHost deletes an AMQP virtual host with its permissions, its policies and the channels explicitly assigned to
+// it, even if they hold messages. After an error, some channels may already be deleted. It returns not_found if there
+// is nothing to delete, and channel_in_use if a channel belongs to the virtual host only implicitly. It uses only
+// req.Reader and req.Actor.
 func (b Broker) DeleteVHost(ctx context.Context, req ConfigureRequest, name string) error {
 	return configure.DeleteVHost(ctx, b.Declarations, req, name)
 }
 
-// Export returns a configuration that declares the catalog. It has users and virtual hosts only with access.
+// Export returns the catalog as a configuration. It includes users and virtual hosts only if access is true.
 func Export(c spec.Catalog, access bool) spec.Configuration { return configure.Export(c, access) }
 
 // Drift counts the objects that differ from the configuration applied last. It returns nil if there is none.
@@ -69,5 +70,5 @@ func LinkSpecOf(s spec.LinkSpec) LinkSpec { return configure.LinkSpec(s) }
 // PermissionsOf converts the JSON form of permissions.
 func PermissionsOf(list []spec.Permission) []Permission { return configure.Permissions(list) }
 
-// InPolicy gives the policy fields in an error their paths in the JSON form of a channel, such as policy.lease.
+// InPolicy rewrites the policy field names in an error as JSON paths, such as policy.lease.
 func InPolicy(err error) error { return configure.InPolicy(err) }

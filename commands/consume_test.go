@@ -171,7 +171,7 @@ func TestOnlyIdleConsumersLinger(t *testing.T) {
 		acking.Go(func() { _, _ = c.Next(ctx, 2*patience) }) // outlasts an ack that wrongly waits
 		require.Eventually(t, func() bool { inNext, _ := state(); return inNext }, patience, time.Millisecond)
 		if test.lingers {
-			ack(held[:1]) // the consumer has more to do
+			ack(held[:1]) // not delayed, because the consumer still holds another message
 			acking.Go(func() { ack(held[1:]) })
 			require.Eventually(t, func() bool { _, lingers := state(); return lingers }, patience, time.Millisecond)
 			require.Equal(t, "in_flight:1", b.states(queue))

@@ -59,8 +59,8 @@ func deathsOf(t *testing.T, d commands.Delivery) []string {
 	return deaths
 }
 
-// Programs of RabbitMQ retry by a circle of dead letters: a rejected message waits in another
-// queue until it expires, and comes back. This goes on for ever, and leaves nothing behind.
+// RabbitMQ applications retry with a dead-letter cycle: a rejected message waits in another queue until it expires, and
+// then comes back. This can go on forever, and leaves nothing behind.
 func TestRetryByACircle(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -89,8 +89,8 @@ func TestRetryByACircle(t *testing.T) {
 	b.verify()
 }
 
-// F12: messages expire in two queues that send their dead letters to each other. No consumer tries them, so
-// they stay where they would go round again.
+// F12: messages expire in two queues that dead-letter to each other. No consumer is involved, so they stop as dead
+// letters instead of cycling again.
 func TestF12DeadLettersInACircle(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -164,7 +164,7 @@ func TestPublishAlongLinks(t *testing.T) {
 		`select leat.declare_link('all', 's', rewrite_key => 'rewritten')`,
 		`select leat.declare_link('all', 'some')`,
 		`select leat.declare_link('some', 'deep', pattern => 'a.#')`,
-		`select leat.declare_link('some', 's', pattern => '#')`, // a second way
+		`select leat.declare_link('some', 's', pattern => '#')`, // a second route to the same target
 		`select leat.declare_link('s', 'deep', match => 'exact', pattern => 'never')`,
 	} {
 		_, err := b.pool.Exec(ctx, sql)

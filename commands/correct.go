@@ -21,7 +21,7 @@ import (
 // them, but at least one has to be set.
 type CorrectRequest struct {
 	Queue string
-	ID    eventstore.MessageID // of the dead letter
+	ID    eventstore.MessageID // the dead letter's ID
 	Actor string               // for the log; "" when not known
 
 	Payload     []byte          // nil: unchanged; an empty slice is an empty payload
@@ -30,15 +30,15 @@ type CorrectRequest struct {
 	RoutingKey  *string         // nil: unchanged
 
 	To  string        // the channel that gets the correction; default: the queue
-	TTL time.Duration // from the correction on; 0: that of the channel, or none
+	TTL time.Duration // counted from the correction; 0: the channel's TTL, if any
 }
 
-// CorrectResult says what became of a correction.
+// CorrectResult is the outcome of a correction.
 type CorrectResult struct {
 	MessageID    eventstore.MessageID
-	CircuitOpen  bool                // it has passed the circuit of its key, which still holds back the key's other messages
-	DeadLettered bool                // it became a dead letter at once, behind another circuit that is not closed
-	Position     eventstore.Position // the events of the command are at or below it
+	CircuitOpen  bool                // the correction bypassed its key's open circuit, which still blocks the key's other messages
+	DeadLettered bool                // the correction was dead-lettered at once by another circuit that is not closed
+	Position     eventstore.Position // upper bound on the positions of the command's events
 }
 
 // Correct publishes a corrected version of a dead letter, and removes the dead letter from its queue, in one transaction.
@@ -58,7 +58,7 @@ func (b Broker) Correct(ctx context.Context, req CorrectRequest) (CorrectResult,
 	defer leave()
 	for begin, pause := time.Now(), core.BusyBackoff.Min; ; pause = core.BusyBackoff.Next(pause) {
 		result, err := b.correct(ctx, &req)
-		if core.IsGone(err) { // the name may belong to a new queue
+		if core.IsGone(err) { // the queue may have been recreated under the same name
 			b.env.Channels.Forget(req.Queue)
 			result, err = b.correct(ctx, &req)
 		}

@@ -1,14 +1,15 @@
--- Replaces a dead letter with a corrected message. This is a redrive, but a copy cannot have a payload of its own. So the
--- correction is published, and the events name each other: its message.published has corrects and correctedOrigin, and
--- the message.redriven of the dead letter has correction. Parts that are null stay as the dead letter has them, and so do its causes.
+-- Replaces a dead letter with a corrected message. This is like a redrive, but a copy cannot have its own payload. So
+-- the correction is published, and the events refer to each other: its message.published has the fields corrects and
+-- correctedOrigin, and the dead letter's message.redriven has the field correction. Null arguments keep the dead
+-- letter's values, and its causes are kept too.
 --
---   id             of the correction; null: the queue has no such dead letter
---   routed         false: no link of the target takes it, and the caller has to roll back
---   dead_lettered  it became a dead letter at once, because the circuit of its key is not closed
---   admitted       it has passed the open circuit of the dead letter's key, like a recovery by id
+--   id             the correction's id; null if the queue has no such dead letter
+--   routed         false if no link of the target matches, and the caller has to roll back
+--   dead_lettered  it was dead-lettered at once, because its key's circuit is not closed
+--   admitted       it bypassed the open circuit of the dead letter's key, like a recovery by id
 --
--- The dead letter is locked before the keys and streams of the publish, against the usual order. So the caller sets
--- a lock_timeout, and tries again.
+-- The dead letter is locked before the keys and streams of the publish, against the usual lock order. So the caller
+-- sets a lock_timeout, and retries.
 create function leat_core.correct_dead(
     queue        integer,
     message_id   bigint,
@@ -55,7 +56,8 @@ begin
         array[coalesce(content_type, origin.content_type)],
         case when dead.priority > 0 and (entry.kind = 'exchange' or entry.mode = 'standard') then array[dead.priority] end,
         ttls => case when ttl is not null then array[ttl] end,
-        -- The links of the queue have copied the message already. The current version without routes leaves them out.
+        -- The queue's links have already copied the message. Passing the current route version with no routes skips
+        -- them.
         version => (select v.version from leat.route_versions v where v.channel_id = queue and entry.id = queue and entry.linked),
         extras => array[jsonb_strip_nulls(jsonb_build_object('corrects', message_id, 'correctedOrigin', dead.origin, 'causedBy', origin.causes))]);
     id := (leat_core.confirm(w, target, actor))[1];

@@ -31,25 +31,25 @@ type DeadLetters struct {
 // DeadLettersFilter selects dead letters that match each field that is set.
 type DeadLettersFilter struct {
 	RoutingKey   *string // nil is any; a purge refuses ""
-	WithoutKey   bool    // instead of RoutingKey: the dead letters that have none
+	WithoutKey   bool    // selects dead letters without a routing key; excludes RoutingKey
 	Reason       string  // one of eventstore.DeathReasons; "" is any
 	Detail       *string // reason that the last consumer gave, or "" for none; nil is any
-	ErrorClass   *string // the same for its error class
+	ErrorClass   *string // error class that the last consumer gave, or empty for none; nil matches any
 	DiedAfter    time.Time
-	DiedBefore   time.Time // default: the start of the command, so that messages that die again stay
+	DiedBefore   time.Time // default: when the command starts, so that messages that fail again are not selected twice
 	FromID, ToID eventstore.MessageID
 }
 
 // DeadLettersResult says what a command did with the selected dead letters.
 type DeadLettersResult struct {
 	Done        int64               // recovered or removed
-	CircuitOpen int64               // stay, because the circuit of their key is not closed
-	Remaining   int64               // selected by Filter or All and still there, CircuitOpen included
-	Failed      []FailedMessage     // selected by IDs
-	Position    eventstore.Position // the events of the command are at or below it
+	CircuitOpen int64               // skipped because their key's circuit is not closed
+	Remaining   int64               // dead letters that match Filter or All and remain, including CircuitOpen
+	Failed      []FailedMessage     // failures among the messages selected by IDs
+	Position    eventstore.Position // upper bound on the positions of the command's events
 }
 
-// FailedMessage is a selected message that stays as it was.
+// FailedMessage is a selected message that the command could not process.
 type FailedMessage struct {
 	ID      eventstore.MessageID
 	Code    eventstore.Code // MessageNotDead, MessageNotFound, Unroutable or Busy
@@ -81,10 +81,10 @@ from leat_core.settle_dead_ids($1, $3::text::leat.event_kind, $2, $4, nullif($5,
 // deadCommand says what to do with the selected dead letters.
 type deadCommand struct {
 	kind eventstore.Kind               // MessageRecovered, MessageRedriven or MessagePurged
-	ttl  pgtype.Interval               // of recovered and redriven messages
+	ttl  pgtype.Interval               // TTL of the recovered or redriven messages
 	to   string                        // the channel that gets redriven messages
 	page int                           // messages in one transaction
-	done func(...eventstore.ChannelID) // gets the queue after each commit that changed something; may be nil
+	done func(...eventstore.ChannelID) // called with the queue after each commit that changed something; may be nil
 }
 
 // onDead runs a command on the selected dead letters.
@@ -105,7 +105,7 @@ func (b Broker) onDead(ctx context.Context, req DeadLetters, cmd deadCommand) (D
 	return result, err
 }
 
-// deadWork is a command that runs.
+// deadWork is the state of a running dead-letter command.
 type deadWork struct {
 	deadCommand
 	b        Broker
@@ -126,10 +126,10 @@ func (w *deadWork) run(ctx context.Context, req DeadLetters) (DeadLettersResult,
 	return w.result, err
 }
 
-// A command tries again, for a limited time, while another transaction holds dead letters.
+// How long a command retries while another transaction has locked its dead letters.
 const busyPatience = 5 * time.Second
 
-// again waits before the next try. It answers false if the time for tries is over.
+// again backs off before the next retry. It returns false once the retry timeout has expired.
 func (w *deadWork) again(ctx context.Context, since time.Time, pause *time.Duration) (bool, error) {
 	if time.Since(since) > busyPatience {
 		return false, nil
@@ -147,7 +147,7 @@ func (w *deadWork) again(ctx context.Context, since time.Time, pause *time.Durat
 	}
 }
 
-// goOn returns an error if there must not be another transaction.
+// goOn returns an error if the command has to stop before its next transaction.
 func (w *deadWork) goOn(ctx context.Context) error {
 	select {
 	case <-w.b.env.Stopping:
@@ -216,7 +216,7 @@ func (w *deadWork) report(n int64) {
 	}
 }
 
-// Statuses of selected ids, as leat_core.settle_dead_ids answers them.
+// Per-message statuses returned by leat_core.settle_dead_ids.
 const (
 	deadDone int16 = iota
 	deadNot
@@ -312,7 +312,7 @@ func (f *DeadLettersFilter) args(start time.Time) []any {
 	}
 }
 
-// checkDead checks a selection, and spells WithoutKey as an empty RoutingKey. removes is set for a purge.
+// checkDead validates a selection, and normalizes WithoutKey to an empty RoutingKey. removes is true for a purge.
 func (b Broker) checkDead(req *DeadLetters, removes bool) error {
 	var f check.Faults
 	f.Label("actor", req.Actor)
@@ -337,7 +337,7 @@ func (b Broker) checkDead(req *DeadLetters, removes bool) error {
 		}
 	}
 	if req.Filter != nil {
-		req.Filter = new(*req.Filter) // the caller's stays as it is
+		req.Filter = new(*req.Filter) // copy, to leave the caller's filter unchanged
 		req.Filter.check(&f, removes)
 	}
 	return f.Err()

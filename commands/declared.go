@@ -16,7 +16,7 @@ import (
 type Declared struct {
 	Name string
 	Kind string // Queue, Stream or Exchange
-	Type string // of an exchange
+	Type string // exchange type
 	AMQP json.RawMessage
 	// Orphan says that the queue belongs to a connection to a broker that does not run any more.
 	Orphan bool
@@ -57,8 +57,8 @@ select c.name, c.kind
 from leat.channels c
 where c.amqp ->> 'fallback' = $1 and c.dead_letter_to is null and c.deleted_at is null`
 
-// Awaiting returns the queues whose dead letters, and the exchanges whose other messages, should go to a channel that did
-// not exist when they were declared.
+// Awaiting returns the queues and exchanges that named this channel as their dead-letter or alternate exchange before
+// it existed.
 func (b Broker) Awaiting(ctx context.Context, channel string) ([]Declared, error) {
 	rows, err := b.env.Pool.Query(ctx, awaitingSQL, channel)
 	if err != nil {

@@ -108,7 +108,7 @@ func TestDirectDeliveryWaitsForAResumedBacklog(t *testing.T) {
 	b.publishTexts("q", "", "1")
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1000})
 	nothing(t, c)
-	exec(t, b.pool, `update leat.channels set paused = ''`) // the broker has not heard of it
+	exec(t, b.pool, `update leat.channels set paused = ''`) // changed behind the broker's back
 	b.publishTexts("q", "", "2")
 	require.Equal(t, "1", payloads(next(t, c))[0])
 }
@@ -129,7 +129,7 @@ func TestG4DirectDeliveryHoldsItsKey(t *testing.T) {
 	_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", second...), Action: commands.DeadLetterAction})
 	require.NoError(t, err)
 	nothing(t, c)
-	b.publishTexts("q", "k", "3") // behind an open circuit
+	b.publishTexts("q", "k", "3") // the key's circuit is now open
 	nothing(t, c)
 	b.verify()
 }
@@ -144,7 +144,7 @@ func TestDirectDeliveryObeysTheQueue(t *testing.T) {
 			c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1000})
 			b.deliverDirectly(c, "q", commands.Message{RoutingKey: "k"})
 			nothing(t, c)
-			_, err := b.pool.Exec(ctx, fmt.Sprintf(`update leat.channels set %s where name = 'q'`, change)) // the broker has not heard of it
+			_, err := b.pool.Exec(ctx, fmt.Sprintf(`update leat.channels set %s where name = 'q'`, change)) // changed behind the broker's back
 			require.NoError(t, err)
 			b.waitWaiting() // a running claim may have read the old settings
 			b.publishTexts("q", "k", "held")

@@ -24,7 +24,7 @@
 //
 //   - A claim reads at most 16 MiB of large payloads, but at least one message for each poll. It releases the
 //     other messages (TestPollsOfLargeMessages).
-//   - A Consumer has no more outstanding deliveries than its prefetch, and goes on when leases end (TestFS5Prefetch,
+//   - A Consumer has no more outstanding deliveries than its prefetch, and resumes when leases expire (TestFS5Prefetch,
 //     TestF02ConsumerDoesNotStarve).
 //   - Payloads from SQL are stored as the driver sent them, or refused (TestPayloadsFromSQL).
 //   - A broker that stops does not wait for callers that have left (TestStopAfterCallersLeft).
@@ -36,9 +36,9 @@
 //	                       ├▶ coalescer ─▶ a round: acks and claims in one commit
 //	poll ────▶ dispatcher ─┘
 //
-// Batches: requests that arrive while a batch runs form the next batch. A lone caller never waits. Callers that were
-// answered together get a moment to come back together (gatherer.go). If one request makes a batch fail, the broker
-// repeats the batch request by request. A request that has to wait for a lock then gets a transaction of its own.
+// Batches: requests that arrive while a batch runs form the next batch. A lone caller never waits. The next batch waits
+// briefly for the callers of the last one (gatherer.go). If one request makes a batch fail, the broker repeats the
+// batch request by request. A request that has to wait for a lock then gets a transaction of its own.
 //
 // Polls: the dispatcher of a queue claims messages for all polls that wait there. A poll that finds no message waits
 // for a wake-up by eventstore.Notifier. The fallback check finds messages that came without one: each second it asks in
@@ -53,10 +53,10 @@
 // versioned stream. A broker sends the publishes of a stream in one batch at a time, and waits in line for those of
 // other brokers (leat_core.hold_keys). The same holds for a queue with a limit, whose size is in leat.queue_sizes.
 //
-// Uses: leat.queue_uses has the number of consumers that each broker has for a queue. A broker writes it when consumers
-// come and go, and compares it each second. A consumer registers durably. Polls and declarations are noted only for
-// queues with delete_after, and rarely. unused.sql decides whether a channel is in use. With the same look, a broker
-// finds the orders of [Broker.Relieve] for its consumers.
+// Consumer registry: leat.queue_uses has the number of consumers that each broker has for a queue. A broker writes it
+// when consumers come and go, and reconciles it each second. A consumer registers durably. Polls and declarations are
+// recorded only for queues with delete_after, and rarely. unused.sql decides whether a channel is in use. In the same
+// periodic check, a broker picks up [Broker.Relieve] requests for its consumers.
 //
 // Dead letters are recovered, redriven and removed in pages, with each FIFO key in one transaction. A page skips dead
 // letters that another transaction holds, and the command tries them again.
@@ -64,13 +64,13 @@
 // Circuits: an opening moves all waiting messages of the key to the dead letters in one statement, and holds the key's
 // row in leat.lanes. A publish reads the circuit after it has taken the append lock of the key. The opening only tries
 // to take that lock, so an open publish never delays a nack. The messages of such a publish arrive late
-// ("late_arrivals"): they are never delivered, and the Sweeper moves them to the dead letters. The Sweeper also
-// names the probe after the cool-down, which a claim then recovers, and recovers the rest if the probe is acked.
+// ("late_arrivals"): they are never delivered, and the Sweeper moves them to the dead letters. The Sweeper also names
+// the probe after the cool-down, which a claim then recovers, and recovers the rest if the probe is acked.
 //
 // # Rounds
 //
-// Acks and claims of all queues share transactions, called rounds. A round runs one statement for all its acks, including
-// those that polls carry, and then one claim for each of up to 64 queues.
+// Acks and claims of all queues share transactions, called rounds. A round runs one statement for all its acks,
+// including those that polls carry, and then one claim for each of up to 64 queues.
 //
 // Two rounds can run at once, but a broker runs only one claim per queue at a time. These rules make the most of that:
 //
@@ -81,12 +81,12 @@
 //   - Push consumers that keep up with their queue get their messages in turns, so each of their acks would have a round to
 //     itself. Acks that nothing depends on therefore commit at most every 10 ms (linger.go).
 //
-// A claim that shares a round may wait 100 ms for a lock, and run for 500 ms. If it fails, the round is repeated without it,
-// and the claim runs in a transaction of its own, without these limits. So do polls by routing key, and the full scans of a
-// queue whose last one took more than 50 ms. Acks never join such a transaction. After four failures, all claims leave the
-// round, so that its acks do not wait for one timeout after another. An ack that meets a lock likewise leaves its round. It
-// then shares a transaction only with acks of its own queue, and the queues take turns of 500 ms on two connections
-// (ack_held.go).
+// A claim that shares a round may wait 100 ms for a lock, and run for 500 ms. If it fails, the round is repeated
+// without it, and the claim runs in a transaction of its own, without these limits. So do polls by routing key, and the
+// full scans of a queue whose last one took more than 50 ms. Acks never join such a transaction. After four failures,
+// all claims leave the round, so that its acks do not wait for one timeout after another. An ack that meets a lock
+// likewise leaves its round. It then shares a transaction only with acks of its own queue, and the queues take turns of
+// 500 ms on two connections (ack_held.go).
 //
 // # Causes
 //

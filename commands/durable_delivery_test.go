@@ -11,7 +11,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// atCommit runs PL/pgSQL statements during the commit of each delivery and each extension. Their event is new.
+// atCommit runs PL/pgSQL statements during the commit of each delivery and lease extension. They can refer to the event
+// as NEW.
 func (b broker) atCommit(statements string) {
 	b.t.Helper()
 	_, err := b.pool.Exec(ctx, `create function public.at_commit() returns trigger language plpgsql as $$begin `+statements+`; return null; end$$;

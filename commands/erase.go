@@ -22,18 +22,19 @@ import (
 // are set, or at least one of RoutingKey, WithoutKey and Headers. Messages must match all fields that are
 // set.
 type EraseRequest struct {
-	IDs        []eventstore.MessageID // of any members of their families
+	IDs        []eventstore.MessageID // IDs of published messages or of any of their copies
 	Channel    string                 // where the messages were published, or copied; it may be deleted; "" selects all
-	RoutingKey *string                // in that channel; it must not be empty
-	WithoutKey bool                   // instead of RoutingKey: the messages that have none
+	RoutingKey *string                // the message's key in Channel; must not be empty
+	WithoutKey bool                   // selects messages without a routing key; excludes RoutingKey
 	Headers    json.RawMessage        // an object whose names and values the messages must have, none empty; 1 also matches "1"
 
 	Actor  string // for the log; "" when not known
-	Reason string // for the log
+	Reason string // recorded in the log
 	DryRun bool   // count messages, and change nothing
-	// LogOnly spares the archive of leat serve --archive a search for the selected messages. It still gets what the log has erased.
+	// LogOnly skips searching the archive of leat serve --archive for the selected messages. Whatever is erased in the
+	// log is still erased in the archive.
 	LogOnly bool
-	// From is the Next of an erasure that an error has ended. Default: the beginning of the log.
+	// From resumes an interrupted erasure at its Erasure.Next. Default: the beginning of the log.
 	From eventstore.Position
 	// Progress gets the result so far after each transaction. Default: none.
 	Progress func(Erasure)
@@ -43,21 +44,23 @@ type EraseRequest struct {
 	// FindEffects is queries.Queries.Effects. Without it, a dry run lists no effects.
 	FindEffects func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error)
 
-	// Archived is what a search of an archive has found for the same request. The messages are erased or counted with the others.
+	// Archived lists the messages that an archive search found for the same request. They are erased or counted with
+	// the others.
 	Archived []ArchivedMessage
-	// FindArchived makes that search for a dry run without Archived. Without it, the dry run covers only the log.
+	// FindArchived searches the archive in a dry run that has no Archived. If it is nil, the dry run covers only the
+	// log.
 	FindArchived func(ctx context.Context) (found []ArchivedMessage, truncated bool, err error)
 }
 
 // Erasure says what an erasure has done so far.
 type Erasure struct {
 	Messages int64               // published messages whose payloads and headers are gone; in a dry run, messages that would be erased
-	Archived int64               // further messages of EraseRequest.Archived, which the log no longer has
+	Archived int64               // additional messages from EraseRequest.Archived that are no longer in the log
 	Purged   int64               // messages that were removed from queues, copies included
 	Next     eventstore.Position // messages before this position are done
 	End      eventstore.Position // the erasure ends here: later messages stay
-	Remains  *Remains            // nil until it has finished, and in a dry run
-	Effects  *ErasureEffects     // of a dry run or WithEffects; nil until it has finished, and if there are none
+	Remains  *Remains            // nil until the erasure has finished, and in a dry run
+	Effects  *ErasureEffects     // only for a dry run or WithEffects; nil until the erasure has finished, or if there are none
 }
 
 // Finished reports whether everything up to the end is done.
@@ -71,7 +74,7 @@ type Remains struct {
 // Remnant is a place that may still have erased data.
 type Remnant struct {
 	Kind   string // seal, schedule, declaration, mirror, relay, statistics, archive or backup
-	Name   string // of the schedule, mirror and so on; of a seal: the field that it keeps
+	Name   string // name of the schedule, mirror and so on; for a seal, the field that it retains
 	Detail string // what is there, and what to do about it
 }
 
@@ -83,13 +86,13 @@ const lastEventSQL = `-- commands.lastEvent
 select coalesce(max(e.position), leat_core.active_from() - 1) from leat_core.active_events() e`
 
 const (
-	eraseBatch    = 5000             // messages of a survey, which reads the log after them
-	erasePatience = 15 * time.Minute // how long a page tries again while another transaction holds what it needs
+	eraseBatch    = 5000             // messages per batch; each batch searches the rest of the log
+	erasePatience = 15 * time.Minute // how long a page retries while another transaction holds its locks
 
-	// A page holds up the publishers of some channels. So its size follows the speed of the database.
+	// Target time for which a page blocks publishers. The page size adapts to meet it.
 	eraseHold      = 250 * time.Millisecond
 	firstErasePage = 100
-	leastErasePage = 50 // smaller ones would save little of what every page costs
+	leastErasePage = 50 // below this, the fixed cost of a page dominates
 )
 
 // Erase removes messages for good: their payloads, headers, routing keys and whatever else the log and
@@ -125,7 +128,7 @@ func (b Broker) Erase(ctx context.Context, req EraseRequest) (Erasure, error) {
 	}
 }
 
-// report passes on the progress. It returns an error if the broker stops.
+// report calls the Progress callback. It returns an error if the broker is shutting down.
 func (j *eraseJob) report(ctx context.Context) error {
 	if j.Progress != nil {
 		j.Progress(j.done)
@@ -133,19 +136,19 @@ func (j *eraseJob) report(ctx context.Context) error {
 	return j.env.Pause(ctx, 0)
 }
 
-// eraseJob is a running erasure. It finds a batch of messages, an eraseSurvey finds the events that concern them, an
-// erasurePage erases some of them in one transaction, and finish reports what is out of reach. Package erasure decides
-// what the log repeats of the messages.
+// eraseJob is a running erasure. It finds a batch of messages, an eraseSurvey finds their related events, an
+// erasurePage erases some of them in one transaction, and finish reports what could not be erased. Package erasure
+// decides which events contain data from the messages.
 type eraseJob struct {
 	*EraseRequest
 	env       *core.Env
 	selection erasure.Selection
-	scope     []eventstore.ChannelID // of Channel; nil: all
+	scope     []eventstore.ChannelID // the channel IDs for EraseRequest.Channel; nil: all channels
 	done      Erasure
 
-	origins  []eventstore.MessageID // found, and not erased yet; the log may have lost them
+	origins  []eventstore.MessageID // messages found but not yet erased; they may no longer be in the log
 	pageSize int
-	counted  map[eventstore.MessageID]bool // in a dry run
+	counted  map[eventstore.MessageID]bool // messages that a dry run has already counted
 	queued   int64                         // the id in leat.archive_erasures; 0: there is none
 	effects  effectList
 	archived archivedMessages
@@ -167,10 +170,10 @@ func (j *eraseJob) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, id := range j.scope { // configurations have the name
+	for _, id := range j.scope { // configurations refer to a channel by name
 		j.selection.Channels = append(j.selection.Channels, subjectName(id), j.Channel)
 	}
-	if j.IDs == nil { // otherwise a message could appear behind the search
+	if j.IDs == nil { // otherwise a message could commit at a position that the search has passed
 		if _, err := eventstore.New(j.env.Pool).Settle(ctx, j.done.End, time.Time{}, eventstore.SettlePatience); err != nil {
 			return err
 		}
@@ -181,8 +184,8 @@ func (j *eraseJob) begin(ctx context.Context) error {
 	return eventstore.New(j.env.Pool).PrepareErasure(ctx)
 }
 
-// step searches on after a position, and returns how far it has come. It collects a batch of messages before it erases
-// them, because a survey reads the later log for their copies and failures.
+// step continues the search after a position, and returns the position reached. It erases messages in batches, because
+// each batch has to search the rest of the log for their copies and failures.
 func (j *eraseJob) step(ctx context.Context, after eventstore.Position) (searched eventstore.Position, err error) {
 	var (
 		headers pgtype.Text
@@ -256,13 +259,13 @@ func (j *eraseJob) eraseFound(ctx context.Context, last bool) error {
 	return nil
 }
 
-// erasePage erases the next n messages of a survey. It tries again while another transaction holds some of them.
+// erasePage erases the next n messages of a batch. It retries while another transaction has locked some of them.
 func (j *eraseJob) erasePage(ctx context.Context, s *eraseSurvey, n int) error {
 	for begin, wait := time.Now(), core.BusyBackoff.Min; ; {
 		p := newErasurePage(s, n, time.Since(begin))
 		err := eventstore.FromPg(pgx.BeginFunc(ctx, j.env.Pool, func(tx pgx.Tx) error { return p.erase(ctx, tx) }))
 		switch {
-		case err == nil && p.held.IsZero(): // it has only purged
+		case err == nil && p.held.IsZero(): // this attempt only purged the queues
 			j.done.Purged += p.purged
 			continue
 		case err == nil:
@@ -280,16 +283,17 @@ func (j *eraseJob) erasePage(ctx context.Context, s *eraseSurvey, n int) error {
 	}
 }
 
-// nextPageSize returns the size of a page that takes eraseHold, after one of n messages has held its locks for some time.
+// nextPageSize returns the page size that should hold locks for eraseHold, given how long a page of n messages held
+// them.
 func nextPageSize(size, n int, held time.Duration) int {
 	fitting := int(int64(n) * int64(eraseHold) / max(int64(held), 1))
-	if held <= eraseHold { // a page that was cut short says little
+	if held <= eraseHold { // a partial page is a poor basis for the estimate
 		return min(max(size, min(fitting, 4*n)), eraseBatch)
 	}
 	return max(min(size, fitting), leastErasePage)
 }
 
-// check validates the request, and spells WithoutKey as an empty RoutingKey.
+// check validates the request, and normalizes WithoutKey to an empty RoutingKey.
 func (req *EraseRequest) check() error {
 	var f check.Faults
 	f.Label("actor", req.Actor)

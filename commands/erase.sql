@@ -1,4 +1,4 @@
--- How an erasure finds its messages, and the events that repeat something of them.
+-- Finds the messages to erase, and the other events that contain data from them.
 
 -- Finds published messages to erase. A copy stands for its origin.
 --
@@ -18,7 +18,7 @@ create function leat_core.find_erasable(
     headers  jsonb,   -- see leat_core.has_headers
     after    bigint,
     upto     bigint,
-    page     integer, -- the greatest number of messages, unless one event has more; null: any
+    page     integer, -- maximum number of messages, unless a single event has more; null: unlimited
     out next    bigint,
     out origins bigint[],
     out fresh   bigint,
@@ -58,7 +58,7 @@ begin
                 using errcode = 'LE008', column = 'messageIds';
         end if;
     else
-        -- The page counts from its first event, because a restore skips positions.
+        -- Measure the page from its first event, because a restore leaves a large gap in the positions.
         after := (select e.position - 1 from leat_core.next_event(after + 1) e);
         next := upto;
         if after < upto then
@@ -86,7 +86,7 @@ begin
         from (
             -- The first event is taken whole, because the next page can only begin at an event.
             select f.origin, f.position, f.size, page is null or f.position = first_value(f.position) over w or (row_number() over w <= page
-                and coalesce(sum(f.size) over w - f.size, 0) < 67108864) as taken -- bytes of payloads, which the digests have to read
+                and coalesce(sum(f.size) over w - f.size, 0) < 67108864) as taken -- caps the payload bytes per page, which must be read for hashing
             from (
                 (
                     select e.position as origin, e.position, octet_length(e.payload) as size
@@ -97,7 +97,7 @@ begin
                       and (find_erasable.key is null or e.routing_key = find_erasable.key)
                       and (names is null or (e.headers ?& names and leat_core.has_headers(e.headers, find_erasable.headers)))
                     order by e.position
-                    limit page + 1 -- one more says where the next page begins
+                    limit page + 1 -- the extra row tells where the next page begins
                 )
                 union all
                 select o.position, c.events[o.ordinality], octet_length(o.payload)
@@ -114,7 +114,7 @@ begin
                 cross join lateral leat_core.closed_events(c.origins) with ordinality o
                 where (o.payload is not null or find_erasable.key <> '')
                   and (names is null or (o.headers ?& names and leat_core.has_headers(o.headers, find_erasable.headers)))
-                  -- Otherwise the message was chosen where it was published.
+                  -- Skip a copy if the search already matches its origin's publish event.
                   and (o.channel_id <> all (channels) or o.routing_key <> find_erasable.key)
             ) f
             window w as (order by f.position, f.origin)
@@ -138,7 +138,7 @@ language sql immutable as $$
     select coalesce(range_agg(int8range(i, i, '[]')), '{}') from unnest(ids) i
 $$;
 
--- Returns the events from low on, below high, that have published or copied these messages.
+-- Returns the events in [low, high) that published or copied these messages.
 create function leat_core.arrivals_of(origins bigint[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 declare
@@ -156,8 +156,8 @@ begin
 end
 $$;
 
--- A fork of a Durable Stream that begins within a message publishes the first bytes of that message anew. Returns
--- such parts of the messages at these places, and the wholes of the parts among them.
+-- A Durable Stream that is forked in the middle of a message republishes a prefix of that message. For the messages at
+-- these offsets, returns such prefixes, or the original if the message is itself a prefix.
 create function leat_core.fork_relatives(channels integer[], offsets bigint[]) returns setof bigint
 language sql stable set search_path = '' as $$
     with cuts as materialized (
@@ -177,12 +177,12 @@ language sql stable set search_path = '' as $$
     select m.origin_id from parts p, leat_core.stream_messages(p.source, p.place, 1) m where m.stream_offset = p.place
 $$;
 
--- Returns the producer.advanced events of the requests that have appended these published messages. All of them lie from
--- low on, below high. The messages of a request have one time, and its events come before the next message of the stream.
+-- Returns the producer.advanced events of the requests that appended these messages, all within [low, high). A
+-- request's messages share a timestamp, and its events precede the stream's next message.
 create function leat_core.producers_of(origins bigint[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 begin
-    -- A request reaches into the next partition at most.
+    -- A request's events extend at most into the next partition.
     select greatest(producers_of.low, min(o)), least(producers_of.high, (
         select c.high from leat.closed_partitions c where c.high > (select max(o) from unnest(origins) o) order by c.high offset 1 limit 1))
     into low, high
@@ -210,8 +210,9 @@ begin
 end
 $$;
 
--- Returns the other events from low on, below high, that may repeat something of messages; erasure.Subject decides. ids has
--- the messages and their copies, and channels where they are. keys are routing keys, and producers the ids of producers.
+-- Returns the other events in [low, high) that may contain data from the messages; erasure.Subject makes the final
+-- decision. ids lists the messages and their copies, channels their channels, keys their routing keys, and producers
+-- their producer IDs.
 -- kinds: personal - arrives + fails + message.redriven + schedule.advanced
 create function leat_core.echoes_of(ids bigint[], channels integer[], keys text[], producers text[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
@@ -237,7 +238,7 @@ begin
             when sqlstate 'LE000' then null;
         end;
     end loop;
-    -- These open only the partitions that have events of their kinds.
+    -- These queries open only the partitions that have events of the relevant kinds.
     return query
     select w.position
     from leat_core.walk($q$

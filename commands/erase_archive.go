@@ -13,14 +13,14 @@ import (
 type ArchivedMessage struct {
 	MessageID eventstore.MessageID
 	Channel   string // needed only for an effect
-	Effect    bool   // the selected messages have caused it, so it is erased only WithEffects
+	Effect    bool   // caused by the selected messages, so erased only if WithEffects is set
 }
 
-// archivedMessages is what a job knows of EraseRequest.Archived.
+// archivedMessages tracks a job's progress through EraseRequest.Archived.
 type archivedMessages struct {
-	left    []eventstore.MessageID          // that the job has yet to add to a batch
-	unseen  map[eventstore.MessageID]bool   // those to erase, until they are counted as lost
-	effects map[eventstore.MessageID]string // with their channels
+	left    []eventstore.MessageID          // messages not yet added to a batch
+	unseen  map[eventstore.MessageID]bool   // messages to erase that have not been counted as missing from the log
+	effects map[eventstore.MessageID]string // maps each effect to its channel
 }
 
 func (j *eraseJob) sortArchived(ctx context.Context) (err error) {
@@ -43,7 +43,7 @@ func (j *eraseJob) sortArchived(ctx context.Context) (err error) {
 	return nil
 }
 
-// addArchived adds the archived messages to those that were found, and erases the batches that they fill.
+// addArchived adds the archived messages to the current batch, and erases each batch as it fills.
 func (j *eraseJob) addArchived(ctx context.Context) error {
 	for ids := range slices.Chunk(j.archived.left, eraseBatch) {
 		if len(j.origins) >= eraseBatch {
@@ -62,7 +62,7 @@ func (j *eraseJob) addArchived(ctx context.Context) error {
 	return nil
 }
 
-// countLost counts the archived messages of a survey that the log does not have.
+// countLost counts the batch's archived messages that are no longer in the log.
 func (j *eraseJob) countLost(s *eraseSurvey) {
 	_, _, dropped := s.messages()
 	for _, id := range dropped {
@@ -95,7 +95,8 @@ select coalesce((select r.id from renewed r), (select q.id from queued q), 0)`
 // that can refuse a request, but before each batch of messages is erased: from then on, only their ids lead to the relatives
 // and effects that the log has dropped.
 func (j *eraseJob) queueForArchive(ctx context.Context, batch []eventstore.MessageID) error {
-	// A search that begins after the log's end selects no message, but the archiver would search from the beginning.
+	// A request that starts beyond the log's end matches nothing, so do not queue it: the archiver would search from
+	// the beginning.
 	if j.LogOnly || j.From > j.done.End {
 		return nil
 	}
@@ -107,7 +108,7 @@ func (j *eraseJob) queueForArchive(ctx context.Context, batch []eventstore.Messa
 	return stmt.QueryRow(ctx, j.env.Pool, queueErasureSQL, args, &j.queued)
 }
 
-// releaseErasureSQL also releases the interrupted attempts that the erasure has repeated.
+// releaseErasureSQL also releases the queue entries of earlier, interrupted attempts at the same erasure.
 const releaseErasureSQL = `-- commands.releaseErasure
 with released as (
     update leat.archive_erasures x set due_at = clock_timestamp()
@@ -115,7 +116,7 @@ with released as (
 )
 select coalesce((select a.location from leat.archiver a), '')`
 
-// handToArchive makes the queued erasure due, and says so among the places that remain.
+// handToArchive lets the archiver start the queued erasure, and reports that in the list of remnants.
 func (j *eraseJob) handToArchive(ctx context.Context, places []Remnant) ([]Remnant, error) {
 	var location string
 	if j.queued == 0 {

@@ -1,8 +1,8 @@
 -- How an erasure finds the routing keys in message.delivered events, which queues with key_concurrency
 -- write (eventstore/erasure/deliveries.go). leat_core.echoes_of finds the events that name an erased message.
 
--- Returns the other events of the claims that have appended these deliveries. A claim draws its positions
--- one after the other, so only what concurrent transactions draw in that moment lies between them.
+-- Returns the other events of the claims that made these deliveries. A claim allocates its positions back to back, so
+-- only the few events of concurrent transactions lie between them.
 create function leat_core.rest_of_claims(deliveries bigint[]) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 declare
@@ -23,8 +23,8 @@ begin
 end
 $$;
 
--- Returns the deliveries from low on, below high, that have a routing key. Their messages may be beyond the reach of a
--- search: retention has dropped them, or an earlier release has erased them. channels limits the queues; null: all.
+-- Returns the deliveries in [low, high) with the given routing key. A search by message may miss them, if retention
+-- dropped the message or an earlier release erased it. channels restricts the queues; null means all.
 create function leat_core.deliveries_with_key(key text, channels integer[], low bigint, high bigint) returns setof bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan as $$
 declare

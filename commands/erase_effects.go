@@ -13,19 +13,19 @@ import (
 type ErasureEffects struct {
 	Count    int64
 	Messages []ErasureEffect // the first 1000
-	Complete bool            // false: a dry run without WithEffects has given up, so there may be more
+	Complete bool            // false if a dry run without WithEffects stopped early, so there may be more
 }
 
-// ErasureEffect is a published message.
+// ErasureEffect is a published message that was caused by a selected one.
 type ErasureEffect struct {
 	MessageID eventstore.MessageID
 	Channel   string
 }
 
-// Bounds of the effects of a batch of messages, which a survey holds in memory.
+// Limits on the number of effects per batch, because they are held in memory.
 const (
 	listedEffects  = 1000
-	countedEffects = 10_000 // of a dry run that would leave them alone
+	countedEffects = 10_000 // for a dry run without WithEffects
 	erasedEffects  = 500_000
 )
 
@@ -35,8 +35,8 @@ type effectList struct {
 	cut      bool
 }
 
-// followEffects adds the effects of a survey's messages to it, if the request asks for them. It returns the messages that the
-// request erases.
+// followEffects adds to a batch the messages that its messages caused, if the request asks for them. It returns the
+// messages that the request erases.
 func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased map[eventstore.MessageID]bool, err error) {
 	if j.FindEffects == nil || !j.DryRun && !j.WithEffects {
 		return s.intact, nil
@@ -45,7 +45,7 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 		j.effects.channels = map[eventstore.MessageID]eventstore.ChannelID{}
 	}
 	selected := maps.Clone(s.intact)
-	if !j.WithEffects && s.last && len(j.archived.effects) > 0 { // they may have effects in the log
+	if !j.WithEffects && s.last && len(j.archived.effects) > 0 { // archived effects may have further effects in the log
 		if err := s.cover(ctx, s.subject.Add(slices.Sorted(maps.Keys(j.archived.effects))...)); err != nil {
 			return nil, err
 		}
@@ -62,10 +62,10 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 	for _, m := range s.subject.Messages() {
 		_, archived := j.archived.effects[m.ID]
 		switch {
-		case archived && !s.intact[m.ID]: // the log has erased it
+		case archived && !s.intact[m.ID]: // already erased in the log
 			delete(j.archived.effects, m.ID)
 		case selected[m.ID] && !archived:
-			delete(j.effects.channels, m.ID) // an earlier batch has found it as an effect
+			delete(j.effects.channels, m.ID) // an earlier batch may have listed it as an effect
 		case s.intact[m.ID] && !j.counted[m.ID]:
 			j.effects.channels[m.ID] = subjectChannel(m.Channel)
 		}
@@ -76,15 +76,16 @@ func (j *eraseJob) followEffects(ctx context.Context, s *eraseSurvey) (erased ma
 	return selected, err
 }
 
-// addEffects extends a survey to all that descends from its messages. Beyond room, it takes some and fails.
+// addEffects adds the messages that the batch's messages caused, transitively. If there are more than room, it adds
+// some and returns an error.
 func (s *eraseSurvey) addEffects(ctx context.Context, room int) error {
 	asked := map[eventstore.MessageID]bool{}
 	for {
 		var added []eventstore.MessageID
 		causes, _, _ := s.messages()
 		causes = slices.DeleteFunc(causes, func(id eventstore.MessageID) bool { return asked[id] })
-		for len(causes) > 0 && room >= 0 { // reading the log costs more, and is needed only for the effects of copies
-			effects, err := s.job.FindEffects(ctx, causes, room+len(asked)+len(causes)+1) // some may be known
+		for len(causes) > 0 && room >= 0 { // use the cheap causes index first; only effects of copies need a log search
+			effects, err := s.job.FindEffects(ctx, causes, room+len(asked)+len(causes)+1) // the limit allows for effects already seen
 			if err != nil {
 				return err
 			}

@@ -19,24 +19,24 @@ import (
 	"leat/projections/async"
 )
 
-// erasurePage is one attempt at a transaction of an erasure. It sends its statements one by one: a large one that waits in
-// the network behind a slow one makes the database look dead (pgsession.Survive).
+// erasurePage is one attempt at one transaction of an erasure. It does not pipeline its statements: a large one stuck
+// in the network behind a slow one would make the database look dead (pgsession.Survive).
 type erasurePage struct {
 	eraseReader
 	survey  *eraseSurvey
 	tx      pgx.Tx
-	maxWait time.Duration // for a lock, because publishers queue behind the page
+	maxWait time.Duration // lock timeout, because publishers queue behind the page
 
-	likely    []eventstore.Position // events that it will probably edit
+	likely    []eventstore.Position // events that the page will probably edit
 	redaction *eventstore.Redaction
 
-	held           time.Time // since when it holds up publishers; zero if it has only purged
+	held           time.Time // when the page began to block publishers; zero if it only purged
 	plan           erasure.Plan
-	unsalted       bool // an old seal has digests of its messages
+	unsalted       bool // a seal of an earlier release has unsalted digests of the page's messages
 	erased, purged int64
 }
 
-// newErasurePage takes the next n messages of a survey. Earlier attempts have taken some time.
+// newErasurePage takes the next n messages of a batch. tried is the time spent on earlier attempts.
 func newErasurePage(s *eraseSurvey, n int, tried time.Duration) *erasurePage {
 	p := &erasurePage{eraseReader: s.job.newReader(nil, s.last && n == len(s.origins)), survey: s, maxWait: min(eraseHold+tried/20, 3*eraseHold)}
 	p.subject.Add(s.origins[:n]...)
@@ -72,11 +72,11 @@ select leat_core.hold_for_erasure($1, $2, array(
     select c.id from leat.channels c where c.id = any ($3) and c.versioned union select unnest($4::integer[])))`
 )
 
-// errNewRelative asks for another survey.
+// errNewRelative means that the search for related events has to be repeated.
 var errNewRelative = errors.New("a message was corrected or forked during its erasure")
 
-// erase purges the messages from their queues, or erases them if no queue has any. A purged message has no further events.
-// Whatever may take long comes before the locks that hold up publishers.
+// erase purges the messages from their queues or, if no queue holds any, erases them. A purged message gets no further
+// events. All slow work is done before taking the locks that block publishers.
 func (p *erasurePage) erase(ctx context.Context, tx pgx.Tx) error {
 	p.tx, p.db = tx, tx
 	var (
@@ -118,7 +118,7 @@ func (p *erasurePage) run(ctx context.Context, statements ...stmt.Statement) err
 	return nil
 }
 
-// load reads the events of the survey that concern the page, as they are now, and those that have come since.
+// load rereads the events that the initial search (eraseSurvey) found for this page, and reads those appended since.
 func (p *erasurePage) load(ctx context.Context) error {
 	read := func(events []wire.Event, wanted func(*wire.Event) bool) error {
 		var positions []eventstore.Position
@@ -149,7 +149,7 @@ func (p *erasurePage) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// By now the subject knows the claims that have delivered its messages, and so their other events.
+	// The subject now knows which claims delivered its messages, so it can recognize the other events of those claims.
 	if err := read(p.survey.echoes, isDelivery); err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (p *erasurePage) catchUp(ctx context.Context, after eventstore.Position) er
 	return p.echoReader()(ctx, p.learn, w)
 }
 
-// eraseHeld takes the locks that hold up publishers, reads what they have appended after a position, and edits.
+// eraseHeld takes the locks that block publishers, reads the events appended after a position, and applies the edits.
 func (p *erasurePage) eraseHeld(ctx context.Context, keys []erasedKey, settled eventstore.Position) error {
 	var keyed []eventstore.ChannelID
 	for _, k := range keys {
@@ -201,7 +201,7 @@ func (p *erasurePage) eraseHeld(ctx context.Context, keys []erasedKey, settled e
 	return p.edit(ctx)
 }
 
-// erasedKey is a routing key that may have to leave the state of its channel; see projections/erase_versions.sql.
+// erasedKey is a routing key that may have to be removed from its channel's state; see projections/erase_versions.sql.
 type erasedKey struct {
 	erasure.Key
 	Selected bool `json:"selected"`
@@ -254,7 +254,8 @@ select k.channel_id::text, k.routing_key from leat_core.forget_lanes($1, $2, nul
 union all
 select k.channel_id::text, k.routing_key from leat_core.forget_versions($3::text::jsonb, $4::text::jsonb, nullif($5, '')) k`
 
-// forgetKeys removes the keys that no other message needs from the read models, and holds the others.
+// forgetKeys removes routing keys from the read models, except those that other messages still need, which it marks to
+// be kept.
 func (p *erasurePage) forgetKeys(ctx context.Context, keys []erasedKey) error {
 	var unsealed []erasure.Key
 	sealed := p.subject.SealedKeys()
@@ -300,7 +301,8 @@ const (
 	eraseSQL = `-- commands.erase
 select leat_core.erase_contents($1, nullif($2, ''), nullif($3, ''), nullif($4::text::jsonb, 'null'))`
 
-	// Archives may have these messages. The next run of leat archive erases them there.
+	// Records the erasure of messages that retention has dropped, so that the next run of leat archive erases them in
+	// the archive.
 	eraseDroppedSQL = `-- commands.eraseDropped
 select leat_core.append('message.erased', null, nullif($2, ''), $1, jsonb_strip_nulls(jsonb_build_object('reason', nullif($3, ''), 'archived', true)))
 where cardinality($1::bigint[]) > 0`
@@ -340,11 +342,11 @@ func (p *erasurePage) edited() (positions []eventstore.Position) {
 	return slices.Compact(positions)
 }
 
-// subjectName returns what a Subject calls a channel of the log: a name may have belonged to several.
+// subjectName returns the identifier of a channel in a Subject. It is the channel's ID, because names can be reused.
 func subjectName(id eventstore.ChannelID) string { return strconv.Itoa(int(id)) }
 
 func subjectChannel(name string) eventstore.ChannelID {
-	id, _ := strconv.ParseInt(name, 10, 32) // it is from subjectName
+	id, _ := strconv.ParseInt(name, 10, 32) // cannot fail: subjectName formatted it
 	return eventstore.ChannelID(id)
 }
 

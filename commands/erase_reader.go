@@ -13,11 +13,11 @@ import (
 	"leat/eventstore/wire"
 )
 
-// eraseReader teaches a subject the events of the log.
+// eraseReader feeds events from the log to an erasure.Subject.
 type eraseReader struct {
 	job       *eraseJob
 	db        stmt.Querier
-	selection erasure.Selection // empty before the last messages, because the key still has others
+	selection erasure.Selection // empty until the last batch, because the key still has other messages
 	subject   *erasure.Subject
 }
 
@@ -38,8 +38,8 @@ func (r *eraseReader) selectedKey() *string {
 	return nil
 }
 
-// messages returns the messages with their copies, where they are, and those that the log has lost. These may have
-// been anywhere.
+// messages returns the IDs of the messages and their copies, their channels, and the messages that are no longer in the
+// log, whose channels are unknown.
 func (r *eraseReader) messages() (ids []eventstore.MessageID, channels []eventstore.ChannelID, dropped []eventstore.MessageID) {
 	channels = []eventstore.ChannelID{}
 	for _, m := range r.subject.Messages() {
@@ -56,11 +56,12 @@ func (r *eraseReader) messages() (ids []eventstore.MessageID, channels []eventst
 	return ids, slices.Compact(channels), nil
 }
 
-// erasedEvent is an event with the id of its channel as the name, and without what is large and no concern of an erasure.
+// erasedEvent is an event as an erasure reads it: with the channel's ID in place of its name, and without large,
+// irrelevant fields.
 type erasedEvent struct {
 	wire.Event
-	sealed bool // by an earlier release
-	intact bool // it has a payload
+	sealed bool // sealed by an earlier release
+	intact bool // the event still has its payload
 }
 
 type eventVisitor func(*erasedEvent)
@@ -101,7 +102,7 @@ func (r *eraseReader) read(ctx context.Context, visit eventVisitor, positions st
 		}
 		r.subject.ErasedBefore(erased...)
 		visit(&e)
-		e = erasedEvent{} // visit may keep its slices
+		e = erasedEvent{} // do not reuse the slices, which visit may retain
 		return nil
 	})
 	return err
@@ -114,7 +115,7 @@ func (r *eraseReader) readArrivals(ctx context.Context, visit eventVisitor, orig
 	return r.read(ctx, visit, `leat_core.arrivals_of($1, $2, $3)`, origins, w.Low, w.High)
 }
 
-// echoReader returns a function that reads the events which may repeat something of the messages that are known now.
+// echoReader returns a function that reads the events that may contain data from the messages found so far.
 func (r *eraseReader) echoReader() func(context.Context, eventVisitor, logWindow) error {
 	ids, channels, _ := r.messages()
 	_, keys := keyColumns(slices.Collect(maps.Keys(r.subject.Keys())))
@@ -141,8 +142,8 @@ func isDelivery(e *wire.Event) bool { return e.Kind == string(eventstore.Message
 const forkRelativesSQL = `-- commands.forkRelatives
 select array(select leat_core.fork_relatives($1, $2))`
 
-// relatives returns the messages that have mostly the same data: corrections, what they correct, and the parts of messages
-// with which forks begin.
+// relatives returns the messages that share most of their data with the erased ones: corrections, their originals, and
+// the partial messages at the start of forks.
 func (r *eraseReader) relatives(ctx context.Context) (parts []eventstore.MessageID, err error) {
 	var (
 		streams []eventstore.ChannelID

@@ -12,9 +12,9 @@ import (
 	"leat/eventstore"
 )
 
-// eraseFindings is what the pages of an erasure have met.
+// eraseFindings accumulates what the pages of an erasure find, for the final report.
 type eraseFindings struct {
-	sealed    []string // fields
+	sealed    []string // names of the fields that old seals retain
 	unsalted  bool
 	schedules []string
 	channels  []eventstore.ChannelID
@@ -40,7 +40,7 @@ select s.name, coalesce(s.low, 0), coalesce(s.high, 9223372036854775807) from le
 select leat_core.resample($1)`
 )
 
-// resample renews PostgreSQL's samples of the read models, and of the partitions that have edited events.
+// resample refreshes the planner statistics, which hold sampled values, of the read models and the edited partitions.
 func (j *eraseJob) resample(ctx context.Context) error {
 	rows, _ := j.env.Pool.Query(ctx, sampledSQL)
 	tables, err := pgx.CollectRows(rows, pgx.RowToStructByPos[struct {
@@ -58,14 +58,14 @@ func (j *eraseJob) resample(ctx context.Context) error {
 		if err := stmt.Run(ctx, j.env.Pool, stmt.NoRow(resampleSQL, t.Name)); err != nil {
 			return err
 		}
-		_ = j.report(ctx) // a repetition would not know what is left, so this goes on while the broker stops
+		_ = j.report(ctx) // continue during shutdown, because a retry would not know which tables are left
 	}
 	return nil
 }
 
-// remainsSQL lists the places that may have the messages of the channels $1 (null: of any), or the routing key $2.
-// A mirror that was deleted has left its messages at its target. With $3, the erasure
-// cannot tell which failures of dropped messages it selects.
+// remainsSQL lists the places that may still have messages of the channels $1 (null: any channel), or the routing key
+// $2. Even a deleted mirror leaves messages at its target. $3 means that the erasure cannot tell whether failure
+// records of dropped messages match its selection.
 const remainsSQL = `-- commands.remains
 select 'declaration', d.name, format('%s has the routing key, and declarations are not erased.', d.what)
 from (
@@ -103,7 +103,7 @@ select 'statistics', 'failures',
     'leat failures has keys and reasons of messages that the log has dropped. Erase by routing key, or run leat projection rebuild failures --force.'
 where $3 and exists (select from leat.log_begin b, leat_core.next_event(b.first_position) e, leat.failing_keys k where k.first_at < e.at)`
 
-// finish renews PostgreSQL's samples of the tables, and reports what remains.
+// finish refreshes the planner statistics, and reports where erased data may remain.
 func (j *eraseJob) finish(ctx context.Context) (*Remains, error) {
 	if err := j.resample(ctx); err != nil {
 		return nil, err
@@ -133,7 +133,7 @@ func (j *eraseJob) finish(ctx context.Context) (*Remains, error) {
 
 func (j *eraseJob) otherPlaces(ctx context.Context) ([]Remnant, error) {
 	unnamed := j.IDs == nil && (j.selection.Headers != nil || *j.RoutingKey == "")
-	// Without messages, an earlier run may have erased them in any channel.
+	// If no messages were found, an earlier run may have erased them in any channel.
 	rows, _ := j.env.Pool.Query(ctx, remainsSQL, pgx.QueryExecModeCacheDescribe, j.channels, j.RoutingKey, unnamed)
 	places, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Remnant])
 	if err != nil {

@@ -13,21 +13,22 @@ import (
 	"leat/eventstore/wire"
 )
 
-// eraseSurvey finds the events that concern a batch of messages. That may read most of the log, so it has no transaction.
-// The pages read these events again, and search only what is newer.
+// eraseSurvey finds the events related to a batch of messages to erase. That may read most of the log, so it runs
+// outside any transaction. Each erasurePage then rereads these events, and searches only newer ones.
 type eraseSurvey struct {
 	eraseReader
-	settled eventstore.Position // the survey has seen all events up to here
+	settled eventstore.Position // the search has covered all events up to this position
 	windows []logWindow
-	last    bool // no further messages follow
+	last    bool // this is the last batch
 
-	// Still to erase. Relatives come first: after an interruption, they are found again only through the others.
+	// Messages still to erase. Corrections and forks come first, because a retry can find them only through the
+	// selected messages.
 	origins []eventstore.MessageID
-	intact  map[eventstore.MessageID]bool // those that have their payloads
-	perKey  map[erasure.Key]int           // how many messages a key loses
+	intact  map[eventstore.MessageID]bool // messages that still have their payloads
+	perKey  map[erasure.Key]int           // number of messages to erase per key
 
-	arrivals, echoes []wire.Event // without their data
-	blamed           []wire.Event // of producers, which the first page renames as a whole
+	arrivals, echoes []wire.Event // publish and copy events, and other related events; without their data
+	blamed           []wire.Event // events of the messages' producers; the first page renames the producers in all of them
 }
 
 // logWindow is a range of positions whose partitions one statement may lock.
@@ -55,7 +56,8 @@ func logWindows(ctx context.Context, db stmt.Querier) ([]logWindow, error) {
 	return windows, eventstore.FromPg(err)
 }
 
-// survey reads the log for some messages. After the last ones, the erasure also removes what the selection matches elsewhere.
+// survey finds the events related to a batch of messages. With the last batch, the erasure also removes any other data
+// that matches the selection.
 func (j *eraseJob) survey(ctx context.Context, origins []eventstore.MessageID, last bool) (s *eraseSurvey, err error) {
 	s = &eraseSurvey{eraseReader: j.newReader(j.env.Pool, last), last: last, intact: map[eventstore.MessageID]bool{}, perKey: map[erasure.Key]int{}}
 	if err := stmt.QueryRow(ctx, s.db, settledSQL, nil, &s.settled); err != nil {
@@ -67,7 +69,7 @@ func (j *eraseJob) survey(ctx context.Context, origins []eventstore.MessageID, l
 	return s, s.cover(ctx, s.subject.Add(origins...))
 }
 
-// cover reads the log for messages that were added to the subject, and for their relatives.
+// cover searches the log for the newly added messages, and for their corrections and forks.
 func (s *eraseSurvey) cover(ctx context.Context, added []eventstore.MessageID) error {
 	for {
 		s.origins = slices.Concat(added, s.origins)
@@ -89,7 +91,7 @@ func (s *eraseSurvey) cover(ctx context.Context, added []eventstore.MessageID) e
 	return nil
 }
 
-// search finds the arrivals of some messages, and the echoes of all.
+// search finds the publish and copy events of the added messages, and the other related events of all messages.
 func (s *eraseSurvey) search(ctx context.Context, added []eventstore.MessageID) error {
 	keep := func(list *[]wire.Event) eventVisitor {
 		return func(e *erasedEvent) {
@@ -129,7 +131,8 @@ func (s *eraseSurvey) search(ctx context.Context, added []eventstore.MessageID) 
 	return nil
 }
 
-// Retention keeps a message without the events of its producer. Then any producer in a snapshot may have been it.
+// Retention can keep a message but drop its producer's events. Any producer in a snapshot may then have appended the
+// message.
 const (
 	keptStreamsSQL = `-- commands.keptStreams
 select array_agg(distinct m.channel) from unnest($1::bigint[], $2::integer[]) m (id, channel), leat.log_begin b where m.id < b.first_position`
@@ -173,7 +176,7 @@ func (s *eraseSurvey) blameProducers(ctx context.Context, visit eventVisitor) er
 		if low == high {
 			continue
 		}
-		next := s.windows[min(i+1, len(s.windows)-1)] // a request may reach into it
+		next := s.windows[min(i+1, len(s.windows)-1)] // a request's events may extend into the next window
 		err := s.read(ctx, func(e *erasedEvent) { blame(&e.Event); visit(e) }, `leat_core.producers_of($1, $2, $3)`, ids[low:high], w.Low, next.High)
 		if err != nil {
 			return err
@@ -182,7 +185,8 @@ func (s *eraseSurvey) blameProducers(ctx context.Context, visit eventVisitor) er
 	return nil
 }
 
-// pageOf returns how many of the next messages a page of some size takes. They lie in one window, which bounds its locks.
+// pageOf returns how many messages, up to size, go into the next page. A page stays within one logWindow, to limit its
+// locks.
 func (s *eraseSurvey) pageOf(size int) (n int) {
 	if len(s.origins) == 0 {
 		return 0

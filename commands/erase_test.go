@@ -80,7 +80,7 @@ func TestErase(t *testing.T) {
 	require.Equal(t, []string{"officer asked"}, texts(t, b.pool,
 		`select distinct actor || ' ' || (data ->> 'reason') from leat.events where kind = 'message.erased'`))
 
-	// The others are there, and go on.
+	// The other messages remain, and are still delivered.
 	require.Len(t, texts(t, b.pool, `select 1::text from leat.queue_messages`), 5)
 	require.Equal(t, []string{`"other"`}, payloads(b.receive("strict", 1)))
 	again, err := b.Publish(ctx, commands.PublishRequest{Channel: "sub", Messages: []commands.Message{person("c3", "d1")}})
@@ -193,7 +193,7 @@ func TestEraseWaits(t *testing.T) {
 	require.NoError(t, tx.Commit(ctx))
 	require.EqualValues(t, 5, (<-done).Purged)
 
-	// An open publish holds up only a search, which it could hide a message from.
+	// An uncommitted publish blocks only an erasure by search, which might otherwise miss its message.
 	tx, err = b.pool.Begin(ctx)
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, `select leat.publish('q', 'open', 'k.0')`)
@@ -271,7 +271,7 @@ func TestEraseInPages(t *testing.T) {
 	b.publish("later", inTurns(10_000, 1)...)
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
-	reads := func() (n int64) { // of the connection, which may have used the index before
+	reads := func() (n int64) { // cumulative for the connection, which may have used the index before
 		require.NoError(t, tx.QueryRow(ctx, `select pg_stat_get_xact_tuples_returned('leat.events_1_pkey'::regclass)`).Scan(&n))
 		return n
 	}

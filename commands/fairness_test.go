@@ -95,8 +95,8 @@ func TestPollsGetTheirMax(t *testing.T) {
 	}
 }
 
-// leat_core.share gives away all messages that are wanted, in order. No poll gets more than it
-// wants. The shares are as even as the grain allows.
+// leat_core.share hands out all requested messages, in order. No poll gets more than it asked for, and the shares are
+// as even as the round-robin quantum allows.
 func TestShareProperties(t *testing.T) {
 	t.Parallel()
 	pool := setup(t).pool
@@ -146,8 +146,7 @@ func TestShareProperties(t *testing.T) {
 		require.Zero(t, total)
 		for i, share := range shares {
 			require.LessOrEqual(t, share, int(wants[i]))
-			// A poll that could take more has as many as any other, except for one message
-			// and the grain.
+			// A poll that could take more has as many as any other, give or take one message and the quantum.
 			if share < int(wants[i]) && (grain == 1 || slices.Max(shares) > grain) {
 				require.GreaterOrEqual(t, share, slices.Max(shares)-1)
 			}

@@ -49,7 +49,7 @@ func TestOneLookForAllQueues(t *testing.T) {
 	require.Eventually(t, func() bool {
 		claims, looks := counter.claims.Load(), counter.looks.Load()
 		require.Eventually(t, func() bool {
-			_, err := b.pool.Exec(ctx, `select nextval('leat.position_seq')`) // the checks rest while the log does not move
+			_, err := b.pool.Exec(ctx, `select nextval('leat.position_seq')`) // the fallback checks are skipped while the log is idle
 			return assert.NoError(t, err) && counter.looks.Load() >= looks+3
 		}, patience, 50*time.Millisecond)
 		return counter.claims.Load()-claims < queues // 3 claims for each queue if it searched by itself

@@ -32,7 +32,7 @@ func TestTwoBrokersShareQueues(t *testing.T) {
 	t.Parallel()
 	_, url := dbtest.NewURL(t)
 	both := []broker{wired(t, url), wired(t, url)}
-	const publishers = 4 // of each queue; one FIFO key each
+	const publishers = 4 // per queue, each with its own FIFO key
 	each := dbtest.Rounds(60, 150)
 	total := publishers * each
 	for _, mode := range []string{commands.Standard, commands.FIFO} {
@@ -47,7 +47,7 @@ func TestTwoBrokersShareQueues(t *testing.T) {
 		mu     sync.Mutex
 		acked  = map[eventstore.MessageID]int{}
 		flying = map[eventstore.MessageID]bool{}
-		next   = map[string]int{} // per queue and key
+		next   = map[string]int{} // next expected message, by queue and key
 	)
 	// take notes delivered messages, and give notes settled messages.
 	take := func(queue string, got []commands.Delivery) {

@@ -45,8 +45,8 @@ func TestF40bHeldHorizon(t *testing.T) { // not parallel: it counts what the dat
 
 const heldBatch = 100
 
-// readPerMessage passes messages of one key through the queue, one by one, and answers how
-// many index entries are read for each.
+// readPerMessage passes messages of one key through the queue, one by one, and returns how many index entries are read
+// for each.
 func (b broker) readPerMessage() int64 {
 	b.t.Helper()
 	before := b.indexReads()

@@ -33,12 +33,12 @@ type load struct {
 	publishers        sync.WaitGroup
 	consumers         sync.WaitGroup
 
-	published atomic.Int64 // answered publishes
-	settled   atomic.Int64 // answered acks
+	published atomic.Int64 // confirmed publishes
+	settled   atomic.Int64 // confirmed acks
 
 	mu     sync.Mutex
-	stored map[eventstore.MessageID]string // payloads of answered publishes
-	acked  map[eventstore.MessageID]bool   // messages with an answered ack
+	stored map[eventstore.MessageID]string // payloads of confirmed publishes
+	acked  map[eventstore.MessageID]bool   // messages with a confirmed ack
 	failed map[string]int                  // errors by kind
 }
 
@@ -299,8 +299,8 @@ func (l *load) readLog() map[eventstore.MessageID]*outcome {
 	return log
 }
 
-// G2, F28: whatever happens to the server, no answered publish and no answered ack is lost.
-// Errors allow a retry, and the brokers recover by themselves.
+// G2, F28: whatever happens to the server, no confirmed publish or ack is lost. Errors are retryable, and the brokers
+// recover by themselves.
 func TestG2F28ServerFaultsUnderLoad_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})

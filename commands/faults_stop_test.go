@@ -15,8 +15,8 @@ import (
 	"leat/eventstore"
 )
 
-// A stop answers all waiting polls and running commands, and refuses new ones. No message
-// stays with a consumer that has gone.
+// A shutdown completes all waiting polls and running commands, and rejects new ones. No message stays leased to a
+// consumer that has gone.
 func TestStopAnswersEverybody(t *testing.T) {
 	t.Parallel()
 	periodic(t)
@@ -113,7 +113,7 @@ func TestStopWaitsForBatches(t *testing.T) {
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `create function leat.slow() returns trigger language plpgsql as $$ begin perform pg_sleep(0.5); return new; end $$`)
 	exec(t, b.pool, `create trigger slow before insert on leat.events for each row execute function leat.slow()`)
-	gone, cancel := context.WithTimeout(ctx, patience) // a caller without a deadline would not leave
+	gone, cancel := context.WithTimeout(ctx, patience) // without a deadline, Publish would ignore the cancellation
 	published := make(chan error)
 	go func() {
 		_, err := b.Publish(gone, commands.PublishRequest{Channel: "q", Messages: make([]commands.Message, 1)})

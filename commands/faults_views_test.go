@@ -92,7 +92,7 @@ func TestG1PlacedWhileOthersCome(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 1, locked.RowsAffected())
 	exec(t, b.pool, `insert into leat.views_alive default values on conflict do nothing`) // from now on, a sweep may place it
-	require.Eventually(t, func() bool {                                                   // a sweep, or this call, waits for the first
+	require.Eventually(t, func() bool {                                                   // wait until a sweep, or this call, blocks on the locked row
 		go func() { _, _ = b.pool.Exec(ctx, `select leat_core.place_unplaced()`) }()
 		return len(texts(t, b.pool, `select 'x' from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'`)) > 0
 	}, patience, 50*time.Millisecond)

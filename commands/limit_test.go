@@ -140,7 +140,7 @@ func TestFullQueue(t *testing.T) {
 	require.Equal(t, "delayed:1 ready:2", b.states("q"))
 	b.verify()
 
-	// So may dead letters, also those of another queue.
+	// Dead letters may always come back too, even those of another queue.
 	nack := func(queue string) {
 		request := commands.NackRequest{SettleRequest: settle(queue, b.receive(queue, 1)...), Action: commands.DeadLetterAction}
 		_, err := b.Nack(ctx, request)
@@ -367,8 +367,8 @@ func TestRates(t *testing.T) {
 	b.ack("q", b.receive("q", 1000)...)
 }
 
-// A queue can bound how many messages of a routing key are in flight, at all brokers together. Then a key
-// with many messages does not hold up the others.
+// A queue can limit the in-flight messages per routing key, across all brokers. A key with many messages then does not
+// hold up the others.
 func TestKeyConcurrency(t *testing.T) {
 	t.Parallel()
 	periodic(t)
@@ -381,7 +381,7 @@ func TestKeyConcurrency(t *testing.T) {
 			b.publish("q", commands.Message{RoutingKey: fmt.Sprint(key)})
 		}
 	}
-	b.publish("q", make([]commands.Message, 3)...) // of the empty key
+	b.publish("q", make([]commands.Message, 3)...) // three messages without a routing key
 	first := b.receive("q", 2*keys+2)
 	require.Empty(t, other.poll(commands.PollRequest{Queue: "q"}))
 	require.Empty(t, b.poll(commands.PollRequest{Queue: "q", RoutingKeys: []string{"1"}}))

@@ -1,6 +1,5 @@
--- Returns the channel start and all channels to which links lead from there, nearest first. With
--- backward, it returns the channels from which links lead to start. Disabled links count too. hops
--- is the number of links on the way, and path has the names of the channels on the way.
+-- Returns the channel start and all channels downstream of it, nearest first, or with backward those upstream of it.
+-- Disabled links count too. hops is the number of links traversed, and path lists the channel names along the way.
 create function leat_core.walk_links(start integer, backward boolean default false)
 returns table (channel_id integer, hops integer, path text)
 language plpgsql stable set search_path = '' set enable_hashjoin = off set enable_mergejoin = off
@@ -179,7 +178,7 @@ begin
         raise exception 'There is no link %.', coalesce(id::text, 'null') using errcode = 'LE020';
     end if;
     link := jsonb_populate_record(link, patch);
-    fault := case -- its first word is the field of the request
+    fault := case -- the first word of the error is the name of the request field
         when link.match not in ('all', 'exact', 'topic', 'headers', 'unmatched') then 'match.type must be all, exact, topic, headers or unmatched'
         when link.pattern is null and link.match in ('exact', 'topic') then 'match.pattern is missing: match type ' || link.match || ' needs it'
         when link.pattern is not null and link.match not in ('exact', 'topic')
@@ -211,7 +210,7 @@ begin
         'target', (select c.name from leat.channels c where c.id = link.target_id),
         'match', link.match, 'pattern', link.pattern, 'header_mode', link.header_mode, 'rewrite_key', link.rewrite_key,
         'enabled', link.enabled, 'declared_at', link.declared_at))
-        || case when link.headers is null then '{}' else jsonb_build_object('headers', link.headers) end); -- its nulls mean any value
+        || case when link.headers is null then '{}' else jsonb_build_object('headers', link.headers) end); -- a null header value matches any value, so it must be kept
     return link;
 end
 $$;

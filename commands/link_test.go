@@ -97,7 +97,7 @@ func TestLinks(t *testing.T) {
 	require.Greater(t, fresh.ID, link.ID)
 
 	b.exchange("wide", commands.Headers)
-	text := make([]string, 500) // does not compress
+	text := make([]string, 500) // incompressible text
 	for i := range text {
 		text[i] = rand.Text()
 	}

@@ -18,8 +18,8 @@ where m.name = $1
   and m.declared_at = $4
   and (m.next < $2 or coalesce(m.failure, '') <> $3)`
 
-// NoteMirror notes that a mirror has copied everything before next, and why it has stopped. "" means that it works. If the
-// mirror was declared again since, its place is another one, and nothing changes.
+// NoteMirror records that a mirror has copied everything before next, and the error that stopped it, or "" if it is
+// healthy. It does nothing if the mirror has since been redeclared, because the offset would no longer apply.
 func (b Broker) NoteMirror(ctx context.Context, name string, declared time.Time, next int64, failure string) error {
 	_, err := b.env.Pool.Exec(ctx, noteMirrorSQL, name, next, check.ToStorable(failure), declared)
 	return eventstore.FromPg(err)

@@ -24,7 +24,7 @@ import (
 func TestG2G4PartitionsEndUnderLoad(t *testing.T) {
 	t.Parallel()
 	const (
-		size = 1 << 16 // of a partition
+		size = 1 << 16 // positions per partition
 		keys = 4
 	)
 	pool := dbtest.NewYoung(t)

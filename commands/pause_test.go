@@ -9,7 +9,7 @@ import (
 	"leat/commands"
 )
 
-// A paused queue delivers no messages, at any broker and to SQL callers. Everything else goes on. Polls that wait
+// A paused queue delivers no messages, on any broker or to SQL callers. All other commands still work. Waiting polls
 // get the messages when it is resumed.
 func TestPausedQueue(t *testing.T) {
 	t.Parallel()

@@ -15,7 +15,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// books are the answers that callers of brokers got about one queue.
+// books records the responses that clients got for one queue.
 type books struct {
 	mu        sync.Mutex
 	published map[eventstore.MessageID]bool

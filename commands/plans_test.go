@@ -21,7 +21,7 @@ func TestReceiptFateReadsItsQueue(t *testing.T) { // not parallel: it counts wha
 			select 'message.acked', (leat_core.live_channel(q)).id, array[n] from generate_series(1, 20000) n, unnest($1::text[]) q`, queues)
 		require.NoError(t, err)
 	}
-	write("quiet", "busy") // with the statistics of the planner
+	write("quiet", "busy") // these events are included in the planner statistics
 	_, err := b.pool.Exec(ctx, `vacuum analyze leat.events`)
 	b.publish("quiet", commands.Message{})
 	held := b.receive("quiet", 1)[0]

@@ -42,8 +42,8 @@ begin
 end
 $$;
 
--- Returns the cursor whose next message is at place, in a point that the caller holds. Raises LE037 if there is none.
--- part and held are the lease of a group's member; without them, the message's key decides the partition.
+-- Returns the cursor whose next message is at the offset place, or raises LE037. The caller has locked the point. part
+-- and held identify a group member's lease; without them, the message's key determines the partition.
 create function leat_core.cursor_at(p leat.points, stream text, place bigint, part integer, held bigint) returns leat.point_cursors
 language plpgsql set search_path = '' as $$
 declare
@@ -67,7 +67,7 @@ begin
         raise exception 'Point % of stream % is at offset %, not %: only its next message can fail or be skipped.', p.name, stream, now_.next_offset, place
             using errcode = 'LE037', detail = start.epoch || ':' || now_.next_offset;
     end if;
-    perform leat_core.find_start(stream, 'offset', place + 1); -- the message exists
+    perform leat_core.find_start(stream, 'offset', place + 1); -- checks that the message exists
     return now_;
 end
 $$;

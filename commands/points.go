@@ -14,13 +14,14 @@ import (
 	"leat/eventstore/spec"
 )
 
-// PointCommit moves a replication point past Last, if it is at From, or if no message for it lies in between.
+// PointCommit is a compare-and-set commit. It moves a replication point past Last, provided that the point is at From
+// or has no messages to process before From.
 type PointCommit struct {
 	Stream, Point, Actor string
 	From                 eventstore.Offset
 	Last                 eventstore.StreamPosition // an epoch of 0 is not checked
-	Lease                eventstore.Lease          // of the messages, for a member of a group
-	Generation           eventstore.Position       // of the point when the messages were delivered; 0 is not checked
+	Lease                eventstore.Lease          // for a group member: the partition lease under which it got the messages
+	Generation           eventstore.Position       // the point's generation at delivery; 0 skips the check
 	Reader               domain.Reader             // that got them; zero is not checked
 }
 
@@ -48,8 +49,8 @@ type PointPatch struct {
 	Retry       *spec.RetryPatch
 }
 
-// AlterPoint applies a patch as a whole. A new filter ends the point's subscriptions with point_moved, and holds for all
-// messages that are not committed.
+// AlterPoint applies a patch atomically. A new filter ends the point's subscriptions with point_moved, and applies to
+// all uncommitted messages.
 func (b Broker) AlterPoint(ctx context.Context, actor, stream, point string, patch PointPatch) error {
 	return points.Alter(ctx, b.env.Pool, actor, stream, point, points.Patch(patch))
 }
@@ -65,8 +66,8 @@ type PointFailure struct {
 	Stream, Point, Actor string
 	Offset               eventstore.Offset
 	Reason               string
-	Lease                eventstore.Lease    // of the message, for a member of a group
-	Generation           eventstore.Position // of the point when the message was delivered; 0 is not checked
+	Lease                eventstore.Lease    // for a group member: the partition lease under which it got the message
+	Generation           eventstore.Position // the point's generation at delivery; 0 skips the check
 	Reader               domain.Reader       // that got it; zero is not checked
 	ReportID             int64               // a repetition of the last report with its ID counts no attempt; 0 is none
 }
@@ -87,7 +88,7 @@ func (b Broker) ReportFailure(ctx context.Context, f PointFailure) (outcome stri
 	return outcome, delay, err
 }
 
-// FailPoint is ReportFailure for a caller that is no reader of the point.
+// FailPoint is ReportFailure for a caller that is not reading from the point.
 func (b Broker) FailPoint(ctx context.Context, actor, stream, point string, offset eventstore.Offset, reason string) (outcome string, err error) {
 	outcome, _, err = b.ReportFailure(ctx, PointFailure{Stream: stream, Point: point, Actor: actor, Offset: offset, Reason: reason})
 	return outcome, err

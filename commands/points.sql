@@ -1,6 +1,6 @@
 -- Replication points in the caller's transaction: reads, compare-and-set commits, and changes of the filter.
 
--- Returns a point. With single, it refuses that of a group.
+-- Looks up a replication point. With single, it rejects a consumer group's point.
 create function leat_core.find_point(stream text, point text, single boolean, out found_ leat.points)
 language plpgsql stable set search_path = '' as $$
 declare
@@ -53,8 +53,8 @@ begin
 end
 $$;
 
--- Commits the offsets from first to last if the point is at first, or if no message for it lies in between. Returns false
--- if all of them were committed before. With a lease, this concerns the cursor of its partition.
+-- Commits the offsets from first to last, provided that the point is at first or has no messages to process before it.
+-- Returns false if they were all committed already. With a lease, it moves the cursor of the leased partition.
 create function leat_core.advance_point(
     stream text, point text, first bigint, last bigint, actor text, epoch bigint default null, part integer default 0, held bigint default null,
     generation bigint default null, reader bigint default null
@@ -73,7 +73,7 @@ begin
         perform leat_core.find_start(stream, 'offset', least(last, place.end_offset) + 1, known_epoch => epoch);
     end if;
     select c.* into now_ from leat.point_cursors c where c.channel_id = p.channel_id and c.name = point and c.partition = part for update;
-    p := leat_core.find_point(stream, point, held is null); -- a reset may have held the lock
+    p := leat_core.find_point(stream, point, held is null); -- reread, in case the point was reset during the lock wait
     perform leat_core.check_generation(p, stream, generation);
     if now_.next_offset > last then
         return false; -- also for a former reader, which repeats a request whose response was lost
@@ -102,8 +102,8 @@ begin
 end
 $$;
 
--- Stores paused and failures of a point that the caller holds, and returns the position of the event. more goes into
--- the event only.
+-- Stores the paused and failures columns of a point that the caller has locked, and returns the event's position. The
+-- parameter more is extra data for the event only.
 create function leat_core.record_point(p leat.points, actor text, more jsonb default '{}') returns bigint
 language plpgsql set search_path = '' as $$
 begin

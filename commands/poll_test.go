@@ -79,12 +79,12 @@ func TestPollWaitsAndIsWoken(t *testing.T) {
 	require.Less(t, b.quickest(func() { b.publishTexts("q", "", "x") }), 900*time.Millisecond, "the fallback is no wake-up")
 }
 
-// quickest publishes to a waiting poll several times, and answers the shortest time. On a
-// busy machine, any single one may take long.
+// quickest publishes to a waiting poll several times, and returns the shortest latency. On a busy machine, any single
+// attempt may be slow.
 func (b broker) quickest(publish func()) time.Duration {
 	b.t.Helper()
 	quickest := patience
-	for range 10 { // a broker hears of a newer one within five seconds
+	for range 10 { // a broker takes up to five seconds to learn of a newer broker
 		got := make(chan time.Time)
 		go func() {
 			b.receive("q", 1)

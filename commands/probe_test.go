@@ -32,7 +32,7 @@ func TestG5NonRetryableIsNoProbe(t *testing.T) {
 	decline()
 	unprobed()
 
-	exec(t, b.pool, `update leat.circuits set probe_at = clock_timestamp()`) // as 1.3.0 has left it
+	exec(t, b.pool, `update leat.circuits set probe_at = clock_timestamp()`) // simulate the state left by release 1.3.0
 	unprobed()
 
 	_, err := b.PurgeDeadLetters(ctx, commands.DeadLetters{Queue: "f", IDs: ids[:1]})

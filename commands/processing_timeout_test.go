@@ -137,7 +137,7 @@ func TestProcessingTimeout(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 3, result.Settled)
 		require.WithinDuration(t, got[0].LeaseUntil, until, 0, "the hung one is not")
-		extend("keyed", 100*time.Millisecond, got[0]) // instead of waiting for that end
+		extend("keyed", 100*time.Millisecond, got[0]) // shorten the lease instead of waiting for it to expire
 		b.waitStates("keyed", "delayed:1 in_flight:1 ready:1")
 		require.Equal(t, []string{"message.released", "message.lease_expired ProcessingTimeout"}, failures("keyed"))
 		require.Empty(t, b.poll(commands.PollRequest{Queue: "keyed"}), "the key waits for the retry")

@@ -58,7 +58,7 @@ func (b Broker) PublishTx(ctx context.Context, tx pgx.Tx, req PublishRequest) (P
 // DurableSpec describes a stream of the Durable Streams protocol. Fields: go doc commands/internal/publish DurableSpec.
 type DurableSpec = publish.DurableSpec
 
-// DurableAppend appends to such a stream, or closes it. Fields: go doc commands/internal/publish DurableAppend.
+// DurableAppend appends to a Durable Stream, or closes it. Fields: go doc commands/internal/publish DurableAppend.
 type DurableAppend = publish.DurableAppend
 
 // DurableState is the state of a stream after a DurableAppend. Fields: go doc commands/internal/publish DurableState.
@@ -71,9 +71,9 @@ func (b Broker) DeclareDurable(ctx context.Context, actor string, spec DurableSp
 	return b.publisher.DeclareDurable(ctx, actor, spec)
 }
 
-// AppendDurable appends messages, and remembers the numbers of the request in the same transaction. It waits for other
-// transactions and fails as [Broker.Publish] does. Further errors are stream_closed, sequence_conflict, and
-// producer_refused for an old epoch; with these the state says why.
+// AppendDurable appends messages, and records the request's sequence numbers in the same transaction. It waits for
+// other transactions and fails as [Broker.Publish] does. It can also fail with stream_closed, sequence_conflict, or
+// producer_refused for an old epoch; the returned state then has the details.
 func (b Broker) AppendDurable(ctx context.Context, a DurableAppend) (DurableState, error) {
 	return b.publisher.AppendDurable(ctx, a)
 }

@@ -139,9 +139,8 @@ func testPublishMeetsChanges(t *testing.T, spec commands.ChannelSpec) {
 				where d.kind = 'channel.deleted')`))
 }
 
-// A transaction whose snapshot is older than a change of the queue is told to begin again.
-// Otherwise it would store its message in a deleted queue, or miss the copies of a first
-// link.
+// A transaction whose snapshot predates a change to the queue gets a serialization failure. Otherwise it would store
+// its message in a deleted queue, or miss the copies of a first link.
 func TestOldSnapshotMeetsChanges(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -138,7 +138,7 @@ func TestPublishPartial(t *testing.T) {
 	b.verify()
 }
 
-// If all messages of a partial request are refused, this is still an answer, not an error.
+// If all messages of a partial request are rejected, the call still returns a result, not an error.
 func TestPublishPartialAllBad(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -377,7 +377,7 @@ func TestFS8NoDuplicateOfRefused(t *testing.T) {
 	require.Equal(t, "duplicate duplicate duplicate duplicate", publish([]int{1, 1, 2, 3}, "a", "b", "c", "d"))
 }
 
-// G9: after the maximum wait, the answer is busy.
+// G9: after the maximum wait, the error is busy.
 func TestPublishGivesUpOnHeldKey(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -11,8 +11,8 @@ import (
 const purgeSQL = `-- commands.purge
 select leat_core.purge_queue($1, nullif($2, ''))`
 
-// Purge removes the ready and the delayed messages of a queue, and answers their number.
-// Messages in flight and dead letters stay.
+// Purge removes a queue's ready and delayed messages, and returns how many there were. Messages in flight and dead
+// letters stay.
 func (b Broker) Purge(ctx context.Context, actor, queue string) (int64, error) {
 	leave, err := b.env.Enter()
 	if err != nil {

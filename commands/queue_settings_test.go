@@ -65,7 +65,7 @@ func TestMessageTTL(t *testing.T) {
 	require.Equal(t, []string{"10", "20", "10"}, hours("q"), "a recovery may give another time to live")
 	b.verify()
 
-	// A new time counts for messages that come later. They leave by themselves.
+	// A new TTL applies to later messages, which then expire by themselves.
 	b.alter(commands.PolicyPatch{MessageTTL: new(100 * time.Millisecond)})
 	b.publish("q", commands.Message{})
 	b.waitStates("q", "ready:3")
@@ -127,7 +127,7 @@ func TestUnlimitedDeliveries(t *testing.T) {
 	require.Equal(t, "dead:1", b.states("q"))
 }
 
-// A queue may remove its oldest messages when it is full. Only with a channel for dead letters they become such.
+// A queue may drop its oldest messages when it is full. They become dead letters only if it has a dead-letter channel.
 func TestDropOldest(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -10,7 +10,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// A scan rests only while nothing can have become deliverable.
+// A periodic scan is skipped only while nothing can have become deliverable.
 func TestScansRestWhileTheLogIsStill(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
@@ -32,7 +32,7 @@ func TestScansRestWhileTheLogIsStill(t *testing.T) {
 	require.True(t, due(), "no scan has seen the commit")
 	rest()
 
-	exec(t, pool, `update leat.queue_runs set state = 1, due_at = now()`) // as at the end of a delay
+	exec(t, pool, `update leat.queue_runs set state = 1, due_at = now()`) // simulate a delay that has just ended
 	exec(t, pool, `select leat.sweep(null)`)
 	require.True(t, due(), "the sweep has made a message ready")
 	rest()

@@ -9,17 +9,17 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// tallyLife is how long a tally is carried forward before the queue is counted anew. That corrects it if a restore
-// of the database has taken back events.
+// tallyLife is how long a cached queue length is updated incrementally before a full recount, which corrects it if a
+// database restore has lost events.
 const tallyLife = 10 * time.Minute
 
-// tally is what leat_core.count_ready needs to count a long queue without reading it.
+// tally is a cached queue length, from which leat_core.count_ready counts a long queue without scanning it.
 type tally struct {
 	since, held, runs *int64
 	began             time.Time
 }
 
-// tallies has a tally for each long queue that was counted lately.
+// tallies caches the length of each long queue that was counted recently.
 type tallies struct {
 	mu     sync.Mutex
 	queues map[string]tally

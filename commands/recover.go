@@ -13,7 +13,7 @@ import (
 type RecoverRequest struct {
 	DeadLetters
 	To  string        // another channel, which gets them as new messages; "": their own queue, under the same ids
-	TTL time.Duration // from the recovery on; 0: that of the queue, or none
+	TTL time.Duration // counted from the recovery; 0: the queue's TTL, if any
 }
 
 // redrivePage is how many dead letters go to another channel in one transaction. There,

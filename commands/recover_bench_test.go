@@ -10,7 +10,7 @@ import (
 	"leat/commands"
 )
 
-// Bounds for recovering a million messages.
+// Cost limits for recovering a million messages.
 const (
 	manyDead      = 1_000_000
 	recoverWithin = 10 * time.Second

@@ -82,7 +82,7 @@ func modes(t *testing.T, run func(t *testing.T, b broker)) {
 	}
 }
 
-// Each id gets an answer: recovered once, not dead, or not in this queue.
+// Each ID gets a result: recovered once, not dead, or not in this queue.
 func TestRecoverByID(t *testing.T) {
 	t.Parallel()
 	modes(t, func(t *testing.T, b broker) {
@@ -240,7 +240,7 @@ func TestRecoverByFilter(t *testing.T) {
 	})
 }
 
-// An empty recovery answers 0, and later commands work.
+// An empty recovery returns 0, and later commands work.
 func TestEmptyRecoveryJamsNothing(t *testing.T) {
 	t.Parallel()
 	modes(t, func(t *testing.T, b broker) {
@@ -344,7 +344,7 @@ func TestRecoverCopyOfMany(t *testing.T) {
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	b.link("e", "q", commands.Match{})
 	_, err := b.pool.Exec(ctx, `select leat.publish_batch('e', array_fill('\x31'::bytea, array[110]),
-		expires_ats => array(select now() + n * interval '1 h' from generate_series(1, 110) n))`) // an event each
+		expires_ats => array(select now() + n * interval '1 h' from generate_series(1, 110) n))`) // distinct expiry times give each copy its own event
 	require.NoError(t, err)
 	got := b.receive("q", 110)
 	b.ack("q", got...)

@@ -16,9 +16,9 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// Times and sizes of relays.
+// Relay intervals and page size.
 const (
-	relaysEvery  = time.Second // between two searches for relays, and between two tries of a relay that fails
+	relaysEvery  = time.Second // interval for discovering relays, and for retrying one that fails
 	relayPage    = 1000        // rows of one transaction
 	relayTimeout = 30 * time.Second
 )
@@ -66,8 +66,7 @@ func (r *Relayer) tasks(ctx context.Context) ([]relayTask, error) {
 	})
 }
 
-// work moves the rows of one relay. After a page that is refused, it moves single rows, up
-// to the row that is the cause.
+// work moves the rows of one relay. When a page is rejected, it continues row by row, up to the offending row.
 func (r *Relayer) work(ctx context.Context, t relayTask) {
 	page := relayPage
 	(&supervise.Task{Name: "relay " + t.name, Logger: r.Logger}).Repeat(ctx, func(ctx context.Context) (time.Duration, error) {

@@ -1,10 +1,9 @@
--- A relay publishes the rows of a table that Watermill's SQL publisher writes. leat_core.relay_step
--- publishes a page of rows and moves the place of the relay behind these rows, in one transaction.
+-- A relay publishes the rows of a table that Watermill's SQL publisher writes. leat_core.relay_step publishes a page of
+-- rows and advances the relay's cursor past them, in one transaction.
 --
--- The place is (transaction_id, "offset") of the last published row. A row becomes visible when its
--- transaction commits, so rows do not appear in the order of their places. A relay therefore reads
--- a row only after all earlier transactions of this database have ended. A relay that deletes its
--- published rows needs no place, and does not wait.
+-- The cursor is the (transaction_id, "offset") of the last published row. Rows become visible in commit order, not
+-- cursor order, so a relay reads a row only after all earlier transactions of this database have ended. A relay that
+-- deletes its published rows needs no cursor, and does not wait.
 
 create function leat_core.declare_relay(
     name    text,
@@ -87,13 +86,12 @@ language sql set search_path = '' as $$
     from leat_core.hold_relay(relay) r
 $$;
 
--- Returns the relay with a place that is valid in its table. The old place is not valid if
+-- Returns the relay with a cursor that is valid for its table. The old cursor is invalid if
 --   - the relay is new;
---   - the table comes from another cluster, which has other transaction ids;
---   - the offsets of the table have started again.
--- Then the relay gets new parts: first the rows that are in the table now, and last the rows to
--- come. The relay has already published a row if two things are true: the row is not behind the old
--- place, and its offset is at most relay.max_offset.
+--   - the table comes from another cluster, which has different transaction ids;
+--   - the table's offsets have restarted.
+-- The relay then gets new ranges to read (parts): first the rows now in the table, and last the future rows. A row
+-- counts as already published if it is not after the old cursor and its offset is at most relay.max_offset.
 create function leat_core.place_relay(relay leat.relays) returns leat.relays
 language plpgsql set search_path = '' set lock_timeout = '1s' as $$
 declare
@@ -145,8 +143,7 @@ begin
     execute format('lock table %s in share row exclusive mode', relay.source);
     execute format('select coalesce(max("offset"), 0) from %s', relay.source) into last;
     relay.parts := array[
-        -- There are three parts: rows behind the old place, rows up to the old place that were
-        -- written since, and rows to come.
+        -- There are three ranges: rows after the old cursor, rows up to it that were written since, and future rows.
         row(old.after_transaction, old.after_offset, '18446744073709551615', 0, case when same then 1 else old.low end, last),
         row('0', 0, old.after_transaction, old.after_offset, relay.max_offset + 1, last),
         row(pg_snapshot_xmin(pg_current_snapshot()), 0, null, null, last + 1, 9223372036854775807)]::leat.relay_part[];
@@ -224,7 +221,7 @@ begin
                 cross join lateral (select pg_typeof(r.payload) = 'bytea'::regtype) b (bytes)
             ) r
         ) m
-        where m.size <= 16777216 or m.size = octet_length(m.payload) -- the first row may be larger
+        where m.size <= 16777216 or m.size = octet_length(m.payload) -- the first row is published even if it exceeds the limit
         having count(*) > 0 $q$, relay.source)
     into last, ids
     using relay.channel_id, nullif(relay.key, ''), 'relay:' || relay.name, transactions, offsets;
@@ -232,11 +229,10 @@ begin
 end
 $$;
 
--- Publishes up to page rows of a relay, and moves its place behind them. With skip, the function
--- publishes nothing and leaves out the next row, which must have that offset. more says that there
--- may be more rows. restored says that the relay has got new parts (leat_core.place_relay). failure
--- says why the channel refuses the only row of a page. If another session works on the relay, the
--- function does nothing.
+-- Publishes up to page rows of a relay, and advances its cursor past them. With skip, it instead skips the next row,
+-- which must have that offset. In the result, more means that there may be more rows, restored that the cursor was
+-- reset (leat_core.place_relay), and failure is why the channel rejected a single-row page. Does nothing if another
+-- session is working on the relay.
 create function leat_core.relay_step(name text, page integer, skip bigint default null,
     out moved integer, out more boolean, out restored boolean, out failure text)
 language plpgsql set search_path = '' as $$

@@ -48,7 +48,7 @@ func (b broker) relay(spec commands.RelaySpec) {
 	require.True(b.t, created)
 }
 
-// step moves all rows that can be moved now, and answers their number.
+// step moves all rows that can be moved now, and returns their number.
 func (b broker) step(name string) (moved int) {
 	b.t.Helper()
 	// A transaction in the database of another test may delay the relay, if it ends while
@@ -81,7 +81,7 @@ func still(t *testing.T) broker {
 	return broker{Broker: commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)}), t: t, pool: pool}
 }
 
-// The message has all that the row has.
+// A relayed message has all the data of its row.
 func TestRelay(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

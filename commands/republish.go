@@ -16,18 +16,17 @@ import (
 	"leat/eventstore"
 )
 
-// RepublishRequest selects messages that a channel had in the past, to publish them again.
-// Positions, times, and offsets of a stream bound the range. A field that is not set does
-// not bound it.
+// RepublishRequest selects a channel's past messages to publish again. The range can be limited by positions, times and
+// stream offsets. Unset fields do not limit it.
 type RepublishRequest struct {
 	Source string // may be a deleted channel
 	Target string // may be the source
 	Actor  string // for the log; "" when not known
 
-	From, To             eventstore.Position // of the messages' events, both inclusive; 0: no bound
-	FromOffset, ToOffset *eventstore.Offset  // of a stream, both inclusive
+	From, To             eventstore.Position // positions of the messages' events, both inclusive; 0: unbounded
+	FromOffset, ToOffset *eventstore.Offset  // stream offsets, both inclusive
 	Since, Until         time.Time           // Since is inclusive, Until is exclusive
-	Pattern              eventstore.Pattern  // of routing keys
+	Pattern              eventstore.Pattern  // routing key pattern
 	Rate                 int                 // messages per second; 0: no limit
 
 	DryRun bool // count messages, and write nothing
@@ -45,7 +44,7 @@ type ResumeRequest struct {
 	Progress func(eventstore.Republish) // as in RepublishRequest
 }
 
-// republish is a republish with the fields that only its commands use.
+// republish extends eventstore.Republish with fields that only the commands need.
 type republish struct {
 	eventstore.Republish
 	run   int                 // number of the current run; older runs are refused
@@ -78,14 +77,14 @@ const republishSQL = `-- commands.republish
 select ` + republishColumns + `
 from leat_core.republish($1::text::leat.republishes, nullif($2, ''), $3, $4) r`
 
-// maxSettleWait bounds RepublishRequest.Wait.
+// maxSettleWait is the maximum of RepublishRequest.Wait.
 const maxSettleWait = time.Hour
 
-// Sizes and times of the transactions of a republish.
+// Page sizes, intervals and timeouts of a republish.
 const (
 	republishPage     = 5000
 	republishPause    = 100 * time.Millisecond // time between two pages at a limited rate; longer if one message takes longer
-	republishPatience = time.Minute            // how long a page tries again while another transaction holds what it needs
+	republishPatience = time.Minute            // how long a page retries while another transaction holds its locks
 )
 
 // Republish publishes again the messages that a channel had in a range of the past. The new
@@ -190,8 +189,8 @@ func (req *RepublishRequest) args() []any {
 	}
 }
 
-// republisher is a republish that runs. It reads only the log, not the queue views. Its progress is in
-// leat.republishes, the view of the republish.* events.
+// republisher is a running republish. It reads only the log, not the queue views. Its progress is in leat.republishes,
+// the view of the republish.* events.
 type republisher struct {
 	b         Broker
 	actor     string
@@ -213,7 +212,7 @@ func (r *republisher) settle(ctx context.Context, until time.Time, patience time
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(began) >= patience {
 			return err
 		}
-		if err := r.pause(ctx, 0); err != nil { // the broker stops
+		if err := r.pause(ctx, 0); err != nil { // fails if the broker is shutting down
 			return err
 		}
 	}
@@ -252,7 +251,7 @@ func (r *republisher) run(ctx context.Context) error {
 	return nil
 }
 
-// passed counts the messages that the republish has dealt with. Its rate limits these.
+// passed counts the messages processed so far. The rate limit applies to this count.
 func (r *republish) passed() int64 { return r.Messages + r.Unroutable + r.Gone }
 
 // pageSize is the number of messages in one transaction. At a limited rate it is small, so
@@ -279,7 +278,7 @@ func (r *republisher) page(ctx context.Context, size int) error {
 		if !busy || time.Since(begin) > republishPatience {
 			return err
 		}
-		if size > 1 { // the messages before the one that is held up may go
+		if size > 1 { // a smaller page may get the messages before the blocked one through
 			size /= 2
 			continue
 		}
@@ -290,7 +289,7 @@ func (r *republisher) page(ctx context.Context, size int) error {
 	}
 }
 
-// pause waits. It answers an error if there must not be another transaction.
+// pause sleeps between pages. It returns an error if the republish has to stop.
 func (r *republisher) pause(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(max(0, d))
 	defer timer.Stop()

@@ -56,7 +56,7 @@ begin
         plan.next := coalesce(
             greatest(from_offset, leat_core.offset_at(channel.id, since, 0, ends), leat_core.offset_at(channel.id, 'infinity', 0, ends, from_position)),
             leat_core.offset_at(channel.id, '-infinity', 0, ends));
-        if from_offset is null then -- of trimmed messages, retention may have left single ones
+        if from_offset is null then -- retention may have kept isolated messages from the trimmed range
             plan.next := greatest(plan.next, least((select s.first_offset from leat.streams s where s.channel_id = channel.id),
                 leat_core.offset_at(channel.id, 'infinity', 0, ends, coalesce((select b.first_position from leat.log_begin b), 1))));
         end if;
@@ -92,11 +92,10 @@ begin
 end
 $$;
 
--- Publishes the next page of a republish, and stores in the same transaction where the following
--- page begins. Returns the republish with its new progress. If another transaction holds a routing
--- key or a stream of the page, the function publishes nothing, and the error is busy. A smaller page
--- may then succeed. patience is the time to wait for a stream, in milliseconds. If patience is null,
--- this is a dry run: the function counts the messages, and changes nothing.
+-- Publishes the next page of a republish, and stores the start of the following page in the same transaction. Returns
+-- the republish with its new progress. If another transaction has locked one of the page's routing keys or streams,
+-- nothing is published and the error is busy; a smaller page may then succeed. timeout_ms is how long to wait for a
+-- stream. If it is null, this is a dry run that only counts the messages.
 create function leat_core.republish(r leat.republishes, actor text, size integer, patience integer) returns leat.republishes
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -104,7 +103,7 @@ declare
     upto   bigint;
     entry  leat.channels;
     page   record;
-    places integer[]; -- numbers of messages in the page, once for each channel that gets the message
+    places integer[]; -- index of each message in the page, repeated for each channel that it reaches
     dead   bigint := 0;
     busy   boolean;
 begin
@@ -121,7 +120,7 @@ begin
         r := stored;
     end if;
     upto := least(r.next + case when r.by_offset then greatest(size, 1000) else 100000 end - 1, r.last);
-    if not r.by_offset then -- the page counts from the first event, since a restore skips positions
+    if not r.by_offset then -- measure the page from its first event, because a restore leaves a large gap in the positions
         upto := least((select e.position from leat_core.next_event(r.next) e) + 99999, r.last);
     end if;
     select c.* into entry from leat.channels c where c.id = r.target_id;
@@ -137,9 +136,9 @@ begin
         with listed as materialized (
             select * from leat_core.republished(r, upto, size) with ordinality m (place, id, origin, key, headers, priority, turn)
         )
-        select m.*, octet_length(o.payload) as bytes, row_number() over (partition by o.payload is null order by m.turn) as n -- null: it was erased
+        select m.*, octet_length(o.payload) as bytes, row_number() over (partition by o.payload is null order by m.turn) as n -- bytes is null for an erased message
         from listed m
-        full join leat_core.contents_at(array(select l.origin from listed l)) with ordinality o on o.ordinality = m.turn -- never a nested loop
+        full join leat_core.contents_at(array(select l.origin from listed l)) with ordinality o on o.ordinality = m.turn -- a full join prevents a nested loop plan
     ) m;
     if patience is null then
         places := array(
@@ -201,7 +200,7 @@ begin
     select g.low, g.high into gap
     from (
         select 0, b.first_position - 1 from leat.log_begin b
-        where case when r.by_offset and begins < b.first_position then upto - r.next + 1 > ( -- unless retention has kept the page
+        where case when r.by_offset and begins < b.first_position then upto - r.next + 1 > ( -- not a gap if retention kept all of the page
             select count(*) from leat_core.stream_contents(r.source_id, r.next, (upto - r.next + 1)::integer) m) else true end
         union all
         select l.low, l.high from leat.log_gaps l
@@ -256,6 +255,6 @@ language sql immutable as $$
             else '\.' || regexp_replace(w.word, '([][(){}.*+?^$|\\])', '\\\1', 'g')
         end, '' order by w.n), '') || '$'
     from string_to_array(pattern, '.') words, unnest(words) with ordinality w (word, n)
-    where (w.word, words[w.n - 1]) is distinct from ('#', '#') -- a run means one, and takes cubic time to compile
+    where (w.word, words[w.n - 1]) is distinct from ('#', '#') -- consecutive # words equal a single one, and would take cubic time to compile
     having pattern is not null
 $$;

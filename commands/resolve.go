@@ -11,8 +11,8 @@ import (
 	"leat/eventstore"
 )
 
-// A name is held by its channel, or else by a channel that waits for it as a fallback, or else by a deleted one.
-// The rows of the kind vhost are the declared virtual hosts among $3.
+// A name belongs to its live channel, else to a channel that names it as its dead-letter or alternate exchange, else to
+// a deleted channel. Rows of kind vhost are the declared virtual hosts among $3.
 const holdersSQL = `-- commands.holders
 select n.name, h.id, h.kind, case when h.kind = 'exchange' then h.mode else '' end, h.amqp, coalesce(h.amqp ->> 'vhost', ''),
     coalesce(h.id > 0 and h.amqp ->> 'owner' <> $2 and leat_core.broker_is_dead(h.amqp ->> 'owner'), false)

@@ -156,7 +156,7 @@ func TestRights(t *testing.T) {
 		}
 	}
 
-	// The table has each function. No role can change a table that the table above lacks.
+	// The test's table covers every function, and no role can change a database table that it does not list.
 	var all strings.Builder
 	for _, row := range table {
 		all.WriteString(row.sql)
@@ -266,8 +266,7 @@ func TestCallersCodeHasNoRights(t *testing.T) {
 	require.Equal(t, []string{role}, texts(t, pool, `select distinct as_role::text from evil.ran`), "the trap works")
 }
 
-// A broker needs only the rights of leat_broker. What changes the schema are functions of the
-// owner.
+// A broker needs only the privileges of leat_broker. Schema changes go through functions that run as the owner.
 func TestBrokerWithoutOwnership(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

@@ -177,7 +177,7 @@ func TestTopicsF19(t *testing.T) {
 		{"a", "*", false},
 		{"a", "#", false},
 		{"ключ.*", "ключ.🔑", true},
-		{"\u00e9", "e\u0301", false}, // one character or two
+		{"\u00e9", "e\u0301", false}, // precomposed and decomposed Unicode do not match
 		{"A.b", "a.b", false},
 		{strings.Repeat("x", 255), strings.Repeat("x", 255), true},
 		{strings.Repeat("*.", 127) + "*", strings.Repeat(".", 127), true},
@@ -463,7 +463,7 @@ func TestRoutesMatchNaively(t *testing.T) {
 	})
 	rapid.Check(t, func(rt *rapid.T) {
 		_, err := b.pool.Exec(ctx, "delete from leat.links; update leat.channels set linked = false")
-		require.NoError(rt, err) // after a failure
+		require.NoError(rt, err) // the cleanup above removes links left by a failed case
 		var links []commands.Link
 		name := rapid.SampledFrom(names)
 		for range rapid.IntRange(1, 12).Draw(rt, "links") {

@@ -18,10 +18,10 @@ import (
 	"leat/eventstore"
 )
 
-// Times of schedules.
+// Scheduler intervals.
 const (
-	schedulesEvery  = time.Second            // longest pause between two looks
-	schedulesAtMost = 20 * time.Millisecond  // pause after a message
+	schedulesEvery  = time.Second            // longest pause between checks for due schedules
+	schedulesAtMost = 20 * time.Millisecond  // maximum pause after publishing a message
 	scheduleAgain   = 250 * time.Millisecond // pause after an error
 	scheduleTimeout = 10 * time.Second
 )
@@ -39,7 +39,7 @@ type dueSchedule struct {
 	Cron string
 	Zone string
 	At   time.Time
-	Now  time.Time // by the server's clock, which is the only one that counts
+	Now  time.Time // the database's current time, which decides what is due
 }
 
 func (b Broker) dueSchedules(ctx context.Context) ([]dueSchedule, error) {
@@ -80,7 +80,7 @@ func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err erro
 	return pause, nil
 }
 
-// Another broker may have published the message since the look. Then there is no row.
+// Returns no row if another broker has published the message since the schedule was found due.
 const takeScheduleSQL = `-- commands.takeSchedule
 select c.name, s.routing_key, s.payload, s.content_type, s.priority, s.ttl, s.actor,
     (s.headers || jsonb_build_object('leat-schedule', s.name, 'leat-due-at', $3::text))::text
@@ -92,7 +92,7 @@ for update of s skip locked`
 const moveScheduleSQL = `-- commands.moveSchedule
 select leat_core.advance_schedule($1, $2, $3, $4)`
 
-// The runs from the first time up to the last one had no message.
+// Records a range of missed runs, for which no message was published.
 const skipRunsSQL = `-- commands.skipRuns
 select leat_core.append('schedule.skipped', s.channel_id, 'leat', null,
     jsonb_build_object('schedule', s.name, 'from', $2::text, 'before', $3::text))
@@ -154,7 +154,7 @@ func (b Broker) publishScheduled(ctx context.Context, tx pgx.Tx, run scheduleRun
 	m.Headers, m.TTL = json.RawMessage(headers), time.Duration(ttl.Microseconds)*time.Microsecond
 	result, err := b.publisher.PublishTx(ctx, tx, request)
 	if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
-		b.env.Channels.Forget(request.Channel) // it may have been declared again
+		b.env.Channels.Forget(request.Channel) // the channel may have been recreated
 	}
 	if err != nil {
 		return Published{}, err

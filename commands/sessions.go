@@ -12,24 +12,24 @@ import (
 	"leat/eventstore"
 )
 
-// How long the session of a person lasts: at most, and without a request.
+// Absolute and idle timeouts of a login session.
 const (
 	sessionTTL  = 12 * time.Hour
 	sessionIdle = time.Hour
 	ticketTTL   = 30 * time.Second
 )
 
-// newVersionSQL begins a change of sessions. Brokers notice the new version.
+// newVersionSQL bumps the access version before sessions change, so that all brokers notice.
 const newVersionSQL = `-- commands.newVersion
 update leat.access
 set version = gen_random_uuid()`
 
 // SessionSpec describes a new session.
 type SessionSpec struct {
-	User   string     // or a person that has logged in with the OIDC issuer
-	Claims []string   // of that person; nil for a user
+	User   string     // a user, or a person who logged in through OIDC
+	Claims []string   // OIDC claims; nil for a local user
 	Login  string     // id of the token or the session with which the user logs in; "" for other credentials
-	Until  *time.Time // end of other credentials; nil: they do not end
+	Until  *time.Time // expiry of any other credentials used to log in; nil: never
 	Secret Secret
 }
 
@@ -48,14 +48,14 @@ select b.expires_at
 from begun b
 cross join leat_core.append('user.logged_in', null, nullif($7, ''), null, jsonb_build_object('user', $2::text, 'expires_at', b.expires_at))`
 
-// Brokers have all sessions in memory, so a user can have 100.
+// Brokers keep all sessions in memory, so each user is limited to 100.
 const oldSessionsSQL = `-- commands.oldSessions
 delete from leat.sessions s
 where s.expires_at < clock_timestamp()
    or s.last_used_at + s.idle < clock_timestamp()
    or s.id in (select o.id from leat.sessions o where coalesce(o.user_name, o.person) = $1 order by o.created_at desc offset 100)`
 
-// BeginSession begins a session, and returns its end. If the user has 100 sessions, the oldest one ends.
+// BeginSession creates a login session, and returns its expiry. If the user has 100 sessions, the oldest one ends.
 func (b Broker) BeginSession(ctx context.Context, actor string, spec SessionSpec) (ends time.Time, err error) {
 	leave, err := b.env.Enter()
 	if err != nil {
@@ -101,8 +101,8 @@ insert into leat.tickets (secret, user_name, login, expires_at)
 values ($1, $2, $3, clock_timestamp() + $4::interval)
 returning expires_at`
 
-// MakeTicket makes a ticket, with which a browser can open one connection soon. login is the token or the
-// session that asks for it. A ticket is no event.
+// MakeTicket creates a short-lived, single-use ticket with which a browser can open a connection. login is the token or
+// session that requests it. Tickets are not recorded in the log.
 func (b Broker) MakeTicket(ctx context.Context, user, login string, secret Secret) (ends time.Time, err error) {
 	err = stmt.QueryRow(ctx, b.env.Pool, makeTicketSQL, []any{access.Digest(secret), user, login, ticketTTL}, &ends)
 	return ends, err
@@ -113,14 +113,14 @@ delete from leat.tickets t
 where t.secret = $1
 returning t.user_name, t.login, t.expires_at > clock_timestamp()`
 
-// TakeTicket uses a ticket up. If there is no such ticket, the error is pgx.ErrNoRows.
+// TakeTicket redeems a single-use ticket. If there is no such ticket, the error is pgx.ErrNoRows.
 func (b Broker) TakeTicket(ctx context.Context, digest []byte) (user, login string, valid bool, err error) {
 	err = stmt.QueryRow(ctx, b.env.Pool, takeTicketSQL, []any{digest}, &user, &login, &valid)
 	return user, login, valid, err
 }
 
 const (
-	// All brokers have to know whether a session is idle, so its use is a new version.
+	// All brokers must know whether a session is idle, so using one bumps the access version.
 	sessionsUsedSQL = `-- commands.sessionsUsed
 update leat.access
 set version = gen_random_uuid()
@@ -136,8 +136,8 @@ set last_used_at = clock_timestamp()
 where t.id in (select u.id from leat.tokens u where u.id = any ($1) for update skip locked)`
 )
 
-// NoteUse notes that tokens and sessions were used a moment ago. This is no event. It skips tokens that
-// another transaction changes.
+// NoteUse updates the last-used time of tokens and sessions, without appending an event. It skips tokens that another
+// transaction has locked.
 func (b Broker) NoteUse(ctx context.Context, ids []string) error {
 	return stmt.Run(ctx, b.env.Pool, stmt.NoRow(sessionsUsedSQL, ids), stmt.NoRow(noteUseSQL, ids))
 }

@@ -21,7 +21,7 @@ create function leat_core.settle(
     stack       text default null,
     out statuses    smallint[], -- for each receipt: 0 settled, 1 not in flight
     out lease_until timestamptz,
-    out lease_ends  timestamptz[] -- for each receipt, if the queue has a processing timeout
+    out lease_ends  timestamptz[] -- each receipt's lease deadline, if the queue has a processing timeout
 )
 language plpgsql
 set search_path = ''
@@ -127,8 +127,8 @@ begin
         -- channel_id = queue, the primary key would also have the right order, and the planner
         -- might read the whole log.
         where (e.channel_id, e.position) > (queue, handed.position) and e.channel_id <= queue
-          -- This excludes earlier partitions. The position comes from a subquery, because after a
-          -- known position the planner may expect only few events.
+          -- This prunes earlier partitions. The subquery hides the position from the planner, which might otherwise
+          -- expect only a few events after it.
           and e.position > (select handed.position)
           and e.message_ids is not null
         order by e.channel_id, e.position
@@ -138,8 +138,8 @@ begin
             if event.kind = 'message.extended' then
                 until := greatest(until, event.due_at);
             else
-                -- The caller may take the answer for a confirmation. A commit waits for the disk and for the
-                -- synchronous standby only if the transaction has written something.
+                -- The caller may treat the result as a confirmation, so force a WAL write: a commit waits for the disk
+                -- and the synchronous standby only if the transaction has written something.
                 perform pg_logical_emit_message(true, 'leat', '');
                 return substr(event.kind::text, length('message.') + 1);
             end if;

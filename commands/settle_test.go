@@ -267,7 +267,7 @@ func TestF08ExpiredBeforeTheSweep(t *testing.T) {
 	require.Equal(t, "in_flight:1", b.states("q"))
 }
 
-// Concurrent acks share transactions; each gets its own answer.
+// Concurrent acks share transactions; each gets its own result.
 func TestAcksShareTransactions(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -81,7 +81,7 @@ func (b broker) declare(name, mode string, policy commands.PolicyPatch) commands
 // ctx is for calls that the test does not cancel.
 var ctx = context.Background()
 
-// publish stores messages that must be accepted, and answers their ids.
+// publish stores messages that must be accepted, and returns their IDs.
 func (b broker) publish(queue string, messages ...commands.Message) []eventstore.MessageID {
 	b.t.Helper()
 	res, err := b.Publish(ctx, commands.PublishRequest{Channel: queue, Actor: "producer", Messages: messages})
@@ -190,7 +190,7 @@ func (b broker) verify() {
 	require.Empty(b.t, texts(b.t.(*testing.T), b.pool, `select v::text from leat_core.verify_views() v`))
 }
 
-// refusal checks that err is an *eventstore.Error, and answers it.
+// refusal checks that err is an *eventstore.Error, and returns it.
 func refusal(t testing.TB, err error) *eventstore.Error {
 	t.Helper()
 	var e *eventstore.Error

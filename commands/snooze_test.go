@@ -48,7 +48,7 @@ func TestSnooze(t *testing.T) {
 
 	b.publish("f", commands.Message{RoutingKey: "mortal", Payload: []byte("1"), TTL: time.Hour})
 	snooze("f", 2*time.Hour, b.take("f", "mortal"))
-	exec(t, b.pool, `update leat.queue_runs set expires_at = clock_timestamp() where expires_at is not null`) // as time would
+	exec(t, b.pool, `update leat.queue_runs set expires_at = clock_timestamp() where expires_at is not null`) // simulate the passage of time
 	b.publishTexts("f", "mortal", "next")
 	require.Equal(t, []string{"next"}, payloads(b.receive("f", 1)))
 	require.Len(t, texts(t, b.pool, `select actor from leat.events where kind = '`+string(eventstore.MessageExpired)+`'`), 1)

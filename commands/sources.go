@@ -17,7 +17,8 @@ select array_agg(distinct r.source)
 from (select source, count(*) over (partition by id) as sources from reach) r
 where r.sources > 1`
 
-// Converging returns those of the channels whose messages can meet the messages of another one of them, through links.
+// Converging returns the given channels whose messages can reach, through links, the same destination as those of
+// another given channel.
 func (b Broker) Converging(ctx context.Context, channels []string) (converging []string, err error) {
 	err = stmt.QueryRow(ctx, b.env.Pool, convergingSQL, []any{channels}, &converging)
 	return converging, err

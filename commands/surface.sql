@@ -132,7 +132,7 @@ begin
         statuses := (leat_core.settle(channel.id, r.deliveries, r.messages, action, actor, span, reason, error_class, stack => stack)).statuses;
     end if;
     if action <> 'extend' and (action <> 'ack' or fifo or channel.key_concurrency > 0) then
-        -- Either these messages wait again, or consumers can get the next messages of their keys.
+        -- Either these messages are back in the queue, or the next messages of their keys have become deliverable.
         perform leat_core.wake(array[channel.id]);
     end if;
     return query

@@ -92,7 +92,7 @@ begin
         conflict := array_position(w.statuses, 'version_conflict');
         raise exception 'The key % is at version %, not at the expected one.', to_json(w.notes[conflict]), w.versions[conflict]
             using errcode = 'LE039', detail = w.versions[conflict];
-    elsif w.statuses && '{no_channel,not_versioned}' then -- or another channel has taken the name since it was checked
+    elsif w.statuses && '{no_channel,not_versioned}' then -- not_versioned means that the channel was recreated since the check
         raise exception 'There is no channel %.', to_json(channel) using errcode = 'LE002';
     elsif 'unknown_cause' = any (w.statuses) then
         raise exception 'causedBy has an id that no earlier message can have' using errcode = 'LE003', column = 'causedBy';
@@ -137,7 +137,7 @@ create function leat_core.publish_batch(
     actor         text default null,
     expected      bigint[] default null,
     unchanged     jsonb[] default null,
-    caused_by     bigint[] default null -- of all messages
+    caused_by     bigint[] default null -- applies to all messages
 ) returns bigint[]
 language plpgsql set search_path = '' as $$
 declare
@@ -150,7 +150,7 @@ begin
     if exists (
         select from unnest(array[array_dims(payloads), array_dims(routing_keys), array_dims(headers), array_dims(content_types),
             array_dims(priorities), array_dims(deliver_ats), array_dims(expires_ats), array_dims(dedup_ids)]) d
-        where d !~ '^[[]1:[0-9]+[]]$') -- the functions below read them by index
+        where d !~ '^[[]1:[0-9]+[]]$') -- arrays must start at 1, because they are read by index below
     then
         raise exception 'arrays must have one dimension and begin at index 1' using errcode = 'LE003';
     elsif count not between 1 and 10000 then
@@ -163,7 +163,7 @@ begin
             using errcode = 'LE003', column = 'payload';
     elsif type not in ('text', 'character varying', 'json') then
         raise exception 'payload must be text, json or bytea, not %: cast it', type using errcode = 'LE003', column = 'payload';
-    else -- a text that is written like a bytea becomes null
+    else -- text that looks like a bytea literal becomes null
         bytes := array(
             select case when not starts_with(u, E'\\x') or u !~ E'^\\\\x[[:xdigit:][:space:]]*$' then convert_to(u, 'UTF8') end
             from unnest(payloads::text[]) u);

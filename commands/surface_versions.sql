@@ -28,7 +28,7 @@ begin
     if hold and current_setting('transaction_isolation') <> 'read committed' then -- fails if the snapshot misses an append
         perform from leat.stream_heads h where h.channel_id = held for share;
     end if;
-    -- This asks what would become of one message with these expectations.
+    -- Check the expected versions by simulating the append of one message.
     select t.notes[1], t.versions[1] into key, version
     from leat_core.take_versions(channel, '{""}', '{0}', null, null, array[expected], null, null) t
     where t.statuses[1] = 'version_conflict';
@@ -100,7 +100,8 @@ end
 $$;
 comment on function leat.append_message is 'leat.append_messages for one payload.';
 
--- Records a read by an SQL caller: as a use, and in the log if the channel is audited and request is not null.
+-- Records a read by an SQL caller. It resets the channel's idle timer, and appends an audit event if the channel is
+-- audited and request is not null.
 create function leat_core.note_read(channel leat.channels, request text) returns void
 language plpgsql set search_path = '' as $$
 begin
@@ -123,7 +124,7 @@ end
 $$;
 comment on function leat.key_version is 'Returns the version of a key in a versioned stream; 0 for a new key.';
 
--- It is volatile, so that it sees an append in its own argument.
+-- This function is volatile, so that it sees an append made while evaluating its arguments.
 create function leat.key_offset(stream text, routing_key text, version bigint) returns bigint
 language plpgsql strict security definer set search_path = '' set enable_seqscan = off as $$
 declare
@@ -167,7 +168,7 @@ begin
             order by k.version
             limit max) k;
     end if;
-    -- The snapshot of the index decides the result.
+    -- The version index entries read above determine which messages are returned.
     return query
     select k.version, k.stream_offset, k.message_id, c.payload, c.content_type, c.headers, c.at, leat_core.cause_ids(c.causes)
     from unnest(entries) k, leat_core.key_content(k.message_id, k.origin_id, k.copied) c

@@ -14,14 +14,14 @@ import (
 	"leat/eventstore"
 )
 
-// Times of the sweeper.
+// Sweeper intervals and limits.
 const (
 	sweepEvery  = core.SweepEvery
 	sweepAtMost = core.SweepAtMost
 	sweepMargin = 10 * time.Second // how far a bounded sweep looks back
-	sweepWaste  = 1000             // old index entries; after a full sweep that has read more, the next one waits for sweepMargin
+	sweepWaste  = 1000             // if a full sweep reads more dead index entries than this, the next one waits for sweepMargin
 	trimEvery   = time.Second
-	trimPage    = 5000 // messages of one transaction
+	trimPage    = 5000 // messages trimmed per transaction
 )
 
 // Sweeper does the work that depends on time: due messages become ready, leases end,
@@ -78,7 +78,7 @@ select s.channels, coalesce(s.next_due - clock_timestamp(), interval '1 hour'), 
         where (select c.message_ttl > '0' and c.message_ttl < $2 from leat.channels c where c.id = u.id))
 from leat_core.sweep($1, $2) s`
 
-// sweep handles one page, and answers the pause before the next sweep.
+// sweep handles one page, and returns the pause before the next sweep.
 func (s *Sweeper) sweep(ctx context.Context) (pause time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()

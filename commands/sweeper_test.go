@@ -58,7 +58,7 @@ func TestAckFromSQL(t *testing.T) {
 	require.Empty(t, texts(t, pool, `select v.message_id::text from leat_core.verify_views() v`))
 }
 
-// eventually runs a real sweeper until the query answers want.
+// eventually runs a real sweeper until the query returns want.
 func eventually(t *testing.T, pool *pgxpool.Pool, want, sql string) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -231,7 +231,7 @@ func TestG1LogIsAppendOnly(t *testing.T) {
 		require.ErrorContains(t, err, "append-only", sql)
 	}
 
-	// The payload of a message may go, but only if an event says so, and nothing else.
+	// A message's payload may be removed, but only if an erasure event lists it. Nothing else may change.
 	exec(t, pool, `select leat.publish('q', 'secret', n::text) from generate_series(1, 3) n`)
 	ids := texts(t, pool, `select position::text from leat.events where kind = 'message.published' order by position`)
 	exec(t, pool, `select leat_core.append('message.erased', 1, 'test', array[$1::text::bigint, $2::text::bigint])`, ids[0], ids[1])

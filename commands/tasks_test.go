@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	periodicTests  sync.Map // by name
+	periodicTests  sync.Map // keyed by test name
 	alwaysPeriodic = regexp.MustCompile(`^(Benchmark|TestFS?\d)|G[1-9]|_System$`)
 )
 

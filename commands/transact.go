@@ -17,7 +17,7 @@ import (
 	"leat/eventstore"
 )
 
-// Transaction is done as a whole or not at all.
+// Transaction is a set of publishes, acks and commits that is applied atomically.
 type Transaction struct {
 	Publish []PublishRequest // Partial is ignored
 	Ack     []SettleRequest
@@ -44,7 +44,7 @@ func (b Broker) Transact(ctx context.Context, t Transaction) (result Transaction
 	switch parts := len(t.Publish) + len(t.Ack) + len(t.Commit) + len(t.Cancel); {
 	case parts == 0:
 		return result, eventstore.NewError(eventstore.BatchEmpty, "The transaction has no publish, ack, commit or cancel.")
-	case parts == 1 && len(t.Publish) == 1: // it can share a group commit
+	case parts == 1 && len(t.Publish) == 1: // a lone publish can share a group commit
 		published, err := b.publisher.Publish(ctx, whole(t.Publish[0]))
 		return TransactionResult{Publish: []PublishResult{published}}, inPart("publish", 0, err)
 	}
@@ -93,8 +93,8 @@ func whole(req PublishRequest) PublishRequest {
 	return req
 }
 
-// beginTransactSQL gives up on a lock before PostgreSQL looks for deadlocks. Acks take their locks before publishes,
-// against the usual order, and this way it is this transaction that retries.
+// beginTransactSQL sets a lock timeout that fires before PostgreSQL's deadlock detection. Acks take their locks before
+// publishes, against the usual lock order, so this transaction should be the one that retries.
 const beginTransactSQL = "begin isolation level read committed; set local lock_timeout = '500ms'"
 
 func (b Broker) tryTransaction(ctx context.Context, t Transaction, staged []*publish.Staged) (result TransactionResult, err error) {
@@ -159,10 +159,10 @@ func writeAll(ctx context.Context, tx pgx.Tx, requests []PublishRequest, staged 
 	return results, conflict
 }
 
-// inputs is what became of the acks and commits of a transaction.
+// inputs is the outcome of a transaction's acks and commits.
 type inputs struct {
-	fresh     bool  // some were consumed now
-	repeated  error // names one that was consumed before
+	fresh     bool  // at least one input was consumed by this transaction
+	repeated  error // identifies an input that had already been consumed
 	committed []func()
 	cause     eventstore.MessageID // the automatic cause; 0: there is none
 }
@@ -195,7 +195,7 @@ func (b Broker) consumeInputs(ctx context.Context, tx pgx.Tx, t Transaction) (in
 		}
 		in.fresh, in.committed = in.fresh || acked.Settled > 0, append(in.committed, committed)
 		if automatic {
-			receipt, _ := eventstore.ParseReceipt(req.Receipts[0]) // the ack has accepted it
+			receipt, _ := eventstore.ParseReceipt(req.Receipts[0]) // cannot fail: the ack has validated it
 			in.cause = receipt.Message
 		}
 	}
@@ -215,8 +215,9 @@ func (b Broker) consumeInputs(ctx context.Context, tx pgx.Tx, t Transaction) (in
 	return in, nil
 }
 
-// lockOrder returns the indexes of publishes by channel, so that transactions do not wait for each other in a cycle.
-// Links may lead several of them to one channel, so with links the order of the request counts, and a cycle ends in a retry.
+// lockOrder returns the indexes of the publishes sorted by channel, to avoid deadlocks. For AMQP, or if links are
+// involved, it keeps the request's order, because several publishes may reach the same channel. A deadlock then leads
+// to a retry.
 func lockOrder(requests []PublishRequest, staged []*publish.Staged) []int {
 	order := make([]int, len(requests))
 	for i := range order {
@@ -229,7 +230,7 @@ func lockOrder(requests []PublishRequest, staged []*publish.Staged) []int {
 	return order
 }
 
-// inPart puts the part of a transaction before the fields of an error.
+// inPart prefixes an error's field names with the part of the transaction, such as publish[0].
 func inPart(list string, i int, err error) error {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok {

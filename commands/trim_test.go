@@ -34,7 +34,7 @@ func (b broker) waitKept(name string, want eventstore.Offset) {
 	}, patience, 50*time.Millisecond)
 }
 
-// The sweeper trims by each bound. The log and the view agree.
+// The sweeper enforces each retention limit, and the log and the view agree.
 func TestStreamRetention(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

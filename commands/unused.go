@@ -14,19 +14,19 @@ import (
 	"leat/eventstore"
 )
 
-// Use keeps a queue or stream from being deleted for its DeleteAfter until release is called. release is idempotent.
+// Use marks a queue or stream as in use, which suspends its DeleteAfter until release is called. release is idempotent.
 func (b Broker) Use(ctx context.Context, name string) (release func()) {
 	if !eventstore.IsName(name) {
 		return func() {}
 	}
 	b.tracker.Add(name, 1)
-	_ = b.Touch(ctx, name, 0) // after a failure, the next report records the use
+	_ = b.Touch(ctx, name, 0) // if this fails, the next heartbeat records the use
 	return sync.OnceFunc(func() { b.tracker.Add(name, -1) })
 }
 
-// Touch notes a use of a queue or stream that lasts for a while. A channel with DeleteAfter is deleted so long after
-// its last use, or up to a quarter later. Consumers and polls need no Touch, nor does DeclareChannel, nor a publish to
-// a stream.
+// Touch marks a queue or stream as in use for the given duration. A channel with DeleteAfter is deleted that long after
+// its last use, or up to a quarter of that later. Consumers, polls, DeclareChannel and publishes to a stream need no
+// Touch.
 func (b Broker) Touch(ctx context.Context, name string, lasts time.Duration) error {
 	ch, err := b.env.Channels.Find(ctx, b.env.Pool, name)
 	if err != nil {
@@ -72,7 +72,7 @@ func (b Broker) DeleteUnused(ctx context.Context, actor, queue string) (deleted 
 	return b.deleteUnused(ctx, actor, queue, false)
 }
 
-// deleteUnused is DeleteUnused. With expired, the time of the queue or stream must be over, too.
+// deleteUnused implements DeleteUnused. If expired is true, the channel's idle timeout must also have passed.
 func (b Broker) deleteUnused(ctx context.Context, actor, queue string, expired bool) (deleted bool, err error) {
 	unused := Precondition{Unused: true, Idle: expired}
 	if err = stmt.QueryRow(ctx, b.env.Pool, unusedIDSQL, []any{queue, expired}, &unused.ID); err == nil {
@@ -84,10 +84,10 @@ func (b Broker) deleteUnused(ctx context.Context, actor, queue string, expired b
 	return err == nil, err
 }
 
-// After an error, the next look for expired queues waits, because a deletion holds up declarations.
+// expireAgain is the backoff after an error in deleting idle queues. It is long because a deletion blocks declarations.
 const expireAgain = 30 * time.Second
 
-// expireUnused deletes queues and streams whose time is over.
+// expireUnused deletes the queues and streams whose idle timeout has passed.
 func (b Broker) expireUnused(ctx context.Context) (pause time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()

@@ -1,14 +1,14 @@
--- The evidence on which channels are deleted automatically. Missing evidence always keeps a channel:
--- a crash empties leat.brokers, and idle time only counts while a broker listed there is serving.
+-- Usage tracking for the automatic deletion of idle channels. When in doubt, a channel is kept: a crash empties
+-- leat.brokers, and idle time counts only while a broker listed there is serving.
 
--- Brokers report every second. A longer silence than this is an outage.
+-- Brokers send a heartbeat every second. A gap longer than this counts as an outage.
 create function leat_core.outage_after() returns interval
 language sql immutable as $$
     select interval '2 s'
 $$;
 
--- Records a use that ends after lasts. It is recorded for a quarter of delete_after longer, so that
--- frequent uses rarely write.
+-- Marks channels as in use for the interval lasts. It adds a quarter of delete_after, so that frequent uses rarely need
+-- a write.
 create function leat_core.record_use(channel_ids integer[], lasts interval) returns void
 language plpgsql set search_path = '' as $$
 begin
@@ -68,8 +68,8 @@ begin
 end
 $$;
 
--- Reports whether clients had the time span, since last_use, to use a channel. After an outage of any
--- broker they get the whole span again to reconnect, up to a minute.
+-- Reports whether a channel has been idle for span since last_use. After an outage of any broker, clients get the whole
+-- span again to reconnect, up to a minute.
 create function leat_core.idle_for(last_use timestamptz, span interval) returns boolean
 language plpgsql set search_path = '' as $$
 declare
@@ -137,17 +137,17 @@ begin
 end
 $$;
 
--- Returns how long a channel may be idle, or null if there is no limit now.
+-- Returns a channel's idle timeout, or null if none applies at the moment.
 create function leat_core.idle_limit(channel leat.channels) returns interval
 language plpgsql set search_path = '' as $$
 declare
     expires jsonb := channel.amqp #> '{arguments,x-expires}';
 begin
     if channel.amqp @> '{"autoDelete": true}' and not channel.amqp @> '{"exclusive": true}' then
-        if jsonb_typeof(expires) = 'number' and channel.delete_after = '40 s' then -- format 2 stored this in place of x-expires
+        if jsonb_typeof(expires) = 'number' and channel.delete_after = '40 s' then -- storage format 2 stored 40 s here instead of the x-expires value
             return expires::float8 * interval '1 ms';
         elsif expires is null and not exists (select from leat.queue_uses u where u.channel_id = channel.id and u.broker is not null) then
-            return null; -- it waits for its first consumer
+            return null; -- the queue has not had its first consumer yet
         end if;
     end if;
     return nullif(channel.delete_after, '0');

@@ -1,5 +1,5 @@
--- Decides changes of users and tokens. leat_core.change_catalog holds the row of leat.access. Hashes
--- go to leat.passwords and leat.token_secrets, and never into an event.
+-- Commands that change users and tokens. leat_core.change_catalog holds the row lock on leat.access. Hashes go to
+-- leat.passwords and leat.token_secrets, never into an event.
 
 -- Refuses a state in which no administrator could log in.
 create function leat_core.need_admin() returns void

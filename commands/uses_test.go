@@ -44,7 +44,7 @@ func age(t *testing.T, pool *pgxpool.Pool, columns ...string) {
 	for _, name := range columns {
 		table, column, _ := strings.Cut(name, ".")
 		sql := fmt.Sprintf(`update leat.%s set %s = %[2]s - interval '2 hours'`, table, column)
-		if table == "queue_uses" { // brokers change several of its rows at once, in another order
+		if table == "queue_uses" { // avoid a deadlock with brokers, which update its rows in another order
 			sql = "lock table leat.queue_uses in exclusive mode; " + sql
 		}
 		exec(t, pool, sql)
@@ -58,7 +58,7 @@ func (b broker) remain(names ...string) {
 		return texts(b.t.(*testing.T), b.pool, `select name from leat.channels where deleted_at is null order by name`)
 	}
 	require.Eventually(b.t, func() bool {
-		age(b.t.(*testing.T), b.pool, "brokers.resumed_at") // a loaded machine causes outages
+		age(b.t.(*testing.T), b.pool, "brokers.resumed_at") // a stall on a busy machine counts as an outage, which delays deletion
 		return len(left()) <= len(names)
 	}, patience, 10*time.Millisecond)
 	require.ElementsMatch(b.t, names, left())
@@ -91,7 +91,7 @@ func TestDeleteAfter(t *testing.T) {
 	age(t, b.pool, "channels.declared_at")
 	_, err = b.AlterChannel(ctx, "", "altered", hour)
 	require.NoError(t, err)
-	age(t, b.pool, "brokers.since") // before that, the brokers could not know who uses a queue
+	age(t, b.pool, "brokers.since") // idle time counts only while brokers have been running
 	used := []string{"altered", "auto", "consumed", "declared", "orphan", "polled", "polled-in-sql", "touched"}
 	b.remain(used...)
 	require.Equal(t, []string{`leat {"reason": "unused", "messages": 1}`},
@@ -119,7 +119,7 @@ func (b broker) inUse(req commands.ConsumeRequest) {
 	require.Equal(b.t, eventstore.QueueInUse, refusal(b.t, err).Code)
 }
 
-// An Exclusive consumer is alone at all brokers.
+// An Exclusive consumer excludes all other consumers, on every broker.
 func TestExclusiveConsumer(t *testing.T) {
 	t.Parallel()
 	a := listed(t, dbtest.New(t))
@@ -225,7 +225,7 @@ func TestConsumerPriorities(t *testing.T) {
 	require.Equal(t, [][]string{{"4", "5"}, {"2", "3"}, {"0", "1"}}, got)
 }
 
-// A consumer may have more messages than a claim.
+// A consumer's prefetch may exceed the size of a single claim.
 func TestLargePrefetch(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -289,7 +289,7 @@ func TestTemporaryQueues(t *testing.T) {
 	}
 }
 
-// An AMQP client deletes an orphan. So a queue is one only if its broker is surely dead.
+// AMQP clients delete orphaned queues, so a queue counts as an orphan only if its broker is certainly dead.
 func TestOrphans(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

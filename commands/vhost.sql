@@ -1,5 +1,5 @@
--- Decides changes of AMQP virtual hosts. The caller alters the channels that a changed policy affects,
--- in the same transaction.
+-- Commands that change AMQP virtual hosts. The caller alters the channels that a changed policy affects, in the same
+-- transaction.
 
 create function leat_core.declare_vhost(vhost leat.vhosts, actor text) returns void
 language sql set search_path = '' as $$
@@ -32,7 +32,7 @@ begin
 end
 $$;
 
--- Merges attributes into those of a channel, and connects it to its new fallback.
+-- Merges AMQP attributes into a channel's, and connects it to its new dead-letter or alternate exchange.
 create function leat_core.alter_amqp(name text, attributes jsonb, actor text) returns void
 language plpgsql set search_path = '' as $$
 declare

@@ -22,7 +22,7 @@ type MessagePatch struct {
 
 // WaitingMessage says when a message is delivered.
 type WaitingMessage struct {
-	DueAt    time.Time // not before
+	DueAt    time.Time // earliest delivery time
 	Priority int
 }
 
@@ -83,7 +83,7 @@ func (b Broker) changeWaiting(
 	return WaitingMessage{DueAt: *due, Priority: *priority}, nil
 }
 
-// check allows what the channel allows for a new message.
+// check validates the patch by the channel's rules for a new message.
 func (p *MessagePatch) check(ctx context.Context, db stmt.Querier, actor string, ch core.Channel) error {
 	var (
 		f check.Faults

@@ -8,9 +8,8 @@ import (
 	"leat/commands"
 )
 
-// A publish of a SQL caller notifies the brokers in its transaction. It does not notify if
-// no broker runs, or if all brokers look for messages often enough. A publish through a
-// broker sends no notification in its transaction.
+// A SQL caller's publish notifies the brokers in its transaction, unless no broker runs or all of them use fast
+// polling. A publish through a broker sends no notification in its transaction.
 func TestWakeAtCommit(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -52,7 +52,7 @@ declare
     last bigint;
     held bigint;
 begin
-    if pg_is_in_recovery() then -- a standby has no locks of the primary, but the marks of its brokers (replica.go)
+    if pg_is_in_recovery() then -- a standby cannot see the primary's locks, so use the watermark that brokers write (replica.go)
         return (select coalesce(max(s.position), 0) from leat.settled s);
     end if;
     select s.last_value into last from leat.position_seq s;

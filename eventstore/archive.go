@@ -17,9 +17,9 @@ type ArchivedRange struct {
 	To     Position `json:"to"`
 	Events int64    `json:"events"`
 	File   string   `json:"file"`
-	SHA256 Digest   `json:"sha256"` // of the file
-	Digest Digest   `json:"digest"` // of the chain at To
-	// The file was written anew without the messages that were erased up to this position.
+	SHA256 Digest   `json:"sha256"` // the file's checksum
+	Digest Digest   `json:"digest"` // digest of the hash chain at position To
+	// The file was rewritten to apply the erasures up to this position.
 	Erased Position `json:"erased,omitempty"`
 }
 
@@ -31,10 +31,10 @@ select leat_core.digest_at($1),
 const noteArchiveSQL = `-- eventstore.noteArchive
 select leat_core.append('log.archived', null, $1, '{}', $2)`
 
-// NoteArchive appends a log.archived event and answers its position. From then on,
-// retention counts the range as archived, and the next seals prove the file's checksum. A
-// range that was noted before is not noted again. The range must end where a seal ends, and
-// have the digest of that seal. After an erasure, the seal may have left the log, by retention or a restore.
+// NoteArchive appends a log.archived event and returns its position. From then on, retention treats the range as
+// archived, and later seals cover the file's checksum. It is idempotent. The range must end where a seal ends, and have
+// that seal's digest. For a file rewritten by an erasure, retention or a restore may have removed the seal from the
+// log.
 func (s *Store) NoteArchive(ctx context.Context, actor string, r ArchivedRange) (position Position, err error) {
 	data, err := json.Marshal(r)
 	if err != nil {

@@ -70,9 +70,8 @@ where e.position > $1
 order by e.position
 limit $3`
 
-// readRange visits the events after the position after, up to and including to, in order
-// and in binary form. It visits at most limit events; 0 means no limit. The row belongs to
-// the connection until the next visit. The transaction must be one of inLog.
+// readRange visits the events in (after, to] in order and in binary form, up to limit; 0 means no limit. A row is valid
+// only until the next visit. The transaction must come from inLog.
 func readRange(ctx context.Context, tx pgx.Tx, after, to Position, limit int, visit func(row [][]byte) error) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -107,8 +106,7 @@ func positionOf(row [][]byte) (Position, error) {
 	return Position(binary.BigEndian.Uint64(row[positionColumn])), nil
 }
 
-// flushAt is how many bytes are collected for the hash, because hashing short pieces is
-// slow.
+// flushAt is how many bytes are buffered before hashing, because hashing short pieces is slow.
 const flushAt = 32 << 10
 
 // hasher digests events in their canonical form.

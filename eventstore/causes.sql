@@ -1,21 +1,21 @@
 -- The causes of a message are the array causedBy in the data of its message.published event.
 
--- Returns such an array as ids; null stays null.
+-- Converts a causedBy JSON array to ids; null stays null.
 create function leat_core.cause_ids(causes jsonb) returns bigint[]
 language sql immutable as $$
     select case when causes is not null then translate(causes::text, '[]', '{}')::bigint[] end
 $$;
 
--- Returns the channel of each message or copy, or null if it finds none. The ids must be in ascending order.
+-- Returns the channel of each message or copy, or null if it is not found. The ids must be ascending.
 --
--- The search for an id that nothing has is long. So with exact it ends at the first such id. Without exact it is
--- short, and may miss a copy whose transaction has made more than a thousand batches of copies.
+-- Searching for a nonexistent id is slow, so with exact the function stops at the first one. Without exact the search
+-- is cut short, and may miss a copy whose transaction made more than a thousand batches of copies.
 create function leat_core.channels_of(ids bigint[], exact boolean) returns table (message_id bigint, channel_id integer)
 language plpgsql stable rows 100
 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
 declare
-    copies  bigint[]; -- the last batch of copies, in which the next id probably is,
-    channel integer;  -- and its channel
+    copies  bigint[]; -- the last batch of copies found, which probably contains the next id
+    channel integer;  -- the channel of that batch
     drawn   boolean;  -- an event has this position
 begin
     for message_id, channel_id, drawn in

@@ -11,12 +11,11 @@ import (
 	"leat/eventstore/internal/tree"
 )
 
-// sealAlgorithm names the way in which digests are made. If that changes, for example by a
-// new column of the log, the new way gets another name. Old seals are still verified in the
-// old way.
+// sealAlgorithm identifies the digest algorithm. Any change, such as a new column of the log, needs a new name. Old
+// seals are still verified with their own algorithm.
 const (
 	sealAlgorithm     = "leat-rfc6962-1" // blocks digest the leaves of the Merkle tree
-	unsaltedAlgorithm = "leat-sha256-1"  // of earlier releases
+	unsaltedAlgorithm = "leat-sha256-1"  // used by earlier releases
 )
 
 // sealDigest computes the value that Digest must have.
@@ -46,7 +45,7 @@ func parseSeal(data []byte) (Seal, error) {
 	return s, err
 }
 
-// Bounds of a seal and of its blocks. A change is located within blockEvents.
+// Size limits of a seal and its blocks. Tampering can be narrowed down to blockEvents events.
 const (
 	sealEvents  = tree.MaxLeaves
 	sealBytes   = 64 << 20
@@ -56,8 +55,8 @@ const (
 // blockHasher makes the digests of blocks. It gets the events in order.
 type blockHasher struct {
 	hasher hasher
-	events int64 // in this block
-	bytes  int64 // in all blocks
+	events int64 // events in the current block
+	bytes  int64 // bytes in all blocks so far
 }
 
 // add adds an event to the block.

@@ -12,8 +12,8 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// The last segment, unless the log was restored after it: the original may have another tree of that size.
-// In a log without seals, only the events that retention has kept have segments.
+// Selects the segment to sign: the last one, unless the log was restored after it, because the original may have a
+// different tree of that size. In a log without seals, only the events that retention has kept have segments.
 const unsignedSQL = `-- eventstore.unsigned
 select s.last_position, s.size, s.root, coalesce(s.checkpoint, ''),
        case when o.restored = coalesce(h.restored, 0) then o.origin end, coalesce(o.previous, '')
@@ -54,7 +54,7 @@ func (s *Store) signTx(ctx context.Context, tx pgx.Tx, keys evidence.Keys) error
 		root   []byte
 		stored string
 		origin *string
-		last   = s.signed.Load() // before the query, so that it is not the newer one
+		last   = s.signed.Load() // loaded before the query, so that it cannot be newer than the result
 	)
 	switch err := tx.QueryRow(ctx, unsignedSQL).Scan(&to, &c.Size, &root, &stored, &origin, &c.Previous); {
 	case errors.Is(err, pgx.ErrNoRows):

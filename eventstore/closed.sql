@@ -66,8 +66,8 @@ language sql stable as $$
         select c.partition::oid from leat.closed_partitions c))
 $$;
 
--- Finds what leat.closed_partitions and leat.stream_spans say of a partition. It reads the copies and seals, and
--- otherwise skips from value to value in the indexes.
+-- Computes a partition's rows for leat.closed_partitions and leat.stream_spans. It reads the copies and seals, and uses
+-- index skip scans for everything else.
 create function leat_core.survey_partition(
     low bigint, high bigint, out began timestamptz, out ended timestamptz, out origin bigint,
     out rare leat.event_kind[], out late integer[], out spans leat.stream_spans[]
@@ -80,7 +80,7 @@ begin
         (select e.kind from part e where leat_core.is_rare(e.kind, e.data) order by 1 limit 1)
         union all
         select n.kind from kinds k, lateral (select e.kind from part e where leat_core.is_rare(e.kind, e.data) and e.kind > k.kind order by 1 limit 1) n
-    ), delayed as not materialized ( -- only events_late has the order of these columns
+    ), delayed as not materialized ( -- only the index events_late is sorted by these columns
         select e.channel_id, s.spread
         from part e, lateral (select leat_core.spread(e.position, e.message_ids, e.message_ranges)) s (spread)
         where e.message_ids is not null and s.spread is not null
@@ -114,14 +114,14 @@ exception
 end
 $$;
 
--- Returns the events from low on, below high, for a statement that finds them by another index than the primary
--- key. Its plan must be made for these values. The planner inlines this; see leat_core.is_active for the "or".
+-- Returns the events in [low, high), for a statement that should use an index other than the primary key. It needs a
+-- custom plan. The planner inlines this function; see leat_core.is_active for the "or".
 create function leat_core.events_in(low bigint, high bigint) returns setof leat.events
 language sql stable as $$
     select * from leat.events e where (e.position >= low and e.position < high) or e.position < 0
 $$;
 
--- Returns the range of positions that a plan takes for closed, although the snapshot does not. That is
+-- Returns the range of positions that a plan treats as closed, but that the snapshot does not list as closed. This is
 -- rare: the snapshot is older than the plan, or closed partitions have been dropped.
 create function leat_core.unlisted_range(active bigint) returns table (low bigint, high bigint)
 language sql stable as $$
@@ -175,7 +175,7 @@ begin
 end
 $$;
 
--- Returns a range of positions around one: its closed partition, or the gap or the active partitions that it is in.
+-- Returns the range that contains a position: its closed partition, a gap, or the active partitions.
 create function leat_core.closed_range(place bigint, out low bigint, out high bigint)
 language plpgsql stable set plan_cache_mode = force_generic_plan as $$
 begin
@@ -303,7 +303,7 @@ begin
 end
 $$;
 
--- Returns the events of a stream that begin at an offset from first on, below upto, in any order.
+-- Returns a stream's events whose first offset is in [first, upto), in any order.
 create function leat_core.closed_stream_events(channel integer, first bigint, upto bigint, active bigint) returns setof leat.events
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
 begin
@@ -320,8 +320,8 @@ begin
 end
 $$;
 
--- Returns the events of a stream between two positions that begin at an offset from first on, below upto. Without
--- first, returns only the last of them.
+-- Returns a stream's events between two positions whose first offset is in [first, upto). If first is null, returns
+-- only the last of them.
 create function leat_core.read_span(channel integer, low bigint, high bigint, first bigint, upto bigint) returns setof leat.events
 language plpgsql stable set plan_cache_mode = force_custom_plan as $$
 begin

@@ -1,4 +1,4 @@
--- The closed branches of a message's history (queries/history.go). They read as those of closed.sql do.
+-- Reads a message's history (queries/history.go) from closed partitions, in the same way as closed.sql.
 
 -- Returns the batch events of a channel from after to upto in order, up to the first one that names a message.
 create function leat_core.closed_batches(channel integer, message bigint, after bigint, upto bigint, active bigint) returns setof leat.events

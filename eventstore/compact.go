@@ -27,15 +27,15 @@ type compaction struct {
 	next     droppedData
 	parts    []replacement
 
-	segments []expiredSegment // that change
-	records  []Position       // log.resealed events that go, although kept events need them
-	carried  []tree.Stored    // their contents
+	segments []expiredSegment // Merkle segments that change
+	records  []Position       // log.resealed events that will be dropped, although kept events need them
+	carried  []tree.Stored    // the contents of those events, to append again
 }
 
 // replacement is a row of leat_core.plan_compaction.
 type replacement struct {
 	Low, High Position
-	Positions []int64 // of the events that remain, in order
+	Positions []int64 // positions of the events to keep, in order
 	Forgotten *string
 }
 
@@ -55,7 +55,7 @@ func (c *compaction) run(ctx context.Context, tx pgx.Tx) error {
 	return nil
 }
 
-// Erasures wait, because the copies would miss them. So does the first seal of a log ($1).
+// Blocks erasures, whose edits the copied events would miss, and the first seal of a log ($1).
 const lockCompactionSQL = `-- eventstore.lockCompaction
 select pg_catalog.pg_try_advisory_xact_lock(leat_core.lock_class('drop'), 1)
    and pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)::text is not null
@@ -102,7 +102,7 @@ func (c *compaction) copies(from, to Position) bool {
 		slices.ContainsFunc(c.records, func(p Position) bool { return p >= from && p <= to })
 }
 
-// verify compares the events to copy with their current digests. New digests must not hide a change.
+// verify checks the events to copy against their current digests, so that the new digests cannot hide tampering.
 func (c *compaction) verify(ctx context.Context) error {
 	if !c.state.chained {
 		return nil
@@ -133,8 +133,8 @@ func (c *compaction) verify(ctx context.Context) error {
 	return nil
 }
 
-// mergeEvents is the size up to which a replacement takes in the next one. Otherwise a few dead letters a day
-// would keep every partition of the log in existence.
+// mergeEvents is the number of events below which a compacted partition is merged with the next. Otherwise a few dead
+// letters a day would keep every partition of the log alive.
 const mergeEvents = 10_000
 
 // merged returns the replacements that have events, with small ones joined unless a partition remains between them.
@@ -191,9 +191,9 @@ func (c *compaction) stagePartition(ctx context.Context, part replacement) error
 			if last, err = positionOf(row); err != nil || int64(last) != rest[0] {
 				return cmp.Or(err, fmt.Errorf("event %d is missing", rest[0]))
 			}
-			d.add(&b, last, row) // a verification reports a fault
+			d.add(&b, last, row) // any fault is left for verification to report
 			rest = rest[1:]
-			// An archive file ends with a block, and must have whole segments.
+			// An archive file ends at a block boundary, and must contain whole Merkle segments.
 			s := d.segments.At(last)
 			if len(rest) == 0 || (b.events >= sealEvents || b.bytes >= sealBytes) && (s == nil || Position(rest[0]) > s.To) {
 				c.next.Kept, b.bytes = append(c.next.Kept, b.end(last)), 0
@@ -253,14 +253,14 @@ func (c *compaction) copyEvents(ctx context.Context, table string, positions []i
 const dropLogSQL = `-- eventstore.dropLog
 select leat_core.drop_log($1, $2, $3, $4::jsonb || $5::jsonb)`
 
-// The transactions of a snapshot backfill follow each other without a pause, and each uses the log for longer than
-// the swap waits for its lock. They take this lock first.
+// A snapshot backfill runs transactions back to back, each of which uses the log for longer than the swap's lock
+// timeout. Taking this lock pauses them.
 const pauseSnapshotsSQL = `-- eventstore.pauseSnapshots
 select pg_catalog.pg_advisory_xact_lock(leat_core.lock_class('snapshots'), 1)`
 
-// swap is the only step that locks the log.
+// swap replaces the expired partitions with the compacted ones. It is the only step that locks the log.
 func (c *compaction) swap(ctx context.Context) error {
-	var base string // after the plan, so that it covers all trimmed messages that go
+	var base string // read after planning, so that it covers all trimmed messages that are dropped
 	if err := c.tx.QueryRow(ctx, logBaseSQL, c.next.To).Scan(&base); err != nil {
 		return err
 	}

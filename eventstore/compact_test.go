@@ -83,7 +83,7 @@ func TestCompactionKeepsWhatIsNeeded(t *testing.T) {
 func TestCompactionMergesSmallPartitions(t *testing.T) {
 	t.Parallel()
 	c := newSmallLog(t)
-	for _, partitions := range []int{1, 1, 3} { // that expire together
+	for _, partitions := range []int{1, 1, 3} { // how many partitions expire together
 		for range partitions {
 			c.exec(`select leat.publish('q', (count(*) + 1)::text) from leat.queue_messages`)
 			c.expire()
@@ -215,7 +215,7 @@ func keptShare(t testing.TB, pool *pgxpool.Pool, keep string, batches, size int)
 		return n
 	}
 	exec(`select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test'), leat_core.declare_channel('s', 'stream', 'stream', '{}', 'test')`)
-	exec(`alter table leat.events_1 set (autovacuum_enabled = off)`) // retention would wait for it
+	exec(`alter table leat.events_1 set (autovacuum_enabled = off)`) // retention would wait for autovacuum
 	round := map[string]string{
 		"stream": `select leat.publish('s', %[1]s), leat.publish_batch('q', array_fill(%[1]s, '{99}'));
 			select leat.ack('q', array(select receipt from leat.poll('q', 100)))`,

@@ -37,7 +37,7 @@ type (
 	StreamBatch      = domain.StreamBatch
 )
 
-// Their constants.
+// The constants of the types that clients share with the broker.
 const (
 	InvalidRequest      = domain.InvalidRequest
 	UnknownField        = domain.UnknownField

@@ -41,7 +41,7 @@ type erasure struct {
 	contents contents
 }
 
-// Events of messages that were only in archives have no digests.
+// Erasures of messages that existed only in archives have no digests.
 const erasuresSQL = `-- eventstore.erasures
 select i.id,
        e.position,
@@ -78,8 +78,8 @@ func readErasures(ctx context.Context, tx pgx.Tx, after, to Position) (erasures,
 	return all, err
 }
 
-// contentsOf returns the digests of an event's payload and headers. Those of an erased message
-// come from its message.erased event. fault describes contents that were put in their place.
+// contentsOf returns the digests of an event's payload and headers. For an erased message, they come from its
+// message.erased event, and fault reports any content that has been written in their place.
 func (all erasures) contentsOf(position Position, row [][]byte) (c contents, fault string) {
 	gone, erased := all[position]
 	if !erased {

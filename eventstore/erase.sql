@@ -60,7 +60,7 @@ declare
     before leat.key_pages[] := leat_core.entries_at(edited);
     d      record;
 begin
-    perform set_config('leat.editing', 'on', true); -- for the trigger append_only
+    perform set_config('leat.editing', 'on', true); -- lets these edits pass the trigger append_only
     for d in
         select x.*, l.edit -> 'value' as value
         from leat.events e
@@ -121,8 +121,9 @@ language sql stable security definer set search_path = '' as $$
     group by s.tablename, p.low, p.high
 $$;
 
--- Takes the samples of such a table anew, which needs the owner's rights. Only a superuser may delete them instead. That is
--- for an empty table, whose old samples analyze keeps, and for leat.events itself, where it would read every partition.
+-- Refreshes a table's planner statistics, which requires the owner's privileges. A superuser deletes them instead in
+-- two cases: for an empty table, whose old samples ANALYZE keeps, and for leat.events itself, where ANALYZE would read
+-- every partition.
 create function leat_core.resample(name name) returns void
 language plpgsql security definer set search_path = '' as $$
 declare
@@ -146,8 +147,8 @@ begin
 end
 $$;
 
--- Returns a keyed digest that stands for an erased identifier, so that the broker still recognizes a
--- client that sends it again. Without the key, which only the owner reads, it confirms no guess.
+-- Returns a keyed hash to replace an erased identifier, so that the broker still recognizes it if a client sends it
+-- again. Without the key, which only the owner can read, the hash cannot be used to confirm a guess.
 create function leat_core.pseudonym(name text) returns text
 language sql stable strict security definer set search_path = '' as $$
     select 'leat-erased:' || encode(substr(sha256(k.key || sha256(k.key || convert_to(name, 'UTF8'))), 1, 16), 'hex') from leat.pseudonym_key k

@@ -26,7 +26,7 @@ func TestChainAfterErasure(t *testing.T) {
 	erase("{5,8}") // 5 is erased already
 	require.Empty(t, c.verify(nil).Faults, "the events are not sealed yet")
 	c.append(10)
-	erase("{3010}") // before it is sealed
+	erase("{3010}") // erase a message that is not sealed yet
 	c.sealUnsalted()
 	require.Empty(t, c.verify(nil).Faults)
 	var left int

@@ -17,12 +17,12 @@ type Event struct {
 	DueAt       *time.Time
 	ExpiresAt   *time.Time
 	Priority    *int16          // nil means 0
-	RoutingKey  *string         // of a published message
-	Payload     []byte          // of a published message
+	RoutingKey  *string         // set for a published message
+	Payload     []byte          // set for a published message
 	ContentType *string         // nil means application/json
 	Headers     json.RawMessage // nil means {}
 	Actor       string          // name of the client that caused the event; "" when not known
-	MessageIDs  []MessageID     // of a batch event
+	MessageIDs  []MessageID     // the messages of a batch event
 	OriginIDs   []MessageID     // nil: each message is its own origin
 	Data        json.RawMessage // other data, which depends on the kind
 

@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// While a lock that excludes readers waits, all later transactions wait behind it. So the
-// lock is requested only when it can be granted at once, or nearly so.
+// A pending ACCESS EXCLUSIVE lock blocks all later transactions, so it is requested only when it can be granted almost
+// at once.
 const (
 	exclusiveLockTimeout = `set local lock_timeout = '250ms'`
 	usersEvery           = 50 * time.Millisecond
@@ -37,7 +37,7 @@ group by 1, 3`
 // usage is a transaction that uses a table.
 type usage struct {
 	Transaction string
-	Table       string // one of its tables
+	Table       string // one of the tables that the transaction uses
 	PID         int
 	Database    string
 	Visible     bool // pg_stat_activity may be read
@@ -72,10 +72,9 @@ func inUse(ctx context.Context, pool session, open []*usage) error {
 	return e
 }
 
-// Exclusive runs do in a transaction that may lock the tables against readers too. First it
-// waits, without a lock, for all transactions that use the tables now. So no transaction
-// has to wait behind it. After the time to wait, the error names the session that still
-// uses a table.
+// Exclusive runs do in a transaction that may take ACCESS EXCLUSIVE locks on the tables. It first waits, without
+// requesting a lock, for the transactions that currently use them, so that no others queue behind it. If wait expires,
+// the error names the blocking session.
 func Exclusive(ctx context.Context, pool *pgxpool.Pool, wait time.Duration, tables []string, do func(pgx.Tx) error) error {
 	return exclusive(ctx, pool, wait, tables, do)
 }
@@ -109,8 +108,8 @@ func exclusive(ctx context.Context, pool session, wait time.Duration, tables []s
 	}
 }
 
-// AwaitUnused waits for all transactions that use a table of the schema leat now. After the
-// time to wait, the error names the session that still uses one.
+// AwaitUnused waits for all transactions that currently use a table in the schema leat. If wait expires, the error
+// names the blocking session.
 func AwaitUnused(ctx context.Context, pool *pgxpool.Pool, wait time.Duration) error {
 	return awaitUsers(ctx, pool, time.Now().Add(wait), nil)
 }

@@ -148,7 +148,7 @@ func resealTx(ctx context.Context, tx pgx.Tx) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		if old.end(block.To) == block.Block { // a changed block stays a fault
+		if old.end(block.To) == block.Block { // a tampered block is not resealed, so it keeps failing verification
 			event.Blocks = append(event.Blocks, current.end(block.To))
 		}
 	}

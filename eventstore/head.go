@@ -45,12 +45,12 @@ func (h *Head) poke() {
 	}
 }
 
-// Wait waits until the log is settled and durable beyond after, and answers the settled position. If
-// the context ends first, it returns the context's error.
+// Wait blocks until the log is settled and durable beyond after, and returns the settled position. If the context ends
+// first, it returns the context's error.
 func (h *Head) Wait(ctx context.Context, after Position) (Position, error) {
 	h.join(1)
 	defer h.join(-1)
-	h.poke() // for events that were appended before this reader was counted
+	h.poke() // catch events appended before this reader registered
 	for {
 		h.mu.Lock()
 		settled, moved := h.settled, h.moved
@@ -71,7 +71,7 @@ func (h *Head) join(n int) {
 	defer h.mu.Unlock()
 	h.waiting += n
 	if h.waiting == 0 {
-		h.settled = 0 // the next reader asks again: a failover may have taken events back
+		h.settled = 0 // the next reader must query again: a failover may have lost events
 	}
 }
 
@@ -84,12 +84,12 @@ func (h *Head) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-h.poked:
-		case <-time.After(h.notifier.LookEvery()): // for appends without a notification
+		case <-time.After(h.notifier.LookEvery()): // poll, in case an append came without a notification
 		}
 		if !h.awaited() {
 			continue
 		}
-		asking, cancel := context.WithTimeout(ctx, 15*time.Second) // the connection may have gone silent
+		asking, cancel := context.WithTimeout(ctx, 15*time.Second) // the connection may hang without an error
 		settled, err := h.store.ReplicatedPosition(asking)
 		cancel()
 		if err == nil {
@@ -111,7 +111,7 @@ func (h *Head) awaited() bool {
 func (h *Head) move(settled Position) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if settled != h.settled && h.waiting > 0 { // it is less after a failover that has lost events
+	if settled != h.settled && h.waiting > 0 { // the position can go backwards after a failover that lost events
 		h.settled = settled
 		close(h.moved)
 		h.moved = make(chan struct{})

@@ -47,7 +47,7 @@ func TestF26HeadWaitsForTheSettled(t *testing.T) {
 	_, err = head.Wait(short, first)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 
-	require.NoError(t, open.Rollback(ctx)) // without a notification
+	require.NoError(t, open.Rollback(ctx)) // a rollback sends no notification
 	settled, err = head.Wait(ctx, first)
 	require.NoError(t, err)
 	require.Equal(t, last, settled)

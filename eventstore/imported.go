@@ -12,10 +12,10 @@ import (
 
 // ImportedLog describes events that package archive has loaded into an empty log.
 type ImportedLog struct {
-	Begin, End ChainPoint // as the manifest has them
+	Begin, End ChainPoint // the ends of the hash chain, from the archive's manifest
 	Format1End Position   // seals up to here have the form of format 1; 0: none
-	SealEnds   []Position // of the seals before End whose events the archive lacks, if it states them
-	Seals      []Seal     // these seals themselves and that of End, if the archive has them
+	SealEnds   []Position // end positions of the seals before End whose events are not in the archive, if known
+	Seals      []Seal     // those seals and the seal at End, if the archive has them
 	// Guessed lists the channels whose ids the archive does not state, by position.
 	Guessed []GuessedChannel
 	// Progress gets the position up to which the log is verified.
@@ -112,7 +112,8 @@ func insertSeal(ctx context.Context, tx pgx.Tx, seal Seal) error {
 	return err
 }
 
-// resealRange computes the seals of whole's range. They end at ends, and where they are full.
+// resealRange recomputes the seals for the range of whole. A seal ends at each position in ends, and whenever it is
+// full.
 func resealRange(whole Seal, ends []Position, rows rowSource, erased erasures, format1 bool) (seals []Seal, err error) {
 	last := Seal{To: whole.From - 1, Digest: whole.Previous}
 	for _, end := range append(slices.Clip(ends), whole.To) {

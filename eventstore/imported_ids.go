@@ -18,14 +18,14 @@ import (
 // GuessedChannel is a channel that was imported with the next free id.
 type GuessedChannel struct {
 	ID    ChannelID
-	First Position // of its first event
+	First Position // position of the channel's first event
 }
 
 // widestGaps[n] is the widest gap that is tried if a seal is assumed to have n gaps. A crash skips
 // up to 32 ids.
 var widestGaps = []ChannelID{0, 256, 40, 8}
 
-// searchBudget bounds the bytes that are digested for one seal.
+// searchBudget limits the bytes hashed while searching for a match with one seal.
 const searchBudget = 2 << 30
 
 // sealSearch finds the ids of the guessed channels, seal by seal.
@@ -35,7 +35,7 @@ type sealSearch struct {
 
 	seal    Seal
 	format1 bool
-	rows    [][][]byte // of the seal
+	rows    [][][]byte // the events that the seal covers
 	erased  erasures
 	ends    []Position // where to divide its range into several seals
 	budget  int64
@@ -61,7 +61,7 @@ func (l *ImportedLog) correctIDs(ctx context.Context, tx pgx.Tx, tail Seal) erro
 		if s.seal = seal; seal.Position == 0 {
 			s.seal = tail
 		}
-		if s.seal.Algorithm == sealAlgorithm { // its segment states the ids
+		if s.seal.Algorithm == sealAlgorithm { // such a seal's Merkle segment records the channel IDs
 			break
 		}
 		s.format1, s.budget = s.seal.Position <= l.Format1End, searchBudget
@@ -104,7 +104,7 @@ func (s *sealSearch) load(ctx context.Context, tx pgx.Tx) (err error) {
 	})
 }
 
-// try places gaps before channels of guessed[first:end], and keeps them if the seal then matches.
+// try tries ID gaps before the channels in guessed[first:end], and keeps them if the seal then matches.
 func (s *sealSearch) try(first, end, gaps int, widest ChannelID) bool {
 	if gaps == 0 {
 		return s.matches()
@@ -121,14 +121,14 @@ func (s *sealSearch) try(first, end, gaps int, widest ChannelID) bool {
 	return false
 }
 
-// shift moves the id of a channel, and of those that were numbered on from it.
+// shift moves a channel's guessed ID, and the following IDs that were derived from it.
 func (s *sealSearch) shift(first int, by ChannelID) {
 	for i := first; i < len(s.guessed) && (i == first || s.guessed[i].ID == s.guessed[i-1].ID+1); i++ {
 		s.ids[s.guessed[i].ID] += by
 	}
 }
 
-// split places more ends before a position, and keeps them if the last seal then matches.
+// split tries additional seal boundaries before a position, and keeps them if the last seal then matches.
 func (s *sealSearch) split(more int, before Position) bool {
 	if more == 0 {
 		return s.matches()
@@ -143,7 +143,7 @@ func (s *sealSearch) split(more int, before Position) bool {
 }
 
 func (s *sealSearch) matches() bool {
-	const overhead = 4 << 10 // of a trial, in bytes that take as long to digest
+	const overhead = 4 << 10 // fixed cost of one trial, as an equivalent number of hashed bytes
 	seals, err := resealRange(s.seal, s.ends, s.renumbered, s.erased, s.format1)
 	var last Seal
 	for _, last = range seals {

@@ -12,8 +12,8 @@ import (
 type droppedData struct {
 	From   Position `json:"from"`
 	To     Position `json:"to"`
-	Bytes  int64    `json:"bytes"`            // of the replaced partitions, on disk
-	Digest *Digest  `json:"digest,omitempty"` // of the chain at To; earlier releases omit it in a log without seals
+	Bytes  int64    `json:"bytes"`            // disk size of the replaced partitions
+	Digest *Digest  `json:"digest,omitempty"` // digest of the hash chain at To; earlier releases omit it in a log without seals
 	// Kept has the digests of all events up to To that remain. A block lies in one partition.
 	Kept      []Block `json:"kept,omitempty"`
 	Forgotten *string `json:"forgotten,omitempty"` // see leat_core.forgotten
@@ -63,8 +63,8 @@ func (d *droppedData) blocks() []sealedBlock {
 	return blocks
 }
 
-// verifyPage verifies kept events if the page begins among them, and otherwise seals. A point among
-// kept events has the log.dropped event as its seal, and the digest of the chain at their end.
+// verifyPage verifies the events that retention has kept if the page starts among them, and otherwise seals. A
+// ChainPoint among kept events uses the log.dropped event as its seal, and the chain's digest at their end.
 func (p *chainCheck) verifyPage(ctx context.Context, tx pgx.Tx, expect *Digest) error {
 	dropped, err := readDropped(ctx, tx, &p.Begin.Seal)
 	if err != nil {
@@ -88,7 +88,7 @@ func (p *chainCheck) verifyPage(ctx context.Context, tx pgx.Tx, expect *Digest) 
 const firstEventSQL = `-- eventstore.firstEvent
 select e.position from leat.events e where e.position <= $1 order by e.position limit 1`
 
-// checkDropped checks that the events are gone which the chain leaves out because retention has dropped them all.
+// checkDropped verifies that no events remain in the range that the chain skips because retention dropped all of it.
 func (p *chainCheck) checkDropped(ctx context.Context, tx pgx.Tx) error {
 	if p.Begin.Seal > 0 || p.Begin.To == 0 {
 		return nil
@@ -122,7 +122,7 @@ func (p *chainCheck) verifyKept(ctx context.Context, tx pgx.Tx, dropped *dropped
 		p.End.To = block.To
 	}
 	p.More = true
-	return tx.QueryRow(ctx, anySealSQL).Scan(&p.Seals) // the event counts as a seal only in a sealed log
+	return tx.QueryRow(ctx, anySealSQL).Scan(&p.Seals) // log.dropped counts as a seal only if the log has seals
 }
 
 const acceptKeptSQL = `-- eventstore.acceptKept

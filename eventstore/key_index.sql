@@ -36,9 +36,10 @@ language sql immutable as $$
     select hashint8(id / 64)
 $$;
 
--- Returns the entries of the events from low on, below high, in any order; with positions, only of those. The term of a channel
--- is its id. Copies also have the terms of their origins, and the events that an erasure may have to edit those of their messages.
--- The errors of projections, which may quote any message, have the term 0. Like leat_core.walk, it releases the locks of its partitions.
+-- Returns the index entries of the events in [low, high), in any order, optionally only for the given positions. A
+-- channel's term is its id. Copies also have the terms of their origins, and events that an erasure may have to edit
+-- have the terms of their messages. Projection errors, which may quote any message, have the term 0. Like
+-- leat_core.walk, it releases its partition locks.
 -- kinds: arrives + fails + message.discarded + message.redriven + projection.failed + projection.retried + projection.skipped
 create function leat_core.entries_in(low bigint, high bigint, positions bigint[] default null, out entries bigint[])
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_custom_plan
@@ -96,15 +97,16 @@ begin
 end
 $$;
 
--- Does one step of the upkeep of the index, and returns whether there may be more to do. It waits for no other writer, and
--- leaves fewer than least_growth new positions to the readers' scans.
+-- Does one step of index maintenance, and returns whether there may be more to do. It never waits for another writer.
+-- If there are fewer than least_growth new positions, it leaves them for readers to scan.
 --
--- The lock erase keeps erasures out, which would miss the hash of a key that this transaction has read but not committed yet.
+-- The lock erase blocks erasures, which would miss the hash of a key that this transaction has read but not yet
+-- committed.
 create function leat_core.index_keys(least_growth integer default 1024) returns boolean
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 #variable_conflict use_variable
 declare
-    dropped bigint := coalesce((select b.event from leat.log_begin b), 0); -- before the events are read
+    dropped bigint := coalesce((select b.event from leat.log_begin b), 0); -- must be read before the events
     low     bigint;
     high    bigint;
     first   bigint;
@@ -142,7 +144,7 @@ create function leat_core.add_key_span(low bigint, high bigint, pruned_at bigint
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
     span    leat.key_spans;
-    begins  bigint := low; -- of the spans so far
+    begins  bigint := low; -- start of the spans considered so far
     total   bigint := coalesce(cardinality(entries), 0);
     largest bigint := 0;
     merged  bigint := low;
@@ -202,8 +204,8 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
         group by s.low)
 $$;
 
--- Removes the entries that an erasure has taken from some events. before is what leat_core.entries_at had returned for them.
--- An erasure adds no terms.
+-- Removes the index entries for data that an erasure has removed from the given events. before is the result of
+-- leat_core.entries_at from before the erasure. An erasure adds no terms.
 create function leat_core.forget_entries(positions bigint[], before leat.key_pages[]) returns void
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -225,8 +227,9 @@ begin
 end
 $$;
 
--- Compares each span with the log, by the number and a checksum of the entries that a search can reach. Returns the spans that
--- differ, and pages without a span. It leaves out spans that have yet to follow retention, or that have lost a partition.
+-- Compares each span with the log, by the count and checksum of the entries that a search can reach. Returns the spans
+-- that differ, and orphaned pages. It skips spans that have not yet been pruned after retention, or that have lost a
+-- partition.
 create function leat_core.verify_key_index() returns table (low bigint, log jsonb, view jsonb)
 language sql stable set search_path = '' as $$
     with stored as (
@@ -264,7 +267,7 @@ begin
     if wrong is not null then
         perform pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1);
         perform pg_advisory_xact_lock(leat_core.lock_class('index'), 1);
-        wrong := coalesce((leat_core.key_span_at(wrong)).low, wrong); -- it may have been merged meanwhile
+        wrong := coalesce((leat_core.key_span_at(wrong)).low, wrong); -- the span may have been merged into another meanwhile
         delete from leat.key_spans s where s.low >= wrong;
         delete from leat.key_pages p where p.span >= wrong;
     end if;

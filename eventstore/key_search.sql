@@ -4,7 +4,7 @@
 -- apart from these. A piece without is not indexed, and the caller has to scan it. Either way the caller checks its own
 -- conditions, because different keys may have the same term.
 
--- Returns pieces that cover the positions from low on, below high, in any order. This suits many terms with few events each.
+-- Returns pieces that cover the positions in [low, high), in any order. This suits many terms with few events each.
 create function leat_core.index_pieces(terms integer[], low bigint, high bigint) returns table (first bigint, last bigint, positions bigint[])
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
     with spans as materialized (
@@ -44,9 +44,9 @@ begin
 end
 $$;
 
--- Returns the next piece of the positions from low to high, or the last one if backwards, for a search by a dedup id, a
--- routing key, or some channels; what is null or empty does not count. The piece has at most enough positions, in the order of the
--- search, and they lie in a few partitions. Without a condition, the piece is the whole range.
+-- Searches by dedup id, routing key or channels, ignoring null or empty conditions. Returns the first piece of the
+-- range from low to high, or the last if backwards. The parameter enough limits the piece's positions, which are in
+-- search order and lie in a few partitions. Without any condition, the piece is the whole range.
 create function leat_core.search_index(
     routing_key text, dedup_id text, channels integer[], low bigint, high bigint, backwards boolean, enough integer,
     out first bigint, out last bigint, out positions bigint[]
@@ -54,9 +54,9 @@ create function leat_core.search_index(
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set plan_cache_mode = force_generic_plan as $$
 declare
     whole int8range := int8range(low, high + 1);
-    rest  int8range := whole; -- not searched yet
+    rest  int8range := whole; -- the range not yet searched
     span  leat.key_spans := leat_core.key_span_at(case when backwards then high else low end);
-    most  integer := enough; -- entries of each term at a time
+    most  integer := enough; -- maximum entries to read per term in one step
     terms integer[] := case
         when span.low is null then null
         when dedup_id <> '' then leat_core.dedup_terms(dedup_id, least(high, (select s.high - 1 from leat.key_spans s order by s.low desc limit 1)))
@@ -99,8 +99,9 @@ begin
 end
 $$;
 
--- Searches the beginning of a range within a span, or its end if backwards, until it has read most entries of a term. Returns how
--- far it has come, and the events there that may have one of the terms and one of the channels (null: any).
+-- Searches a range within one span, from its start or, if backwards, its end. The parameter most limits the entries
+-- read per term. Returns how far it got, and the events up to there that may match one of the terms and one of the
+-- channels (null: any).
 create function leat_core.search_span(
     span leat.key_spans, terms integer[], channels integer[], within int8range, backwards boolean, most integer,
     out searched int8range, out positions bigint[]
@@ -134,13 +135,14 @@ begin
 end
 $$;
 
--- Returns the positions that a search has passed when it arrives at one, which is included.
+-- Returns the range of positions up to and including place, in the direction of the search.
 create function leat_core.up_to(place bigint, backwards boolean) returns int8range
 language sql immutable as $$
     select case when backwards then int8range(place, null) else int8range(null, place + 1) end
 $$;
 
--- Returns the first of some sorted positions, so that a statement can lock their partitions. A partition has at least 2^23 positions.
+-- Truncates sorted positions to a prefix that spans few enough partitions for one statement to lock. A partition has at
+-- least 2^23 positions.
 create function leat_core.in_few_partitions(positions bigint[]) returns bigint[]
 language sql immutable as $$
     select positions[1:coalesce((
@@ -160,7 +162,7 @@ $$;
 
 -- Returns the first entries that a span has for a term within a range, or the last ones if backwards. Without most, returns all.
 create function leat_core.term_entries(span leat.key_spans, term integer, within int8range, backwards boolean, most integer) returns bigint[]
-language plpgsql stable set plan_cache_mode = force_generic_plan as $$ -- otherwise under its callers' settings
+language plpgsql stable set plan_cache_mode = force_generic_plan as $$ -- inherits its other settings from the caller
 declare
     low     bigint := greatest(lower(within), (span.high - 1) & -268435456);
     high    bigint := least(upper(within), span.high) - 1;
@@ -168,7 +170,7 @@ declare
     highest bigint := leat_core.key_entry(term, high, 255);
     page    leat.key_pages;
     id      bigint := span.low;
-    since   bigint; -- the pages that are left end from since to upto
+    since   bigint; -- the unread pages have their last entry between since and upto
     upto    bigint;
     got     bigint[] := '{}';
 begin

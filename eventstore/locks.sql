@@ -95,7 +95,8 @@ language sql as $$
     select coalesce(nullif(current_setting('leat.append_locks', true), ''), '0')::integer
 $$;
 
--- Decides for leat_core.room_for_locks when the count leaves no room. It may include a lock many times.
+-- The slow path of leat_core.room_for_locks: recounts the locks actually held, because the running count may include
+-- the same lock many times.
 create function leat_core.recount_locks(wanted integer) returns boolean
 language plpgsql as $$
 declare
@@ -107,7 +108,7 @@ begin
     select count(*) into held from pg_catalog.pg_locks l
     where l.pid = pg_backend_pid() and l.locktype = 'advisory' and l.classid = leat_core.lock_class('key');
     perform set_config('leat.append_locks', (case
-        when held > 768 then 1025 -- full: counting again for every few locks would be slow
+        when held > 768 then 1025 -- treat as full, since recounting every few locks would be slow
         when held + wanted <= 1024 then held + wanted
         else held end)::text, true);
     return held <= 768 and held + wanted <= 1024;
@@ -131,7 +132,7 @@ create function leat_core.take_append_locks(locks integer[], wait boolean, room 
 language plpgsql as $$
 declare
     covers integer[];
-    closed integer[]; -- the covers that were refused
+    closed integer[]; -- the channel-level locks that could not be acquired
     one    integer;
 begin
     if (cardinality(locks) > 0) is not true then

@@ -17,8 +17,8 @@ begin
 end
 $$;
 
--- Reports whether a position is in an active partition, as every event is that is not settled yet. The "or"
--- excludes the other partitions, but does not tempt the planner to scan the primary key.
+-- Reports whether a position is in an active partition, which is true of all unsettled events. The "or" lets the
+-- planner prune the other partitions, without tempting it to scan the primary key.
 create function leat_core.is_active(place bigint) returns boolean
 language sql immutable as $$
     select leat_core.active_from() = 1 or place >= leat_core.active_from() or place < 0

@@ -34,23 +34,22 @@ const (
 	// A notification has less than 8,000 bytes, and an id has at most 10 digits.
 	idsPerNotification = 700
 
-	// answerWithin bounds statements, because a broken connection may give no error.
+	// answerWithin is the statement timeout, because a broken connection may hang without an error.
 	answerWithin = 5 * time.Second
 	reconnectMin = 100 * time.Millisecond
 	reconnectMax = 5 * time.Second
 )
 
-// NOTIFY lets one transaction of a database commit at a time. If crowd SQL callers notify
-// within crowdWithin, they are too many: for crowdLasts they need not notify. Meanwhile
-// polls and streams look for messages every lookOften instead of every lookSeldom.
+// NOTIFY serializes the commits of a database. If SQL callers send crowd notifications within crowdWithin, the broker
+// switches to polling for crowdLasts, and they stop notifying. Polls and streams then check for messages every
+// lookOften instead of every lookSeldom.
 const (
 	lookSeldom  = time.Second
 	lookOften   = 10 * time.Millisecond
 	crowd       = 50
 	crowdWithin = 500 * time.Millisecond
 	crowdLasts  = 10 * time.Second
-	// Transactions that did not notify may commit after that time, so lookOften lasts
-	// longer by this.
+	// Fast polling continues this much longer, because transactions that skipped their notification may commit late.
 	crowdEnds = time.Second
 )
 
@@ -64,8 +63,8 @@ type NotifierConfig struct {
 	Logger *slog.Logger
 	// AliveEvery is how often the broker renews its row in leat.brokers. Default: 5 s.
 	AliveEvery time.Duration
-	// CrowdLasts is how long SQL callers need not notify after too many of them have.
-	// Default: 10 s.
+	// CrowdLasts is how long the broker polls instead of being notified, after a burst of notifications from SQL
+	// callers. Default: 10 s.
 	CrowdLasts time.Duration
 }
 
@@ -80,12 +79,12 @@ type Notifier struct {
 	subscribers []func(channels ...ChannelID)
 	followers   []func()
 	others      int                    // how many other brokers are alive; 1 while this is not known
-	pending     map[ChannelID]struct{} // channels that the other brokers have to hear of
+	pending     map[ChannelID]struct{} // channels not yet announced to the other brokers
 	crowded     time.Time              // until this time SQL callers need not notify
 	interrupt   context.CancelFunc     // ends the wait for notifications
 }
 
-// NewNotifier makes a notifier. It reaches other brokers while Run runs.
+// NewNotifier returns a notifier. It communicates with other brokers only while Run is running.
 func NewNotifier(config NotifierConfig) *Notifier {
 	if config.Logger == nil {
 		config.Logger = slog.Default()
@@ -172,8 +171,8 @@ func parseChannels(text string) []ChannelID {
 	return channels
 }
 
-// LookEvery is how often waiting polls and streams have to look for messages without a
-// notification. When it changes, they are told of AnyChannel.
+// LookEvery is the interval at which waiting polls and streams must check for messages if no notification arrives. When
+// it changes, subscribers are woken with AnyChannel.
 func (n *Notifier) LookEvery() time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -190,7 +189,7 @@ func (n *Notifier) Run(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("parse URL of the notifier: %w", err)
 	}
-	config.Set("synchronous_commit", "off") // its table may lose changes
+	config.Set("synchronous_commit", "off") // changes to leat.brokers need not be durable
 	task := supervise.Task{Name: "notifications", Logger: n.config.Logger, Backoff: supervise.Backoff{Min: reconnectMin, Max: reconnectMax}}
 	task.Restart(ctx, func(ctx context.Context) error { return n.connect(ctx, config, &task) })
 	return nil
@@ -206,7 +205,7 @@ func (n *Notifier) connect(ctx context.Context, config *pgsession.Config, task *
 		closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 		defer cancel()
 		if ctx.Err() != nil {
-			_, _ = conn.Exec(closing, leaveSQL, n.config.Broker) // otherwise the broker's row would expire
+			_, _ = conn.Exec(closing, leaveSQL, n.config.Broker) // if this fails, the broker's row expires by itself
 		}
 		_ = conn.Close(closing) // the connection is not used again, even after an error
 	}()
@@ -286,7 +285,7 @@ func (c *callers) crowd() bool {
 	return c.count == crowd
 }
 
-// lookOften makes polls and streams look often, so that SQL callers need not notify.
+// lookOften switches polls and streams to fast polling, so that SQL callers need not notify.
 func (n *Notifier) lookOften() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -305,8 +304,8 @@ func (n *Notifier) due(now, told time.Time) (crowded bool, channels []ChannelID)
 	return now.Before(n.crowded), channels
 }
 
-// listen waits for a notification. It answers nil if something else is due first: to renew
-// the broker's row, or to notify other brokers.
+// listen waits for a notification. It returns nil if the broker's heartbeat, or a notification to other brokers,
+// becomes due first.
 func (n *Notifier) listen(ctx context.Context, conn *pgx.Conn, alive, tell time.Time) (*pgconn.Notification, error) {
 	n.mu.Lock()
 	until := alive
@@ -390,8 +389,8 @@ func (n *Notifier) enter(ctx context.Context, conn *pgx.Conn, looks bool) error 
 	return nil
 }
 
-// answering bounds the time of a statement. The end of ctx does not cancel the statement,
-// because that would break the connection: the broker still has to remove its row.
+// answering returns a context with the statement timeout. It ignores the cancellation of ctx, which would break the
+// connection before the broker has removed its row.
 func answering(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), answerWithin)
 }

@@ -1,7 +1,6 @@
--- Notifies the brokers that these channels have new messages, when this transaction commits.
--- Transactions of SQL callers need this function. A broker reports its own commits. NOTIFY lets
--- only one transaction of a database commit at a time. So a broker that gets too many notifications
--- looks for messages often, and does not need to be notified (eventstore.Notifier).
+-- Notifies the brokers, when this transaction commits, that these channels have new messages. Only SQL callers need it,
+-- because a broker announces its own commits. NOTIFY serializes the commits of a database, so a broker that gets too
+-- many notifications switches to fast polling, and needs none meanwhile (eventstore.Notifier).
 create function leat_core.wake(channels integer[]) returns void
 language plpgsql set search_path = '' as $$
 declare

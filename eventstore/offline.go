@@ -49,7 +49,7 @@ func unhex(text *string) []byte {
 	if text == nil {
 		return nil
 	}
-	b, _ := hex.DecodeString(*text) // a wrong digest does not verify
+	b, _ := hex.DecodeString(*text) // a malformed digest simply fails verification
 	return b
 }
 
@@ -77,7 +77,8 @@ func (c *OfflineChain) Link(begin, end ChainPoint) (unsalted []Seal, broken Posi
 	return unsalted, 0, nil
 }
 
-// intact reports whether a message that an erasure names is erased, or still has the contents whose digests it has kept.
+// intact reports whether a message listed in an erasure is either erased, or still matches the digests that the erasure
+// recorded.
 func (c *OfflineChain) intact(row [][]byte) bool {
 	kept, fault := c.erased.contentsOf(Position(number(row[positionColumn])), row)
 	if fault == "" {

@@ -18,12 +18,12 @@ select leat_core.close_partitions($1)`
 select leat_core.end_partition($1)`
 )
 
-// closeFor bounds the time for which one run of Maintain closes partitions, because none can be made meanwhile. After an
-// upgrade from a release without closed partitions, the whole log is due.
+// closeFor limits how long one run of Maintain spends closing partitions, because no new ones can be created meanwhile.
+// After an upgrade from a release without closed partitions, the whole log has to be closed.
 const closeFor = 5 * time.Second
 
-// Maintain makes partitions ahead of the sequence, and ends partitions that are old. It also notices when
-// the database was restored, or when partitions were dropped by hand. Call it every some seconds.
+// Maintain creates partitions ahead of the position sequence, and rolls over old ones. It also detects a database
+// restore, and partitions that were dropped by hand. Call it every few seconds.
 func (s *Store) Maintain(ctx context.Context) error {
 	return errors.Join(s.tendPartitions(ctx), s.EndPartition(ctx), s.NoticeRestore(ctx, false), s.TrimGaps(ctx))
 }
@@ -35,7 +35,7 @@ func (s *Store) MakePartitions(ctx context.Context) error {
 	return err
 }
 
-// ExtendLog only makes the partitions that are missing. It reads no events, so a start can wait for it.
+// ExtendLog only creates the missing partitions. It reads no events, so it is fast enough to run at startup.
 func (s *Store) ExtendLog(ctx context.Context) error {
 	_, err := s.pool.Exec(ctx, extendLogSQL)
 	return err
@@ -50,9 +50,8 @@ func (s *Store) tendPartitions(ctx context.Context) error {
 	return err
 }
 
-// EndPartition ends the partition for new events if its first event is older than
-// PartitionAge. Several brokers may call it at the same time. No transaction has to wait for
-// it.
+// EndPartition rolls over to the next partition if the current one's first event is older than PartitionAge. Several
+// brokers may call it concurrently. It blocks no transaction.
 func (s *Store) EndPartition(ctx context.Context) error {
 	if s.PartitionAge <= 0 {
 		return nil

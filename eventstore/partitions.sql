@@ -44,7 +44,7 @@ begin
     -- earlier positions stay a gap.
     select coalesce(max(p.high), (select max(l.high) from leat.partitions l), 1),
         case when not bool_or(next_ >= p.low and next_ < p.high) then min(p.low) filter (where p.low > next_) end,
-        -- The partition that a restore has made can be large enough alone, but a rollover needs the next one.
+        -- The partition created by a restore may already cover the range, but a rollover needs one more.
         greatest(next_ + ahead * size - 1, min(p.high) filter (where ahead > 1))
     into upper, ends, reach
     from leat_core.open_partitions() p
@@ -71,14 +71,13 @@ exception
 end
 $$;
 
--- Ends the partition for new events if its first event is older than age: new events then go to the
--- next partition. Returns whether it has ended one. The positions in between stay a gap. Without
--- this, a log with little traffic would have to keep a partition for years.
+-- Rolls over to the next partition if the current one's first event is older than age, and returns whether it did. The
+-- skipped positions remain a gap. Without this, a log with little traffic would have to keep a partition for years.
 --
--- The function draws a few million of these positions from the sequence, like any publisher. So the
--- sequence never goes back, whatever other sessions do meanwhile. setval could put it back: other sessions
--- may draw positions after the function has read the sequence. No transaction waits for this, and the
--- function appends no event, so it needs no fence. If more are left, it leaps over a part of them.
+-- The function consumes a few million of these positions with nextval, like any publisher, so the sequence never goes
+-- backwards. setval could move it back, because other sessions may draw positions after the function has read it. This
+-- blocks no transaction, and appends no event, so it needs no fence. If more positions are left, it skips some with
+-- leat_core.leap.
 create function leat_core.end_partition(age interval) returns boolean
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare

@@ -42,10 +42,10 @@ func (p Pattern) String() string {
 	return p.text
 }
 
-// Match reports whether the pattern selects a routing key. It allocates nothing.
+// Match reports whether the pattern matches a routing key. It does not allocate.
 //
-// Only the last # that was reached takes more words. An earlier # could not lead to another
-// result. So the work is at most the words of the key times the words of the pattern.
+// It backtracks only to the last #, because an earlier one cannot change the result. So the work is at most the key's
+// words times the pattern's words.
 func (p Pattern) Match(key string) bool {
 	if !p.set {
 		return true

@@ -69,7 +69,7 @@ func TestPatternF19(t *testing.T) {
 		{"a", "*", false},
 		{"a", "#", false},
 		{"ключ.*", "ключ.🔑", true},
-		{"\u00e9", "e\u0301", false}, // the same letter as one or two characters
+		{"\u00e9", "e\u0301", false}, // precomposed and decomposed Unicode do not match
 		{"A.b", "a.b", false},
 		{strings.Repeat("x", 255), strings.Repeat("x", 255), true},
 		{strings.Repeat("*.", 127) + "*", strings.Repeat(".", 127), true},

@@ -31,7 +31,7 @@ type Point struct {
 
 // StoppedAt returns the offset of the poison message, if the failure policy has paused the point.
 func (p Point) StoppedAt() (offset Offset, stopped bool) {
-	_, err := fmt.Sscanf(p.Paused, "offset %d failed", (*int64)(&offset)) // as leat_core.count_failure writes it
+	_, err := fmt.Sscanf(p.Paused, "offset %d failed", (*int64)(&offset)) // parses the reason that leat_core.count_failure writes
 	return offset, err == nil
 }
 

@@ -19,8 +19,8 @@ import (
 // ProofRequest says what to prove.
 type ProofRequest struct {
 	MessageID   MessageID
-	Events      []Position // of its family
-	WithoutData []Position // those of them whose data the caller may not read
+	Events      []Position // the events of the message's family
+	WithoutData []Position // events whose data the caller is not allowed to read
 	Since       int64      // size of an older checkpoint; 0: none
 }
 
@@ -37,7 +37,7 @@ func (s *Store) Prove(ctx context.Context, req ProofRequest) (proof *evidence.Pr
 	if s.pool == nil {
 		return s.proveArchived(ctx, &req)
 	}
-	if err := s.sign(ctx); err != nil { // the keys may have changed
+	if err := s.sign(ctx); err != nil { // the signing keys may have changed
 		return nil, err
 	}
 	for began, pause := time.Now(), time.Duration(0); ; pause = settledBackoff.Next(max(pause, settledBackoff.Min)) {
@@ -110,10 +110,10 @@ type prover struct {
 	archived ArchivedLog // nil: there is only the database
 	border   Position    // events before it come from the archive
 
-	segments []*tree.Segment // that were read, in no order
+	segments []*tree.Segment // segments loaded so far, unordered
 	events   []evidence.ProofEvent
-	channels []int32    // of the events
-	records  []Position // log.resealed events that they need
+	channels []int32    // channels of the proof's events
+	records  []Position // log.resealed events that the proof's events need
 }
 
 // segmentOf returns the segment that has a leaf.
@@ -160,14 +160,14 @@ func (p *prover) consistency(since int64) ([][]byte, error) {
 		return nil, nil
 	}
 	s, err := p.segmentOf(since - 1)
-	if err == nil && s.Size != since { // a restore has sealed these events anew
+	if err == nil && s.Size != since { // a restore has resealed these events
 		err = p.hashGroups(s, []int64{since - 1})
 	}
 	if err != nil {
 		return nil, err
 	}
 	path, err := tlog.ProveTree(p.size, since, p)
-	if errors.Is(err, tree.ErrDamaged) && s.Size != since { // retention has dropped them
+	if errors.Is(err, tree.ErrDamaged) && s.Size != since { // retention has dropped the events needed for this proof
 		return nil, nil
 	}
 	return bytesOf(path), err
@@ -185,7 +185,7 @@ func (p *prover) lastPosition(size int64) (Position, error) {
 	if s.Size == size {
 		return s.To, nil
 	}
-	last := s.From - 1 // a restore has sealed these events anew
+	last := s.From - 1 // a restore has resealed these events
 	for _, position := range s.Group(size - 1) {
 		if index, _ := s.Index(position); index < size {
 			last = position
@@ -201,7 +201,7 @@ func bytesOf(hashes []tlog.Hash) (list [][]byte) {
 	return list
 }
 
-// hashGroups is the function of that name, for events that may be in the archive.
+// hashGroups is like the package-level hashGroups, but also reads events from the archive.
 func (p *prover) hashGroups(s *tree.Segment, leaves []int64) error {
 	s.Forget()
 	return p.eachEvent(groupsOf(s, leaves), func(Position) *tree.Segment { return s }, func(e *provable) { s.Hash(&e.Event) })

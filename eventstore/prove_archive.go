@@ -141,8 +141,8 @@ func (p *prover) segmentsAt(positions []Position) (map[Position]*tree.Segment, e
 	return found, err
 }
 
-// findRecords completes the claims of an archived event. A proof has to withhold what an erasure in the archive has rewritten
-// with a salt that the log does not record.
+// findRecords finds the log.resealed events for an archived event's rewritten fields. A proof has to withhold any field
+// that the archive rewrote with a salt that the log does not record.
 func (p *prover) findRecords(e *provable) error {
 	recorded := true
 	for i := range e.claims {

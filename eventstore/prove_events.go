@@ -13,7 +13,7 @@ import (
 
 // This file decides which events a proof has, and which of their fields it shows.
 
-// provable is an event of the tree.
+// provable is an event that is covered by the Merkle tree.
 type provable struct {
 	rowEvent
 	segment  *tree.Segment
@@ -24,7 +24,7 @@ type provable struct {
 	archived bool
 }
 
-// read returns those of some events that are in the tree.
+// read returns the events at the given positions, skipping any that the Merkle tree does not cover.
 func (p *prover) read(positions []Position) (events []*provable, err error) {
 	if len(positions) == 0 {
 		return nil, nil

@@ -88,7 +88,7 @@ func TestProofsAcrossSeals(t *testing.T) {
 	var checkpoints []evidence.Checkpoint
 	for _, n := range []int{1, 1, 5, 16, 31, 2, 70} {
 		c.publish(n)
-		c.exec(`select nextval('leat.position_seq')`) // a rollback
+		c.exec(`select nextval('leat.position_seq')`) // leaves a gap, as a rollback would
 		checkpoints = append(checkpoints, c.checkpoint())
 	}
 	rows, err := c.pool.Query(t.Context(), `select position from leat.events where kind = 'message.published' order by 1`)

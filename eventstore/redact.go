@@ -20,8 +20,8 @@ type Redaction struct {
 	tx       pgx.Tx
 	segments tree.Segments
 	added    map[Position]bool
-	sealed   map[Position]tree.Commitments // as they were before
-	limited  map[Position]Digest           // of the fields that must stay
+	sealed   map[Position]tree.Commitments // the events' commitments before the erasure
+	limited  map[Position]Digest           // for events under an old seal: a digest of the fields that must not change
 }
 
 const unsaltedSQL = `-- eventstore.unsalted
@@ -122,7 +122,7 @@ func (r *Redaction) Finish(ctx context.Context, actor string) error {
 	return err
 }
 
-// rewritesPerEvent keeps proofs small, which contain the event.
+// rewritesPerEvent limits the size of a log.resealed event, because proofs include it in full.
 const rewritesPerEvent = 128
 
 const recordRewritesSQL = `-- eventstore.recordRewrites

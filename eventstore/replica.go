@@ -17,17 +17,17 @@ import (
 // replicaPatience is how long a reader waits for the replica, before it asks the primary.
 const replicaPatience = time.Second
 
-// Replica is a standby of the database, for readers of the log. They find everything there that was
-// committed before they asked.
+// Replica is a read replica for queries on the log. It guarantees that a query sees everything committed before the
+// query began.
 type Replica struct {
 	Logger *slog.Logger
 
 	primary *pgxpool.Pool
 	pool    *pgxpool.Pool
-	id      string        // of its row in leat.settled, which no other database can have
-	marking chan struct{} // full while a mark is written
-	begun   atomic.Int64  // number of the last mark that was begun
-	mark    atomic.Int64  // number of the last mark that was committed
+	id      string        // ID of this Replica's row in leat.settled, which no other database can have
+	marking chan struct{} // mutex, held while a marker is written to leat.settled
+	begun   atomic.Int64  // number of the last marker whose write has started
+	mark    atomic.Int64  // number of the last committed marker
 	ready   atomic.Bool
 }
 
@@ -39,7 +39,8 @@ func NewReplica(ctx context.Context, primary *pgxpool.Pool, standby *pgxpool.Con
 	return r, err
 }
 
-// Pool has connections to the standby. It gives none out that lacks something from before the last Reach.
+// Pool returns the standby's pool. It hands out only connections to a server that has replayed everything from before
+// the last Reach.
 func (r *Replica) Pool() *pgxpool.Pool { return r.pool }
 
 // Close closes the connections to the standby.
@@ -48,8 +49,8 @@ func (r *Replica) Close() { r.pool.Close() }
 // Ready reports whether the last Reach was successful. Otherwise, readers need not try.
 func (r *Replica) Ready() bool { return r.ready.Load() }
 
-// Reach waits until the standby has everything that was committed before the call. Call it before each
-// question, and every few seconds.
+// Reach waits until the standby has replayed everything committed before the call. Call it before each query, and every
+// few seconds.
 func (r *Replica) Reach(ctx context.Context) error {
 	within, cancel := context.WithTimeout(ctx, replicaPatience)
 	defer cancel()
@@ -59,23 +60,23 @@ func (r *Replica) Reach(ctx context.Context) error {
 		if conn, err = r.pool.Acquire(within); err == nil {
 			conn.Release()
 		} else if pool := r.pool.Stat(); !errors.Is(err, errBehind) && pool.AcquiredConns() == pool.MaxConns() {
-			return nil // other questions use all connections: this one waits, too, and leaves the primary alone
+			return nil // the pool is merely busy: let the query wait for the standby rather than load the primary
 		}
 	}
-	if ctx.Err() == nil { // a cancelled question says nothing about the standby
+	if ctx.Err() == nil { // a cancelled query says nothing about the standby's health
 		r.ready.Store(err == nil)
 	}
 	return err
 }
 
-// The commit of a mark also writes all earlier commits to the disk, from where the standby gets them. It does not
-// wait for synchronous standbys, which may be away.
+// Committing a marker also flushes all earlier commits to disk, from where the standby gets them. It does not wait for
+// synchronous standbys, which may be down.
 const localSQL = `-- eventstore.local
 select set_config('synchronous_commit', 'local', true)`
 
-// A standby that has a mark also has all events up to its position, and everything that was committed before the
-// mark began. The transactions of these events had released their locks when the position was read. So they were
-// committed before the mark, and a standby replays commits in their order.
+// A standby that has replayed a marker also has all events up to the marker's position, and everything committed before
+// the marker's transaction began. Those events' transactions had released their locks when the position was read, so
+// they committed before the marker, and a standby replays in commit order.
 const markSQL = `-- eventstore.mark
 with ended as (
     delete from leat.settled s
@@ -89,7 +90,7 @@ set mark = excluded.mark,
     position = excluded.position,
     at = excluded.at`
 
-// write commits a mark that begins after the call. Calls at the same time share one.
+// write commits a new marker on the primary, in a transaction that starts after the call. Concurrent calls share one.
 func (r *Replica) write(ctx context.Context) error {
 	begun := r.begun.Load()
 	select {

@@ -52,7 +52,7 @@ func (s *statements) TraceBatchQuery(_ context.Context, _ *pgx.Conn, q pgx.Trace
 
 func (s *statements) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData) {}
 
-// questions are all that need only the log.
+// questions lists all queries that need only the log.
 var questions = map[string]func(ctx context.Context, q *queries.Queries, id eventstore.MessageID) (any, error){
 	"history": func(ctx context.Context, q *queries.Queries, id eventstore.MessageID) (any, error) {
 		h, _, err := q.History(ctx, id, queries.HistoryFilter{})
@@ -104,8 +104,8 @@ var questions = map[string]func(ctx context.Context, q *queries.Queries, id even
 	},
 }
 
-// A replica answers as the primary does, which only says how far the log is. No answer is older than the question,
-// also if the replica is behind, breaks off, or is away.
+// A replica returns the same results as the primary, which only supplies the log position. No result is stale, even if
+// the replica lags, disconnects or is down.
 func TestReplica_System(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -142,7 +142,7 @@ func TestReplica_System(t *testing.T) {
 		require.Eventually(t, func() bool { return replica.Reach(ctx) == nil && replica.Ready() }, time.Minute, 10*time.Millisecond)
 	}
 
-	// F26, at a standby.
+	// F26: a reader on a standby misses no event that commits late.
 	var writers sync.WaitGroup
 	for range 20 {
 		writers.Go(func() { write(ctx, t, pool) })
@@ -163,7 +163,7 @@ func TestReplica_System(t *testing.T) {
 	require.NoError(t, pool.QueryRow(ctx, `select count(*) from leat.events`).Scan(&committed))
 	require.Len(t, follower.seen, committed)
 
-	// Questions wait for others, and do not go to the primary.
+	// Queries wait for a free replica connection instead of going to the primary.
 	busy := make([]*pgxpool.Conn, config.MaxConns)
 	for i := range busy {
 		busy[i], err = replica.Pool().Acquire(ctx)
@@ -175,7 +175,7 @@ func TestReplica_System(t *testing.T) {
 		conn.Release()
 	}
 
-	// The answers.
+	// The replica's results match the primary's.
 	do(pool, `select leat_core.declare_channel('orders', 'queue', 'fifo', '{}', 'test')`)
 	publish := func() (id eventstore.MessageID) {
 		t.Helper()
@@ -209,7 +209,7 @@ func TestReplica_System(t *testing.T) {
 		"queries.reaches", "queries.settings", "queries.timeOf",
 	}, asked.names, "the primary says only how far the log is, and what it still has")
 
-	// Nobody gets an old answer from a replica that is behind.
+	// A lagging replica never returns a stale result.
 	var positions []eventstore.Position
 	read := func(log *queries.LogReader, meanwhile func()) {
 		t.Helper()

@@ -2,7 +2,7 @@ package eventstore
 
 import "time"
 
-// Republish publishes a range of the past again. It also says how far this has come.
+// Republish describes the republishing of a range of past messages, and its progress.
 type Republish struct {
 	ID         Position // position of the republish.started event, by which the republish is resumed; 0 for a dry run
 	Source     string   // name of the channel that held the messages

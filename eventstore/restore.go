@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// witness is a published message that the database had at the last check.
+// witness is a message that existed at the last check. If it disappears, the database has been set back.
 type witness struct {
 	position *Position
 	at       *time.Time

@@ -72,14 +72,14 @@ $$;
 create function leat_core.begin_epoch(recovered timestamptz, data jsonb) returns jsonb
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare
-    kept record; -- the last event that survived
+    kept record; -- the last event that survived the restore
     new_ bigint;
 begin
     select e.position, e.at into kept from leat_core.events_before(null, 1, recovered) e;
-    -- The original drew less than one position per microsecond, and may have skipped the rest of a
-    -- partition. So no position is issued twice, even if one backup is restored again and again.
-    -- The position bounds leat_core.partition_size, however this copy is partitioned. After an earlier
-    -- restore, the rest of a partition can be four times that size.
+    -- Skip every position that the original may have issued, so that none is reused even if one backup is restored
+    -- repeatedly. The original drew less than one position per microsecond, and may have skipped the rest of a
+    -- partition. The last position gives an upper bound on leat_core.partition_size, however this copy is partitioned.
+    -- After an earlier restore, the rest of a partition can be four times that size.
     perform leat_core.skip_positions(4 * least(8388608 + coalesce(kept.position, 0) / 8, 2147483648)
         + greatest(0, extract(epoch from clock_timestamp() - kept.at) * 1000000)::bigint);
     new_ := greatest((extract(epoch from clock_timestamp()) * 1000000)::bigint, (select max(k.epoch) + 1 from leat.epochs k));
@@ -105,7 +105,7 @@ create function leat_core.skip_positions(distance bigint) returns void
 language plpgsql security definer set search_path = '' as $$
 begin
     perform pg_advisory_xact_lock(leat_core.lock_class('partitions'), 1);
-    lock table only leat.events in share update exclusive mode; -- make_partitions would not wait for it
+    lock table only leat.events in share update exclusive mode; -- make_partitions would give up instead of waiting for this lock
     alter sequence leat.position_seq cache 1; -- changes nothing, but locks the sequence
     perform leat_core.make_partitions(distance, 1);
     execute format('alter sequence leat.position_seq restart with %s', (select s.last_value + distance from leat.position_seq s));

@@ -15,10 +15,11 @@ import (
 // retentionWait is how long retention waits for readers of the log.
 const retentionWait = 2 * time.Second
 
-// compactionBytes bounds the newly expired partitions of one transaction, and so the extra disk space.
+// compactionBytes limits the size of the newly expired partitions per transaction, and thus the extra disk space
+// needed.
 const compactionBytes = 1 << 30
 
-// compactionPartitions bounds their number, because replacing a partition takes dozens of locks.
+// compactionPartitions limits the partitions per transaction, because replacing one takes dozens of locks.
 const compactionPartitions = 16
 
 // Retention drops partitions whose events are all older than Age, oldest first. It keeps the events
@@ -42,7 +43,7 @@ type logState struct {
 	pinnedAt   Position
 	now        time.Time
 	chained    bool
-	archivedTo *Position // by continuous archiving; nil if it is off
+	archivedTo *Position // progress of continuous archiving; nil if it is off
 	checkedTo  Position  // the archiver has just found its files intact up to here
 }
 
@@ -111,7 +112,7 @@ func (s *Store) BriefLogState(ctx context.Context, r *Retention) (LogState, erro
 // step limits a logState to what the next compaction needs.
 type step struct {
 	held    bool // a message needs the first partition
-	digests int  // how many partitions get theirs
+	digests int  // number of partitions whose chain digest is looked up
 }
 
 func (s *Store) logState(ctx context.Context, r *Retention, next *step, messages bool) (state logState, err error) {
@@ -119,7 +120,7 @@ func (s *Store) logState(ctx context.Context, r *Retention, next *step, messages
 		if err := tx.QueryRow(ctx, logBeginSQL).Scan(&state.Begin, &state.now, &state.pinnedAt, &state.archivedTo, &state.checkedTo); err != nil {
 			return err
 		}
-		rows, err := tx.Query(ctx, logPinsSQL, messages) // after pinnedAt was read
+		rows, err := tx.Query(ctx, logPinsSQL, messages) // must run after pinnedAt has been read
 		if err != nil {
 			return err
 		}
@@ -154,7 +155,7 @@ func (s *Store) logState(ctx context.Context, r *Retention, next *step, messages
 	return state, nil
 }
 
-// pin notes what keeps a partition.
+// pin records the reasons why a partition cannot be dropped.
 func (r *Retention) pin(state *logState, p *LogPartition) {
 	add := func(pinned bool, what string) {
 		if pinned {
@@ -202,7 +203,8 @@ select leat_core.prune_history(50000)`
 const pruneCausesSQL = `-- eventstore.pruneCauses
 select leat_core.prune_causes($1, 50000)`
 
-// pruneHistory works once for each new beginning of the log, also if another process has dropped the events.
+// pruneHistory deletes the data derived from dropped events. It runs once each time that the log's beginning moves,
+// even if another process dropped the events.
 func (s *Store) pruneHistory(ctx context.Context) error {
 	var begin int64
 	err := s.pool.QueryRow(ctx, firstPositionSQL).Scan(&begin)
@@ -220,7 +222,8 @@ func (s *Store) pruneHistory(ctx context.Context) error {
 	return nil
 }
 
-// Only the first complete partition can be the next to expire, and the first compacted one the next to be free.
+// Only two partitions need checking: the oldest complete one, which expires next, and the oldest compacted one, which
+// is freed next.
 const dueSQL = `-- eventstore.due
 with firsts as materialized (
     select distinct on (2) p as part, p.high <= coalesce((select b.first_position from leat.log_begin b), 1) as compacted
@@ -258,7 +261,7 @@ func (r *Retention) dropSome(ctx context.Context, check bool) (Position, error) 
 	n := r.droppable(&state)
 	if state.archivedTo != nil {
 		all := n
-		if check { // a new check is at hand, so an earlier one does not count
+		if check { // a fresh archive check is about to run, so ignore the earlier one
 			state.checkedTo = 0
 		}
 		if n, err = r.droppableChecked(ctx, &state, n); check && err == nil && n < all && !state.expires(n) {
@@ -274,14 +277,14 @@ func (r *Retention) dropSome(ctx context.Context, check bool) (Position, error) 
 	return r.drop(ctx, &state, &state.Partitions[n-1])
 }
 
-// expires reports whether a compaction of the first n partitions moves the beginning of the log.
+// expires reports whether compacting the first n partitions advances the beginning of the log.
 func (s *logState) expires(n int) bool { return n > 0 && s.Partitions[n-1].High > s.Begin }
 
 const wantCheckSQL = `-- eventstore.wantCheck
 update leat.archiver set wanted_to = $1 where wanted_to is distinct from $1`
 
-// droppableChecked limits a result of droppable to the events whose files the archiver has just read. If there are none, it
-// asks for a check of the next ones.
+// droppableChecked limits a result of droppable to the events whose archive files have just been verified. If there are
+// none, it requests verification of the next files.
 func (r *Retention) droppableChecked(ctx context.Context, state *logState, n int) (int, error) {
 	checked := *state
 	if i := slices.IndexFunc(state.Partitions, func(p LogPartition) bool { return p.High > max(state.Begin, state.checkedTo+1) }); i >= 0 {
@@ -289,7 +292,7 @@ func (r *Retention) droppableChecked(ctx context.Context, state *logState, n int
 	}
 	ready := r.droppable(&checked)
 	if !state.expires(n) {
-		n = r.droppable(state, "unarchived", "checkpoint") // the run that archives them checks them too
+		n = r.droppable(state, "unarchived", "checkpoint") // include unarchived partitions: the run that archives them also verifies them
 	}
 	if state.expires(ready) || !state.expires(n) {
 		return ready, nil
@@ -304,9 +307,9 @@ func pinnedBy(p *LogPartition, what string) bool {
 	return slices.ContainsFunc(p.Pins, func(pin LogPin) bool { return pin.What == what })
 }
 
-// droppable returns how many partitions the next compaction covers if the pins in but are ignored.
-// The last of them must end at a seal, so that the chain can continue. Compacted partitions alone
-// are only worth the work if the first one can go.
+// droppable returns how many partitions the next compaction covers, ignoring the kinds of pins in the last argument.
+// The last partition must end at a seal, so that the hash chain can continue. Recompacting only compacted partitions is
+// worthwhile only if the first can be dropped.
 func (r *Retention) droppable(state *logState, but ...string) (n int) {
 	var size, count int64
 	for i, p := range state.Partitions {
@@ -329,7 +332,7 @@ func (r *Retention) droppable(state *logState, but ...string) (n int) {
 	if slices.ContainsFunc(state.pins, func(pin LogPin) bool {
 		return pin.Blocks() && pin.Position < state.Begin && !slices.Contains(but, pin.What)
 	}) {
-		return 0 // a compaction covers all kept events
+		return 0 // a pin on already compacted events blocks any compaction
 	}
 	return n
 }
@@ -371,7 +374,7 @@ func (r *Retention) drop(ctx context.Context, state *logState, last *LogPartitio
 	if err := r.takeSnapshots(ctx, c.next.To); err != nil {
 		return 0, err
 	}
-	// A long reader or a vacuum would make the work useless.
+	// Wait for long readers and vacuums first. They would block the partition swap, and waste the compaction.
 	err := awaitUsers(ctx, r.Store.pool, time.Now().Add(retentionWait), tables)
 	if err == nil {
 		_, err = r.Store.pool.Exec(ctx, snapshotCatalogSQL, c.next.To)

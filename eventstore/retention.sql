@@ -19,7 +19,7 @@ language plpgsql security definer set search_path = '' as $$
 declare
     staged text := leat_core.make_event_table('kept_' || low);
 begin
-    -- The constraint spares the attach a scan.
+    -- With this constraint, ATTACH PARTITION need not scan the table.
     execute format('alter table %s add constraint bounds check (position >= %s and position < %s)', staged, low, high);
     -- One kept message keeps the ids of its whole batch. They compress well, but PostgreSQL only compresses
     -- rows above 2 kB. So such rows are padded until leat_core.pack_partition.
@@ -77,7 +77,7 @@ begin
         for object in
             select c.relname from pg_catalog.pg_class c
             where c.relnamespace = 'leat'::regnamespace and c.relname ~ ('^kept_' || part.low || '(_|$)')
-        loop -- the table and its indexes
+        loop -- rename the table and its indexes
             execute format('alter table leat.%I rename to %I', object, 'events' || substr(object, 5));
         end loop;
         execute format('revoke insert on leat.events_%s from public', part.low);

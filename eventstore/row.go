@@ -100,7 +100,7 @@ func appendRanges(ranges [][2]MessageID, multirange []byte) [][2]MessageID {
 		for i, left := 0, one[1:]; len(left) > 0; i++ {
 			var bound []byte
 			bound, left = cutValue(left)
-			bounds[i] = MessageID(number(bound)) - MessageID(i) // the upper one is exclusive
+			bounds[i] = MessageID(number(bound)) - MessageID(i) // the upper bound is exclusive
 		}
 		ranges = append(ranges, bounds)
 	}

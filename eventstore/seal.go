@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// SealAll appends log.sealed events until there is nothing to seal. Each has a digest of the events
-// since the last seal. An event may stay without a seal until it has that age, unless there are many new
-// events. Many brokers may seal the log of one database. With a KeyFile, each seal gets a signed checkpoint.
-// With the age 0 the caller needs everything sealed, so it waits for another session that is sealing.
+// SealAll appends log.sealed events until nothing is left to seal. Each has a digest of the events since the previous
+// seal. Events may stay unsealed until they are older than age, unless there are many of them. Several brokers may seal
+// one log. With a KeyFile, each seal gets a signed checkpoint. An age of 0 means that everything must be sealed, so the
+// call waits for any other session that is sealing.
 func (s *Store) SealAll(ctx context.Context, age time.Duration) error {
 	for {
 		seal, busy, err := s.trySeal(ctx, age)
@@ -43,10 +43,10 @@ select pg_catalog.pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1)
 const newestSealSQL = `
     select e.position, e.at, e.data from leat_core.last_seal() e`
 
-// The range to seal, and the age of its first event. The range begins after the last seal, or
-// where the log begins. It ends at the settled position, or at the end of a partition. The age is null if there
-// are only new seals and archives, which need no seal of their own. A partition with other events is due
-// when it ends, because retention waits for its last seal.
+// Returns the range to seal, and the age of its first event. The range starts after the last seal, or at the log's
+// beginning, and ends at the settled position or a partition boundary. The age is null if there are only log.sealed and
+// log.archived events, which need no seal of their own. A partition with other events is due as soon as it ends,
+// because retention waits for its last seal.
 const unsealedSQL = `-- eventstore.unsealed
 with sealed as materialized (
     select coalesce(max((l.data ->> 'to')::bigint), 0) as to_position, max(l.data ->> 'digest') as digest
@@ -75,9 +75,8 @@ const appendSealSQL = `-- eventstore.appendSeal
 select set_config('synchronous_commit', replace(current_setting('synchronous_commit'), 'off', 'on'), true),
        leat_core.append('log.sealed', null, 'leat', '{}', $1)`
 
-// Seal appends one seal if there are many new events, or if one of them is older than age.
-// Otherwise, or if another session is sealing, it answers nil. A seal is durable when it is
-// committed, and so are all events that it covers.
+// Seal appends one seal if there are many new events, or if one of them is older than age. Otherwise, or if another
+// session is sealing, it returns nil. Once a seal has committed, it and all events that it covers are durable.
 func (s *Store) Seal(ctx context.Context, age time.Duration) (seal *Seal, err error) {
 	seal, _, err = s.trySeal(ctx, age)
 	return seal, err
@@ -167,7 +166,7 @@ func unsalted(erased erasures, format1 bool) func(*blockHasher, [][]byte) {
 		return (*blockHasher).addFormat1
 	}
 	return func(b *blockHasher, row [][]byte) {
-		c, _ := erased.contentsOf(Position(number(row[positionColumn])), row) // a verification tells the fault
+		c, _ := erased.contentsOf(Position(number(row[positionColumn])), row) // any fault is left for verification to report
 		b.add(row, c)
 	}
 }
@@ -201,8 +200,7 @@ func cover(s *Seal, rows rowSource, add func(*blockHasher, [][]byte), high Posit
 
 const lastSealSQL = "-- eventstore.lastSeal" + newestSealSQL
 
-// LastSeal returns the last seal of the chain and its time. It answers nil if the log has
-// no seal.
+// LastSeal returns the last seal of the chain and its time, or nil if the log has no seal.
 func (s *Store) LastSeal(ctx context.Context) (*Seal, time.Time, error) {
 	var (
 		event Position

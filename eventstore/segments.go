@@ -58,7 +58,7 @@ func queryStored(ctx context.Context, db querier, sql string, args ...any) ([]tr
 			return s, err
 		}
 		copy(s.Root[:], root)
-		// What cannot be read is missing, which a verification reports.
+		// Unreadable records are treated as missing, which verification reports.
 		var events map[Position][]tree.Rewrite
 		_, _ = json.Unmarshal(channels, &s.Channels), json.Unmarshal(resealed, &events)
 		for event, rewrites := range events {
@@ -158,8 +158,8 @@ type digester struct {
 	segments tree.Segments
 	erased   erasures
 	event    rowEvent
-	treeFrom Position // earlier releases have sealed the events before it
-	outside  Position // a later event that has no segment
+	treeFrom Position // events before this position were sealed by earlier releases
+	outside  Position // an event after treeFrom that no segment covers
 }
 
 const treeFromSQL = `-- eventstore.treeFrom
@@ -176,10 +176,10 @@ func readDigester(ctx context.Context, tx pgx.Tx, after, to Position) (d *digest
 	return d, err
 }
 
-// add adds an event, and describes contents that have replaced erased ones.
+// add adds an event to a block. It returns a fault if an erased message has been given new content.
 func (d *digester) add(b *blockHasher, position Position, row [][]byte) (fault string) {
 	if s := d.segments.At(position); s != nil {
-		hash, _ := s.Hash(d.event.decode(row, s.Channels)) // the segment remembers an event that it lacks
+		hash, _ := s.Hash(d.event.decode(row, s.Channels)) // if the event is unknown, the segment records that for Verify
 		b.addLeaf(row, hash)
 		return ""
 	}
@@ -225,7 +225,7 @@ func int64sOf(positions []Position) []int64 {
 	return numbers
 }
 
-// hashGroups lets a segment compute the hashes near some leaves, which are in order.
+// hashGroups loads the events that a segment needs to compute the hashes around the given sorted leaves.
 func hashGroups(ctx context.Context, tx pgx.Tx, s *tree.Segment, leaves []int64) error {
 	var event rowEvent
 	s.Forget()

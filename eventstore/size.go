@@ -10,13 +10,13 @@ import (
 
 // LogSize is the size of the log on disk.
 type LogSize struct {
-	Bytes    int64 // with indexes
+	Bytes    int64 // size including indexes
 	PerDay   int64 // bytes that the log grows by in a day; 0 if that is not known yet
 	Database int64 // bytes of the whole database
 }
 
-// The log grows at the rate of its newest partitions that cover a day. A log that is younger
-// than leastGrowth has no rate.
+// The growth rate is estimated from the newest partitions that together cover a day. There is no estimate for a log
+// younger than leastGrowth.
 const (
 	day         = 24 * time.Hour
 	leastGrowth = time.Hour
@@ -49,7 +49,7 @@ func (s *Store) DatabaseSize(ctx context.Context) (bytes int64, err error) {
 func (s *Store) Size(ctx context.Context) (size LogSize, err error) {
 	var (
 		bytes, recent int64
-		age           *time.Duration // of the first event; nil if there is none
+		age           *time.Duration // age of the first event; nil if there is none
 		covered       time.Duration
 	)
 	if size.Database, err = s.DatabaseSize(ctx); err != nil {

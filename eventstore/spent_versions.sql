@@ -1,6 +1,6 @@
--- No version of a key is given twice, or a writer could append to a history that it has never seen. When an erasure
--- removes a whole key, or a restore undoes its last messages, leat.spent_versions remembers how far the key had come.
--- It has a pseudonym in the place of the key. stream.indexed events record its rows, and log.dropped events carry them on.
+-- A key's versions are never reused, or a writer could append to a history that it has never seen. When an erasure
+-- removes a whole key, or a restore undoes its last messages, leat.spent_versions remembers the key's highest version,
+-- under a pseudonym of the key. stream.indexed events record its rows, and log.dropped events preserve them.
 
 create function leat_core.key_pseudonym(channel integer, key text) returns text
 language sql stable as $$
@@ -27,8 +27,8 @@ language sql stable as $$
     cross join lateral jsonb_to_recordset(e.data -> 'spentVersions') s (version bigint, highest bigint, pseudonym text)
 $$;
 
--- Records the versions that were given after a position, before a restore removes their events. A key stands at the version
--- before the first of them, also if the message with that version is erased.
+-- Marks the versions assigned after a position as spent, before a restore removes their events. A key's current version
+-- becomes the one before the first of them, even if that message is erased.
 create function leat_core.spend_undone(last bigint) returns void
 language sql set search_path = '' set work_mem = '64MB' as $$
     with given as (
@@ -52,12 +52,12 @@ language sql set search_path = '' set work_mem = '64MB' as $$
             union all
             select l.* from leat_core.logged_spent(last) l
         ) s
-        group by s.channel_id, s.pseudonym, case when s.version = s.highest then s.highest end -- an erasure stays in force
+        group by s.channel_id, s.pseudonym, case when s.version = s.highest then s.highest end -- each erasure keeps its own row
     )
     select leat_core.record_spent(array(
         select row(s.*)::leat.spent_versions
         from spent s
-        where s.channel_id not in ( -- streams that were declared or versioned later
+        where s.channel_id not in ( -- skip streams declared or versioned after the restore point
             select e.channel_id from leat.events e
             where e.position > last and leat_core.is_rare(e.kind, e.data)
               and (e.kind = 'channel.declared' or e.kind = 'stream.indexed' and e.data ? 'offset'))), 'leat')

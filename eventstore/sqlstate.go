@@ -97,7 +97,7 @@ func fromState(pg *pgconn.PgError, err error) error {
 			e.Index = i
 			e.Message = strings.TrimPrefix(e.Message, fmt.Sprintf("message %d: ", i))
 		}
-		if e.Field != "" { // callers of SQL need the field's name in the message
+		if e.Field != "" { // strip the field name, which the message includes only for SQL callers
 			e.Message = strings.TrimPrefix(e.Message, e.Field+" ")
 		}
 		e.Resume = resumeOf(pg.Detail)
@@ -188,7 +188,7 @@ func exhausted(err error) string {
 		return "PostgreSQL's lock table is full. Try again, and raise max_locks_per_transaction if it recurs; leat doctor suggests a value."
 	case pg.Code == "53200":
 		return fmt.Sprintf("PostgreSQL has run out of memory (%s); try again.", pg.Message)
-	default: // connections, or a configured limit
+	default: // too many connections, or another configured limit
 		return fmt.Sprintf("PostgreSQL has reached a limit (%s); try again.", pg.Message)
 	}
 }
@@ -223,7 +223,7 @@ func Unreachable(err error) bool {
 			return strings.HasPrefix(pg.Code, "08") || strings.HasPrefix(pg.Code, "53") || pg.Code == "58030" || pgsession.Recovering(pg)
 		}
 	}
-	if _, ok := errors.AsType[*fs.PathError](err); ok { // of a file or of an object in a bucket, whatever its cause
+	if _, ok := errors.AsType[*fs.PathError](err); ok { // an error about a file or bucket object is never a database outage
 		return false
 	}
 	if e, ok := errors.AsType[net.Error](err); ok {

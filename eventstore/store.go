@@ -39,7 +39,7 @@ type Store struct {
 	durable, replicated atomic.Int64 // the last results of DurablePosition and ReplicatedPosition
 	pruned              atomic.Int64 // where the log began at the last pruneHistory
 	witness             atomic.Pointer[witness]
-	signed              atomic.Pointer[evidence.Checkpoint] // the last one
+	signed              atomic.Pointer[evidence.Checkpoint] // the last checkpoint that was signed
 }
 
 // New makes a Store for a migrated database.
@@ -105,10 +105,9 @@ select e.at
 from leat_core.next_event($1::bigint + 1) e
 where e.position <= $2`
 
-// Settle waits until all committed events up to a position are settled. If older is not
-// zero, it waits only for events that are older than that time. It answers the settled
-// position. After patience the error is Busy, and names the session that holds the log
-// back.
+// Settle waits until all committed events up to a position are settled, and returns the settled position. If older is
+// not zero, it waits only for events older than that time. On timeout the error is Busy, and names the session that
+// holds the log back.
 func (s *Store) Settle(ctx context.Context, to Position, older time.Time, patience time.Duration) (Position, error) {
 	for began, pause := time.Now(), settledBackoff.Min; ; pause = settledBackoff.Next(pause) {
 		settled, err := s.SettledPosition(ctx)

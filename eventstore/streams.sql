@@ -66,10 +66,9 @@ language sql stable set search_path = '' as $$
     select coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = channel), declared)
 $$;
 
--- Returns the first offset from low on whose message was published at moment or later. A message
--- whose event is at position place or later counts too. Returns high if there is no such offset
--- below high. Times and positions grow with the offsets of a stream, so the function can search by
--- halves.
+-- Returns the first offset in [low, high) whose message was published at or after moment, or whose event is at or after
+-- the position place. Returns high if there is none. Times and positions increase with offsets, so this is a binary
+-- search.
 create function leat_core.offset_at(
     channel  integer,
     moment   timestamptz,

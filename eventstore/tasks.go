@@ -12,7 +12,7 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// Tasks repeats the maintenance tasks of a broker, and knows how each of them went.
+// Tasks runs a broker's periodic maintenance tasks, and records each one's last result.
 type Tasks struct {
 	// Logger gets the failures, see supervise.Task.Report. Default: slog.Default().
 	Logger *slog.Logger
@@ -55,7 +55,7 @@ func (t *Tasks) RunOrWake(ctx context.Context, name string, wake <-chan struct{}
 	(&supervise.Task{Name: name, Logger: t.Logger, Wake: wake}).Repeat(ctx, func(ctx context.Context) (time.Duration, error) {
 		began := time.Now()
 		pause, err := run(ctx)
-		if ctx.Err() == nil { // otherwise the run was interrupted
+		if ctx.Err() == nil { // do not record a run that was cancelled
 			err = t.note(task, began, FromPg(err))
 		}
 		return pause, err
@@ -68,8 +68,8 @@ func (t *Tasks) Every(ctx context.Context, pause time.Duration, name string, run
 	return t.Run(ctx, name, func(ctx context.Context) (time.Duration, error) { return pause, run(ctx) })
 }
 
-// note keeps the result of a run. It returns the error if the task counts as failing. A
-// task that waits for the queue views has not failed: the log tells of their rebuild.
+// note records a run's result, and returns the error if the task counts as failing. Waiting for the queue views is not
+// a failure, because their rebuild is logged separately.
 func (t *Tasks) note(task *Task, began time.Time, err error) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -41,7 +41,7 @@ func TestTasks(t *testing.T) {
 				return result
 			})
 		}()
-		// at returns the task so many runs after its begin, in the pause.
+		// at returns the task's state during the pause after the given number of runs.
 		at := func(runs int) eventstore.Task {
 			<-time.After(time.Until(began.Add(time.Duration(runs)*61*time.Second - time.Second)))
 			return tasks.List()[0]

@@ -1,5 +1,5 @@
--- Reports whether an earlier release has digested an event, without salts. Then an erasure can only
--- remove its payload and headers.
+-- Reports whether an earlier release sealed an event with an unsalted digest. An erasure can then remove only its
+-- payload and headers.
 create function leat_core.has_unsalted_digest("position" bigint) returns boolean
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
     select case

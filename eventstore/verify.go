@@ -26,7 +26,8 @@ select n.position, n.data from leat_core.log_notes('log.sealed', $1, $2) n`
 const keepLogSQL = `-- eventstore.keepLog
 lock table only leat.events in access share mode`
 
-// inSnapshot is inLog where all statements see the same erasures. The lock comes before their snapshot.
+// inSnapshot is like inLog, but all statements share one snapshot, and so see the same erasures. It locks the log
+// before taking the snapshot.
 func (s *Store) inSnapshot(ctx context.Context, do func(tx pgx.Tx) error) error {
 	return pgx.BeginTxFunc(ctx, s.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, keepLogSQL); err != nil {
@@ -262,7 +263,7 @@ func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []seal
 		p.Erased++
 		p.noteErasure(gone.event)
 	}
-	if len(p.Faults) > faults { // the blocks locate the change best
+	if len(p.Faults) > faults { // block faults locate the change most precisely
 		return found, nil
 	}
 	return found, p.checkSegments(ctx, tx, d, after, to)

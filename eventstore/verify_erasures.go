@@ -47,8 +47,8 @@ func (p *chainCheck) noteErasure(event Position) {
 	}
 }
 
-// renewal says which records of rewrites need no erasure in the log. Retention and restores verify the rewrites, record
-// them again, and may leave the message.erased events behind.
+// renewal identifies the rewrite records that are valid without a message.erased event in the log. Retention and
+// restores verify rewrites and record them again, but may drop the erasure events.
 type renewal struct {
 	restored Position // the last log.restored event
 	dropped  Position // the end of the compacted partitions

@@ -8,12 +8,12 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// A verification reads all of the log, but must not lock all of it. So it reads the events span by span, and releases the
-// locks of each span before it goes on. walk.sql does the same for results that are small enough to be stored.
+// A verification reads the whole log, but must not lock all of it at once. So it reads span by span, and releases each
+// span's locks before the next. walk.sql does the same for results that are small enough to materialize.
 
 const endOfLog = Position(math.MaxInt64)
 
-// spans divides the log into ranges of a few partitions. It has the last position of each.
+// spans divides the log into ranges of a few partitions each, given by their last positions.
 type spans []Position
 
 const spansSQL = `-- eventstore.spans

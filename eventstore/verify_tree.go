@@ -8,15 +8,15 @@ import (
 	"leat/eventstore/internal/tree"
 )
 
-// checkSegments compares the tree with the events of a range that were just digested. Whoever changes events can compute
-// the digests of their blocks anew, so only this ties them to a checkpoint.
+// checkSegments compares the Merkle tree with the events of a range that were just hashed. Anyone who alters events can
+// recompute their block digests, so only this check ties them to a signed checkpoint.
 func (p *chainCheck) checkSegments(ctx context.Context, tx pgx.Tx, d *digester, after, to Position) error {
 	if d.outside > 0 {
 		p.fault(ChainFault{Kind: FaultAdded, From: d.outside, To: d.outside, Found: 1, Detail: "the event is not in the Merkle tree"})
 	}
 	var claims []tree.Claim
 	for _, s := range d.segments {
-		// The range of a compacted segment may reach into the neighbours of the block that has its events.
+		// A compacted segment's range may extend beyond the block that holds its events, into neighbouring blocks.
 		if (s.Start() <= after || s.Start() > to) && !s.Begun() {
 			continue
 		}
@@ -28,7 +28,7 @@ func (p *chainCheck) checkSegments(ctx context.Context, tx pgx.Tx, d *digester, 
 	return p.checkClaims(ctx, tx, claims)
 }
 
-// The segments of a range, after the one before them.
+// rootsSQL returns the Merkle segments of a range, and the segment that precedes them.
 const rootsSQL = `-- eventstore.roots
 select s.first_position, s.last_position, s.first_leaf, s.size, s.root, case when s.last_position >= $1 then s.hashes end
 from leat.tree_segments s

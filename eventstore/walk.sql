@@ -2,9 +2,9 @@
 -- and its indexes until the transaction ends. These functions plan for one part at a time, and release its
 -- locks as closed.sql does. They see the snapshot of the calling statement, so the result is the same.
 
--- Returns the ranges that cover the positions after one, up to another: each a closed partition, or up to eight
--- active ones. With kinds, it leaves out closed partitions that have none of them; these must be kinds of the
--- index events_rare, or about the log itself. With origin, it leaves out those without a copy of a message up to it.
+-- Returns ranges that cover the positions in (after, upto]: each is one closed partition, or up to eight active ones.
+-- With kinds, it skips closed partitions without such events; the kinds must be in the index events_rare, or about the
+-- log itself. With origin, it skips those without a copy of a message whose id is at most origin.
 create function leat_core.parts(
     after bigint default 0, upto bigint default null, kinds leat.event_kind[] default null, newest_first boolean default false,
     origin bigint default null
@@ -28,7 +28,7 @@ begin
             from leat.closed_partitions c
             where c.high > lower(wanted) and c.low < upper(wanted)
               and (kinds is null or c.rare && kinds) and (parts.origin is null or c.origin <= parts.origin)
-              and not exists (select from open o where o.low < c.high and o.high > c.low) -- it has been replaced
+              and not exists (select from open o where o.low < c.high and o.high > c.low) -- skips partitions that compaction has replaced
             union all
             select int8range(min(o.low), max(o.high)) from open o group by o.part
         ) p (range)
@@ -112,8 +112,8 @@ begin
 end
 $$;
 
--- Returns the last event up to a position of each channel that has one: among some kinds of the index
--- events_rare, or without kinds among the messages of a stream.
+-- Returns each channel's last event up to a position: among the given kinds from the index events_rare or, if kinds is
+-- null, among its stream messages.
 create function leat_core.last_events(kinds leat.event_kind[], channels integer[], upto bigint default null) returns setof leat.events
 language plpgsql stable rows 100 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off
 set plan_cache_mode = force_custom_plan as $$
@@ -126,7 +126,7 @@ begin
         continue when kinds is null and exists (
             select from leat.closed_partitions c
             where c.high = (select min(n.high) from leat.closed_partitions n where n.high > lower(part)) and c.low = lower(part)
-              and c.high >= upper(part) -- or retention has merged it with the next
+              and c.high >= upper(part) -- false if retention has merged the partition with the next
               and not exists (select from leat.stream_spans s where s.high = c.high and s.channel_id = any (channels)));
         found_ := '{}';
         begin
@@ -170,7 +170,7 @@ language sql stable set search_path = '' set enable_hashjoin = on as $$
     select array(
         select p.range
         from unnest(leat_core.parts()) p (range)
-        where p.range not in ( -- a merged partition matches none of the rows that it has outdated
+        where p.range not in ( -- a merged partition matches none of the stale rows of its predecessors
             select int8range(c.low, c.high) from leat.closed_partitions c
             except
             select int8range(s.low, s.high) from leat.stream_spans s where s.channel_id = channel and s.first_offset < below))
@@ -203,7 +203,7 @@ begin
 end
 $$;
 
--- Returns the last events up to a position, newest first. With moment, only those that are not later.
+-- Returns the last events up to a position, newest first. With moment, it returns only events at or before that time.
 create function leat_core.events_before(upto bigint, most integer, moment timestamptz default null) returns table ("position" bigint, at timestamptz)
 language sql stable rows 10 set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
     select e.position, e.at

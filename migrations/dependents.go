@@ -18,7 +18,7 @@ var createFunctionPattern = regexp.MustCompile(`(?m)^\s*create function (leat(?:
 // pinned is a function that another object depends on.
 type pinned struct {
 	OID    uint32
-	Name   string // with its schema
+	Name   string // schema-qualified name
 	Rename string // statement that frees the name
 }
 

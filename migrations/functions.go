@@ -91,11 +91,11 @@ $$`
 // function is an existing function.
 type function struct {
 	Signature string
-	Name      string   // with its schema
+	Name      string   // schema-qualified name
 	Grantees  []string // as they follow "grant execute ... to"
 	Kept      bool     // it must not be dropped
 
-	Applications bool // it is the application's
+	Applications bool // the function belongs to the application, not to Leat
 }
 
 const recordSQL = `-- migrations.record

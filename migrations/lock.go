@@ -46,7 +46,7 @@ func rollback(ctx context.Context, tx pgx.Tx) {
 	_ = tx.Rollback(ctx)
 }
 
-// poll calls try until it answers true, with random pauses.
+// poll calls try until it returns true, with random pauses.
 func poll(ctx context.Context, try func() (bool, error)) error {
 	for {
 		if done, err := try(); done || err != nil {

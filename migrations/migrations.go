@@ -26,7 +26,7 @@ type Result struct {
 	Functions bool     // whether the functions were replaced
 	Owner     string   // the functions are those of another binary, and only this role may replace them; "" otherwise
 	Missing   []string // roles of Roles that do not exist, because the role of the pool may not create them
-	Rights    bool     // of Inspect: roles lack rights, or do not exist, and Run would mend this
+	Rights    bool     // set by Inspect: roles are missing or lack privileges, which Run would fix
 }
 
 // CreateRoles returns the statements that make the missing roles.
@@ -64,7 +64,7 @@ func run(ctx context.Context, u upgrade, numbered fs.FS, functions []fs.FS) (Res
 		return res, err
 	}
 	if res.Functions {
-		res.Functions = false // until they are replaced
+		res.Functions = false // set again once the functions have been replaced
 		if res.Owner != "" {
 			return res, nil // brokers of both versions can run together
 		}

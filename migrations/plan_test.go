@@ -52,7 +52,7 @@ func TestPlanComesFromTheMigrations(t *testing.T) {
 	for i, script := range scripts {
 		files[fmt.Sprintf("%05d_next.sql", i+3)] = &fstest.MapFile{Data: []byte(script)}
 	}
-	writer, err := pool.Begin(t.Context()) // the plan would wait for it if it took the locks of an upgrade
+	writer, err := pool.Begin(t.Context()) // an open writer, which would block ReadPlan if it took the upgrade's locks
 	require.NoError(t, err)
 	defer func() { require.NoError(t, writer.Rollback(t.Context())) }()
 	_, err = writer.Exec(t.Context(), `insert into leat.words values ('water')`)

@@ -40,7 +40,7 @@ func moveRights(ctx context.Context, tx pgx.Tx, from, to string) error {
 // rights describes the roles of Leat on this server.
 type rights struct {
 	missing []string // roles that do not exist
-	wrong   bool     // this session can make a role, or can give one its rights
+	wrong   bool     // a role or privilege is missing, and this session can fix that
 }
 
 // The rights are wrong after a restore with --no-acl, or on another server. The same restore

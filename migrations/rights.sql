@@ -54,7 +54,7 @@ begin
         union all
         select to_regrole(prefix || '_broker'), unnest(array['usage on schema leat_core', 'execute on all routines in schema leat, leat_core'])
     loop
-        continue when role is null; -- migrations.Result names it
+        continue when role is null; -- migrations.Result reports the missing role
         execute format('grant %s to %s', granted, role);
     end loop;
 end

@@ -34,7 +34,7 @@ const mayPublish = `select has_function_privilege('leat_publisher', 'leat.publis
 // made them, and after a restore without rights, Run gives them their rights.
 func TestRightsAfterRestore_System(t *testing.T) {
 	t.Parallel()
-	server := dbtest.Cluster(t, nil).URL() // roles belong to the server
+	server := dbtest.Cluster(t, nil).URL() // a private server, because roles are server-wide
 	admin, err := pgxpool.New(t.Context(), server)
 	require.NoError(t, err)
 	defer admin.Close()

@@ -27,8 +27,9 @@ func roleNames(prefix string) []string {
 	return names
 }
 
-// The privileges on the schema record the prefix. Without any, the database takes the first candidate whose roles have
-// no privileges elsewhere. A user's role that merely has a similar name is not a complete set.
+// The role prefix is inferred from the privileges on the schema. If there are none, the database takes the first
+// candidate whose roles have no privileges in another database. A user's own role with a similar name does not count,
+// because it is not a complete set of roles.
 const rolePrefixSQL = `-- migrations.rolePrefix
 with sets as (
     select m.prefix,
@@ -73,7 +74,8 @@ func rolePrefix(ctx context.Context, db querier) (prefix string, sharedWith []st
 
 // claimRoles chooses the database's roles, and creates them if it may.
 func claimRoles(ctx context.Context, tx pgx.Tx) (string, error) {
-	// Creating a role waits for another database that creates it at the same time. The next look sees that one's privileges.
+	// Creating a role waits if another database is creating it concurrently. The next iteration then sees that
+	// database's privileges.
 	for created := ""; ; {
 		prefix, _, err := rolePrefix(ctx, tx)
 		if err != nil || prefix == created {

@@ -59,7 +59,7 @@ func checkServer(ctx context.Context, pool *pgxpool.Pool) error {
 	return nil
 }
 
-// state decides whether there is something to do.
+// state is the schema version and function digest, which determine whether an upgrade is needed.
 type state struct {
 	version int64  // highest applied migration
 	digest  string // of the functions; "" if there are none yet
@@ -68,7 +68,7 @@ type state struct {
 // found is the state of a database.
 type found struct {
 	state
-	checksums map[int64]string // of the applied migrations
+	checksums map[int64]string // checksums of the applied migrations
 	format    *format          // set by identify for a release that recorded no checksums
 }
 
@@ -128,7 +128,7 @@ func readState(ctx context.Context, db querier) (s found, err error) {
 // target is the state that this binary needs, with the functions to reach it.
 type target struct {
 	state
-	migrations []migration // by version
+	migrations []migration // sorted by version
 	functions  []sqlFile
 }
 
@@ -172,7 +172,7 @@ func wanted(numbered fs.FS, folders []fs.FS) (t target, err error) {
 		number, _, _ := strings.Cut(p, "_")
 		version, err := strconv.ParseInt(number, 10, 64)
 		if err != nil {
-			continue // bootstrap.sql and rights.sql
+			continue // skip unnumbered files, such as bootstrap.sql and rights.sql
 		}
 		if version <= t.version {
 			return t, fmt.Errorf("migration %s does not have a higher number than the one before", p)

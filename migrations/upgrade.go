@@ -70,7 +70,7 @@ do $$
 begin
     set local client_connection_check_interval = '1s';
 exception when invalid_parameter_value then
-    null; -- not on every operating system
+    null; -- the setting is not supported on every operating system
 end
 $$`
 

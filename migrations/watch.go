@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// watchEvery bounds how long a broker keeps serving after another release has upgraded its database.
+// watchEvery is how often a broker checks whether a newer release has upgraded its database.
 const watchEvery = time.Second
 
 const versionSQL = `-- migrations.version
@@ -26,9 +26,9 @@ func Watch(ctx context.Context, pool *pgxpool.Pool) error {
 			return nil
 		case <-time.After(watchEvery):
 		}
-		// The readiness check reports a database that is down.
+		// Errors are ignored here, because the readiness check reports a database outage.
 		var version int64
-		asking, cancel := context.WithTimeout(ctx, 15*time.Second) // the connection may have gone silent
+		asking, cancel := context.WithTimeout(ctx, 15*time.Second) // the connection may hang without an error
 		err := pool.QueryRow(asking, versionSQL).Scan(&version)
 		cancel()
 		if err == nil && version > want.version {

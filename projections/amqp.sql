@@ -3,7 +3,7 @@
 -- RabbitMQ hands a message to a waiting consumer before it applies a TTL or a length limit. Here every
 -- message is stored first, so those for which a consumer has room are exempt instead.
 
--- Returns an argument of a declaration or its policy, for the values that no setting of a channel expresses.
+-- Returns an AMQP argument from a channel's declaration or policy, for values that have no equivalent channel setting.
 create function leat_core.amqp_argument(amqp jsonb, name text) returns text
 language sql immutable as $$
     select coalesce(amqp -> 'policyArguments' ->> name, amqp -> 'arguments' ->> name)
@@ -32,26 +32,27 @@ begin
 end
 $$;
 
--- Returns by how much a size exceeds a limit, or null without a limit. The limit 1 also stands for an argument of 0.
+-- Returns by how much a size exceeds a limit, or null if there is no limit. An AMQP limit of 0 is stored as 1, so the
+-- argument tells the two apart.
 create function leat_core.excess(size numeric, bound bigint, amqp jsonb, argument text) returns numeric
 language sql immutable as $$
     select size - case when bound = 1 and leat_core.amqp_argument(amqp, argument) = '0' then 0 else nullif(bound, 0) end
 $$;
 
--- Returns the bytes of the messages for which no consumer has room, by their average size.
+-- Estimates the bytes of the messages beyond the consumers' free capacity, from their average size.
 create function leat_core.bytes_beyond(room bigint, messages numeric, bytes numeric) returns numeric
 language sql immutable as $$
     select bytes - div(bytes * room, greatest(messages, 1))
 $$;
 
--- Returns the time before which a new message could expire on its way to a waiting consumer.
+-- Returns a cutoff time: a new message that expires before it might not reach a waiting consumer in time.
 create function leat_core.too_soon(now_ timestamptz) returns timestamptz
 language sql stable as $$
     select now_ + interval '100 ms'
 $$;
 
--- Gives the messages of a parcel that expires too soon the time to reach the consumers that have room for
--- them. If only the first ones fit, these are added to the earlier parcels, and the others stay in rest.
+-- Extends a parcel's very short expiry, so that its messages can reach the consumers that have room for them. If only
+-- the first messages fit, they are added to the earlier parcels, and the others stay in rest.
 create function leat_core.hand_over(now_ timestamptz, queue leat.channels, inout parcels leat.parcel[], inout rest leat.parcel)
 language plpgsql stable as $$
 declare
@@ -100,7 +101,8 @@ language sql stable as $$
     from string_to_table(name, null) with ordinality c (one, n)
 $$;
 
--- Reports whether an entry of the header amqp-values can be another form of a header, as standsFor in package matching does.
+-- Reports whether an entry of the header amqp-values can be another encoding of a header's value, like standsFor in
+-- package matching.
 create function leat_core.stands_for(other jsonb, header jsonb) returns boolean
 language sql stable as $$
     select jsonb_typeof(header) = 'string' and (jsonb_typeof(other) <> 'string'
@@ -111,7 +113,7 @@ $$;
 -- Makes the brokers load the routes of an exchange again, because it now compares headers by RabbitMQ's rules.
 create function leat_core.outdate_header_routes(exchange integer) returns void
 language sql as $$
-    update leat.links l set enabled = l.enabled where l.source_id = exchange and l.match = 'headers' -- for the trigger outdate_routes
+    update leat.links l set enabled = l.enabled where l.source_id = exchange and l.match = 'headers' -- a no-op update that fires the trigger outdate_routes
 $$;
 
 -- Returns the queue or stream with a name in a virtual host (see rabbitmq.Address), and keeps it from

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// Without channels the catalog may be new, and then its sequences have to be set.
+	// A catalog without channels may have been recreated, in which case its sequences must be restored.
 	wrongCatalogSQL = `-- projections.wrongCatalog
 select not exists (select from leat.channels) or exists (select from leat_core.verify_catalog()),
        array(select 'leat.' || t.name from leat_core.catalog_tables() t)`

@@ -2,10 +2,10 @@
 -- tables. leat_core.record_catalog applies these effects as it appends an event, and
 -- leat_core.fold_catalog computes their result from the log.
 
--- Lists the tables of the catalog, each after those that it references.
---   columns  those that events decide, besides the keys; the others are a worker's status, or derived
+-- Lists the catalog's tables, each after the tables that it references.
+--   columns  the non-key columns that events determine; the rest are worker status or derived
 --   ends     the columns by which events remove rows
---   kinds    the events that affect the table; the first one makes rows
+--   kinds    the event kinds that affect the table; the first one creates rows
 -- kinds: catalog
 create function leat_core.catalog_tables() returns table (name text, keys text[], columns text[], ends text[], kinds text[])
 language sql immutable as $$
@@ -167,7 +167,8 @@ begin
 end
 $$;
 
--- Applies a remove effect. These statements keep their plans, because each temporary queue runs five.
+-- Applies a remove effect. These statements are static so that their plans are cached, because each temporary queue
+-- runs five of them.
 create function leat_core.remove_catalog(subject text, state jsonb) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare

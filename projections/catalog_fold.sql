@@ -1,7 +1,7 @@
 -- Computes the catalog from the log: from the latest snapshot, and the events after it.
 
--- Finds the latest snapshot up to a position: the position as of which it has the catalog, or 0, and the
--- positions among which its events lie. Later snapshots have later positions, so the search goes backwards.
+-- Finds the latest catalog snapshot up to a position. Returns the position that it reflects, or 0, and the range that
+-- holds its events. Later snapshots have later positions, so the search goes backwards.
 create function leat_core.catalog_snapshot(upto bigint, out base bigint, out after bigint, out last bigint)
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -26,13 +26,13 @@ begin
 end
 $$;
 
--- Returns the position as of which the latest snapshot up to a position has the catalog, or 0.
+-- Returns the position reflected by the latest catalog snapshot at or before upto, or 0.
 create function leat_core.catalog_base(upto bigint default 9223372036854775807) returns bigint
 language sql stable set search_path = '' as $$
     select s.base from leat_core.catalog_snapshot(upto) s
 $$;
 
--- Reports whether the log still has everything that decides the catalog at a position.
+-- Reports whether the log still has all the events needed to reconstruct the catalog at a position.
 create function leat_core.catalog_known(upto bigint default 9223372036854775807) returns boolean
 language sql stable set search_path = '' as $$
     select not exists (select from leat.log_begin b where b.first_position > base + 1)
@@ -54,7 +54,8 @@ declare
     t        record;
 begin
     select c.keys, c.ends, c.kinds::leat.event_kind[] into strict t from leat_core.catalog_tables() c where c.name = subject;
-    -- Without rows there is nothing to remove, so the many deletions of temporary queues need not be read.
+    -- If no event ever created a row, there is nothing to remove, so skip reading the many deletions of temporary
+    -- queues.
     if base = 0 and not exists (
         select from leat_core.walk('select true from leat_core.events_in($1, $2) e where e.kind = $3 and leat_core.is_rare(e.kind, e.data) limit 1',
             leat_core.parts(0, upto, t.kinds[1:1]), t.kinds[1], 1) e (present boolean))
@@ -119,8 +120,8 @@ language sql stable set search_path = '' set enable_seqscan = off as $$
     from leat_core.rare_log('{channel.declared,link.declared,catalog.snapshot}') e
 $$;
 
--- Returns the rows of a catalog table as of a position, or from the table itself if that is null.
--- Deleted channels can be very many, so they leave out what has its default.
+-- Returns the rows of a catalog table as of a position, or its current rows if upto is null. There can be very many
+-- deleted channels, so their rows omit default values.
 create function leat_core.snapshot_rows(subject text, upto bigint) returns table (state jsonb)
 language plpgsql stable set search_path = '' set timezone = 'UTC' set intervalstyle = 'postgres' set bytea_output = 'hex'
 set extra_float_digits = 1 as $$
@@ -140,9 +141,9 @@ begin
 end
 $$;
 
--- Appends a snapshot, in pages of about 256 KiB, so that the catalog needs no event up to a position.
--- The snapshot is a fold of the log: a change by hand does not get into it. Only if upto is null, or
--- the log has gaps, is it taken from the tables. That locks the log, which needs the owner's rights.
+-- Appends a catalog snapshot, in pages of about 256 KiB, which makes the catalog events up to a position unnecessary.
+-- It is computed by replaying the log, so manual table changes are not included. It is taken from the tables only if
+-- upto is null or the log has gaps. That locks the log, which requires the owner's privileges.
 create function leat_core.snapshot_catalog(upto bigint) returns void
 language plpgsql security definer set search_path = '' set lock_timeout = '2s' as $$
 declare
@@ -168,7 +169,7 @@ begin
             ) r
             group by r.page
         ) p on true
-        where p.rows is not null or t.name = 'channels' -- an empty catalog has one page
+        where p.rows is not null or t.name = 'channels' -- write one page even for an empty catalog
     loop
         perform leat_core.append('catalog.snapshot', null, 'leat', null, head || jsonb_build_object('table', page.name, 'rows', page.rows));
     end loop;

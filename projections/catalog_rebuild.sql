@@ -63,7 +63,7 @@ begin
     perform pg_advisory_xact_lock(leat_core.lock_class('topology'), 1);
     update leat.access set version = gen_random_uuid();
     execute (select format('lock table %s in exclusive mode', string_agg(format('leat.%I', t.name), ', ')) from leat_core.catalog_tables() t);
-    perform set_config('leat.rebuilding', 'on', true); -- for the trigger keep_identity
+    perform set_config('leat.rebuilding', 'on', true); -- lets these changes pass the trigger keep_identity
     set constraints leat.channels_dead_letter_to_fkey deferred;
     for subject in select t.name from leat_core.catalog_tables() t where leat_core.catalog_known() or not exists (select from leat.channels) loop
         for batch in

@@ -23,7 +23,7 @@ func TestEveryTableHasAClass(t *testing.T) {
 		  and coalesce(obj_description(c.oid, 'pg_class'), '') !~ '^(log|read model|secret|ephemeral): '`),
 		"the comment of a table begins with its class")
 	require.Equal(t, []string{
-		"channels.erased_until", // like the pseudonyms in leat.dedup that it announces, it must not be in the log
+		"channels.erased_until", // kept out of the log, like the pseudonyms in leat.dedup that it refers to
 		"channels.linked", "channels.plain", "mirrors.failed_at", "mirrors.failure", "mirrors.mirrored_at", "relays.failed_at", "relays.failure",
 		"schedules.failed_at", "schedules.failure", "tokens.last_used_at",
 	}, w.texts(`select t.name || '.' || a.attname from leat_core.catalog_tables() t
@@ -79,7 +79,7 @@ func TestCatalogOutlivesRetention(t *testing.T) {
 	w := newWorld(t, dbtest.New(t), 0)
 	dbtest.Partitions(t, w.pool, 1<<20)
 	w.fill()
-	for _, name := range []string{"q1", "q2", "f1", "s1", "x1"} { // their messages would keep the log
+	for _, name := range []string{"q1", "q2", "f1", "s1", "x1"} { // their messages would block retention
 		require.NoError(t, failure(w.Change(t.Context(), "ann", commands.DeleteChannel{Name: name, Force: true}, declaration(name))))
 	}
 	exec(t, w.pool, `select leat_core.delete_mirror(name, 'ann') from leat.mirrors; select leat.declare_link('x1', 'q1')`)

@@ -209,9 +209,8 @@ begin
 end
 $$;
 
--- Does the work that cool-downs and open publishes leave for later. Tries a message where the
--- cool-down is over, and closes the circuits that can close. Moves messages that were published
--- while the circuit opened to the dead letters. n counts the circuits that changed.
+-- Does the deferred work on circuits: starts a probe where the cool-down is over, closes circuits that are ready to
+-- close, and dead-letters messages that were published while their circuit was opening. n counts the changed circuits.
 create function leat_core.sweep_circuits(now_ timestamptz, page integer, out n integer, out changed integer[])
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -269,10 +268,9 @@ begin
 end
 $$;
 
--- Returns the circuits that are not closed, as the log has them. The last event of a key decides.
--- If the log has dropped that event, the log.dropped event has the state. probe_at comes from the
--- circuit.opened event. upto and channels mean the same as in leat_core.fold, and since is
--- a snapshot with lists from which to start.
+-- Computes the circuits that are not closed from the log. A key's last event determines its state; if retention dropped
+-- that event, log.dropped has the state. probe_at comes from the circuit.opened event. upto and channels are as in
+-- leat_core.fold, and since is a view snapshot whose circuit lists are the starting point.
 create function leat_core.fold_circuits(upto bigint default null, channels integer[] default null, since leat.snapshots default null) returns table (
     channel_id  integer,
     routing_key text,
@@ -325,7 +323,7 @@ language sql stable set search_path = '' set enable_seqscan = off set enable_bit
                 select u.at, coalesce(u.id, 0) from unnest(since.circuit_times, since.circuit_messages) u (at, id))
         ) k
         where (channels is null or k.channel_id = any (channels))
-          and k.routing_key is not null -- otherwise it was erased
+          and k.routing_key is not null -- a null key has been erased
         window w as (partition by k.channel_id, k.routing_key order by k.position desc)
     ) l
     where channels is distinct from '{}' and l.back <= 2 and l.state <> 'closed' and l.last_state <> 'closed'

@@ -1,5 +1,5 @@
--- Returns what a delivery carries of a message's headers and payload, with extra laid over the headers. The
--- planner inlines this function and the next two.
+-- Returns the headers and payload that a delivery includes for a message, with the headers in extra overriding its own.
+-- The planner inlines this function and the next two.
 create function leat_core.carried(own jsonb, body bytea, extra jsonb) returns table (headers text, payload bytea)
 language sql stable as $$
     select case
@@ -8,7 +8,7 @@ language sql stable as $$
         case when octet_length(body) + coalesce(pg_column_size(own), 0) <= 8192 then body end
 $$;
 
--- Returns what a delivery carries of a message whose origin is in an active partition.
+-- Returns the content to deliver for a message whose origin is in an active partition.
 create function leat_core.contents(origin bigint, extra jsonb)
 returns table (at timestamptz, channel_id integer, content_type text, headers text, payload bytea, causes jsonb)
 language sql stable as $$
@@ -18,7 +18,7 @@ language sql stable as $$
     offset 0
 $$;
 
--- Returns the messages of deliveries, which are ascending, in their order. n is the index of the delivery.
+-- Returns the messages of the given deliveries, in order. deliveries must be ascending; n is the index into it.
 create function leat_core.delivered(deliveries bigint[])
 returns table (n integer, id bigint, origin bigint, extra jsonb, routing_key text, rank smallint, attempt integer)
 language sql stable as $$
@@ -74,8 +74,8 @@ create function leat_core.claim(
 )
 language plpgsql
 set search_path = ''
-set plan_cache_mode = force_generic_plan -- a new plan would cost more than the call
--- Queue tables are empty at one time and full at another. The plan must not change with them.
+set plan_cache_mode = force_generic_plan -- replanning would cost more than running the function
+-- Queue tables swing between empty and full, so the plan must not depend on their statistics.
 set enable_seqscan = off
 set enable_bitmapscan = off
 set enable_hashjoin = off
@@ -85,15 +85,15 @@ declare
     channel leat.channels;
     picks   leat.pick[];
     now_    timestamptz := clock_timestamp();
-    drawn   bigint[];      -- the delivery of each request that gets messages, which is the position of its event
-    ends    timestamptz[]; -- of their leases
+    drawn   bigint[];      -- for each request that gets messages: its delivery, which is the position of its event
+    ends    timestamptz[]; -- the lease deadline of each delivery
     pick    leat.pick;
-    parts   integer := 0;  -- picks that end before their runs do
-    rests   leat.pick[];   -- the last picks of runs that keep messages
+    parts   integer := 0;  -- number of picks that stop short of the end of their run
+    rests   leat.pick[];   -- the last pick of each run that is only partly claimed
     run     leat.queue_runs;
     last    text; -- of a queue with key_concurrency: the last routing key that this claim serves
     floor   record;
-    before  bigint; -- leat_core.claim_waste, if the claim begins at the floor
+    before  bigint; -- dead index entries read before the scan, if it starts at the floor
     done    text;
 begin
     select c as channel, exists (select from leat.views_alive) as alive into known
@@ -144,7 +144,7 @@ begin
             join leat.queue_runs r on r.ctid = p.tid
             cross join lateral unnest((coalesce(r.origins, r.ids))[p.start:p.upto]) o (id)));
     end if;
-    -- The picks of a run are neighbours, and begin at its first message. The requests get their first picks in order.
+    -- A run's picks are adjacent, and start at its first message. Each request's first pick appears in request order.
     foreach pick in array picks loop
         if drawn[pick.request] is null then
             drawn[pick.request] := nextval('leat.position_seq');
@@ -159,7 +159,8 @@ begin
         end if;
     end loop;
 
-    -- The row of a run goes to the pick that has its last message, or keeps the rest. Each other pick gets a new row.
+    -- A run's row is reused for the pick with its last message, or for the unclaimed remainder. Every other pick gets a
+    -- new row.
     if cardinality(picks) = 1 then
         -- If all messages come from one run, simple statements are enough.
         if parts = 0 then

@@ -10,9 +10,9 @@ language sql stable set search_path = '' as $$
     left join jsonb_to_recordset((select s.data -> 'streams' from leat_core.dropped_state() s)) b (channel_id integer, first_offset bigint) on b.channel_id = l.id
 $$;
 
--- Returns the ids up to a position of the messages that retention must keep: those in queues and
--- streams, those that a duplicate is answered from, and the messages that they were copied from.
--- Of the later partitions, it reads only those with copies of such messages.
+-- Returns the ids, up to a position, of the messages that retention must keep: those in queues and streams, those that
+-- deduplication still refers to, and the messages that they were copied from. Of the later partitions, it reads only
+-- those with copies of such messages.
 create function leat_core.needed_messages(to_position bigint) returns table (id bigint)
 language sql stable set search_path = '' set enable_nestloop = off as $$
     with recursive firsts as materialized (
@@ -55,7 +55,7 @@ language sql stable set search_path = '' set enable_nestloop = off as $$
         select c.id, c.origin from deduplicated d join copies c on c.origin = d.id and c.at = d.at
     ), relatives as materialized (
         select c.id, c.parent from copies c where c.parent <> c.origin and c.origin in (select h.origin from held h)
-    ), ancestors (id, steps) as ( -- as far as a trace goes
+    ), ancestors (id, steps) as ( -- the same depth limit as a lineage trace
         select r.parent, 1 from relatives r where r.id in (select h.id from held h)
         union
         select r.parent, a.steps + 1 from ancestors a join relatives r on r.id = a.id where a.steps < 1000
@@ -67,11 +67,11 @@ language sql stable set search_path = '' set enable_nestloop = off as $$
     select a.id from ancestors a where a.id <= to_position
 $$;
 
--- Decides in one snapshot what remains of the log up to a position. Returns the partitions to replace,
--- each with the positions that it keeps. The first row also has the new value of leat_core.forgotten.
+-- Plans, in one snapshot, which events up to a position survive compaction. Returns the partitions to replace, each
+-- with the positions to keep. The first row also has the new value of leat_core.forgotten.
 --
--- A needed message keeps all its message.* events. Nothing else is kept, except the versions of
--- stream messages, because the folds take all other state from the log.dropped event.
+-- A needed message keeps all its message.* events. Nothing else is kept, except the versions of stream messages,
+-- because a replay takes all other state from the log.dropped event.
 create function leat_core.plan_compaction(to_position bigint)
 returns table (low bigint, high bigint, positions bigint[], forgotten text)
 language plpgsql set search_path = '' set work_mem = '64MB' set plan_cache_mode = force_custom_plan
@@ -115,7 +115,7 @@ begin
         select n.id from needed n
         union
         select m.position from named m join needed n on n.id = m.id where m.kind::text like 'message.%'
-        union -- an erased message is verified by this event, also in a partition that is not replaced
+        union -- this event is needed to verify an erased message, even one in a partition that is not replaced
         select c.erasure from compacted c where c.erasure is not null
         union
         select e.position
@@ -157,14 +157,14 @@ begin
             or p.low in (select m.low from mergeable m)
             or p.low in (select w.low from wasteful w where coalesce(w.before, 0) < 4000000)) -- bounds the caller's memory
         order by p.low
-        limit 32) -- bounds its locks
+        limit 32) -- limits the number of locks that the caller takes
     ), born as ( -- messages outside of streams whose first event remains
         select unnest(case when e.kind = 'message.copied' then e.message_ids else array[e.position] end) as id
         from expired e
         join judged j on j.position = e.position
         where e.kind in ('message.published', 'message.copied') and e.stream_offset is null
           and (j.kept or j.low not in (select r.low from replaced r))
-    ), marked as ( -- a range may span anything but a message with a complete history
+    ), marked as ( -- an id range may cover any id except that of a message whose history is complete
         select m.id, m.complete, count(*) filter (where m.complete) over (order by m.id) as island
         from (select id, n.id is not null and not earlier @> id as complete from born b full join needed n using (id)) m
     )

@@ -40,7 +40,7 @@ begin
             m.routing_key, null, null, actor, m.headers)::leat.arrival
         from (
             select row_number() over (order by i.id) as n, i.id, i.origin,
-                -- The queue may have lowered the priority.
+                -- Restore the original priority, which the queue may have capped at its maximum.
                 greatest(9 - r.rank, case when 9 - r.rank = channel.max_priority then (
                     select e.priority from leat_core.event(coalesce(i.origin, i.id)) e) end) as priority,
                 case when reason is not null then coalesce(channel.dead_letter_key, r.routing_key) else r.routing_key end as routing_key,
@@ -65,7 +65,7 @@ begin
                 from jsonb_array_elements(r.headers -> 'leat-deaths') with ordinality d (death, n)
             ) d
             cross join lateral unnest(r.ids, r.origins) i (id, origin)
-            left join lateral ( -- messages of AMQP clients with more routing keys, which end with the first dead_letter_key
+            left join lateral ( -- AMQP messages with extra routing keys, which are dropped once a dead_letter_key applies
                 select e.headers
                 from leat_core.event(coalesce(i.origin, i.id)) e
                 where channel.amqp is not null and e.headers ? 'amqp-keys'

@@ -24,7 +24,7 @@ begin
         return;
     end if;
     if since is not null then
-        settled := leat_core.settled_position(); -- before the statement that has to see everything up to it
+        settled := leat_core.settled_position(); -- must be read before the statement that has to see all events up to it
     end if;
     select t.* into since, held, runs, ready from leat_core.tally(channel, settled, since, held, runs) t;
 end
@@ -39,7 +39,7 @@ declare
     floor   record := leat_core.floor_of(channel.id);
     drawn   bigint := pg_sequence_last_value('leat.position_seq');
     usable  boolean := settled is not null and exists (select from leat.views_alive) and not exists (select from leat.unplaced);
-    aside   bigint; -- messages that are held, but not ready
+    aside   bigint; -- messages in the queue that are not ready
     change  record;
 begin
     if usable then
@@ -53,7 +53,7 @@ begin
             select r.ids from leat.queue_runs r where r.expires_at <= now_ and r.state <= 1 and coalesce(r.channel_id = channel.id, false)
         ) r;
     end if;
-    -- The tally is used if it belongs to this queue, and if the log has grown by less than there is to count.
+    -- Use the cached count if it belongs to this queue, and if reading the new events is cheaper than recounting.
     if usable and since between greatest(channel.epoch, leat_core.active_from(), drawn - runs) and settled then
         change := leat_core.held_change(channel.id, since, settled);
         ready := held + change.total - aside;
@@ -84,8 +84,8 @@ begin
 end
 $$;
 
--- Returns by how much the events after since have changed the number of a queue's messages that wait or are in flight,
--- and the part of that which comes after settled. total is null if an event does not tell whether it is about dead letters.
+-- Returns the net change that the events after since made to a queue's number of waiting and in-flight messages, and
+-- the part of it that comes after settled. total is null if an event does not reveal whether it concerns dead letters.
 -- kinds: arrives + leaves - message.redriven + message.dead_lettered + message.recovered
 create function leat_core.held_change(queue integer, since bigint, settled bigint, out total bigint, out unsettled bigint)
 language plpgsql stable as $$ -- runs under its callers' settings
@@ -97,7 +97,7 @@ begin
             case
                 when e.kind in ('message.published', 'message.copied', 'message.recovered') then 1
                 when e.kind in ('message.acked', 'message.expired') then -1
-                when e.kind = 'message.dead_lettered' then case when e.data ->> 'reason' = 'expired' then 0 else -1 end -- follows message.expired
+                when e.kind = 'message.dead_lettered' then case when e.data ->> 'reason' = 'expired' then 0 else -1 end -- message.expired has already counted it
                 when e.kind = 'message.discarded' then case when e.delivery is not null then -1 end
                 when e.kind = 'message.purged' then case e.data ->> 'reason' when 'queue_full' then -1 when 'cancelled' then -1 when 'retention' then 0 end
                 else 0

@@ -35,7 +35,7 @@ create function leat_core.settle_dead(
 )
 language plpgsql
 set search_path = ''
-set plan_cache_mode = force_generic_plan -- a plan for the filter's values may use an index without order
+set plan_cache_mode = force_generic_plan -- a custom plan might choose an index that does not return the rows in order
 set enable_seqscan = off
 set enable_bitmapscan = off as $$
 declare
@@ -56,7 +56,7 @@ begin
     limit 1;
     upto := coalesce(next, 9223372036854775807);
     if kind = 'message.recovered' and channel.mode = 'fifo' then
-        -- A transaction that opens a circuit holds the lane. So the closed circuits stay closed.
+        -- Opening a circuit requires the lane's lock, so holding the lanes keeps closed circuits closed.
         held := leat_core.hold_lanes(queue, array(
             select distinct r.routing_key
             from leat.queue_runs r
@@ -197,8 +197,8 @@ language sql immutable parallel safe as $$
     select regexp_replace(detail collate "C", '[0-9A-Fa-f]{8}(?:-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}|[A-Za-z]*[0-9][A-Za-z0-9]*', '*', 'g')
 $$;
 
--- Returns the reason of a dead letter's group: with * in place of each quoted value, email address and id. An
--- apostrophe within a word is no quote, and the keys of a JSON object are no values.
+-- Normalizes a failure reason for grouping, by replacing each quoted value, email address and id with *. Apostrophes
+-- inside words and the keys of JSON objects are left alone.
 create function leat_core.without_values(detail text) returns text
 language sql immutable parallel safe as $$
     select leat_core.without_ids(case when detail collate "C" !~ '["''`@“„‘«»]' then detail else
@@ -210,8 +210,8 @@ language sql immutable parallel safe as $$
         end)
 $$;
 
--- Returns whether a dead letter has a reason, or belongs to the group with this reason. A filter may also have
--- the values that the group leaves out, and * for the ids only.
+-- Reports whether a dead letter's reason matches detail: exactly, in its normalized form for grouping, or with only the
+-- ids replaced by *.
 create function leat_core.has_detail(cause jsonb, detail text) returns boolean
 language sql immutable parallel safe as $$
     select coalesce(cause ->> 'detail', '') = detail

@@ -16,7 +16,8 @@ begin
     if not wait then
         done := set_config('lock_timeout', '100ms', true);
     end if;
-    -- "on conflict" searches the index twice, and duplicates are rare. A caller's own transaction is spared the subtransaction.
+    -- Try a plain insert first: "on conflict" searches the index twice, and duplicates are rare. This needs a
+    -- subtransaction, so it is not done in a caller's own transaction.
     if not wait and cardinality(ids) >= 8 then
         begin
             insert into leat.dedup (channel_id, dedup_id, message_id, expires_at, answer)
@@ -34,7 +35,7 @@ begin
         if stored = cardinality(array_remove(dedup_ids, null)) then
             return;
         end if;
-        -- The rows in the way may have expired. The lock keeps the sweeper from those that count.
+        -- The conflicting rows may have expired. The lock keeps the sweeper from deleting those that are still valid.
         delete from leat.dedup d
         where d.channel_id = entry.id and d.dedup_id = any (dedup_ids) and coalesce(d.expires_at <= now_, false) and d.message_id <> all (ids);
         perform from generate_series(1, cardinality(ids)) n
@@ -46,7 +47,7 @@ begin
     select array_agg(coalesce(d.message_id, ids[n]) order by n),
         array_agg(case
             when d.message_id is null then coalesce(statuses[n], 'stored')
-            -- The first message is in the log or in this call. One that was erased equals any message.
+            -- The original message is in the log or in this batch. An erased original matches any content.
             when leat_core.content(keys[n], content_types[n], headers[n], payloads[n]) <> coalesce(
                 (select leat_core.content(e.routing_key, e.content_type, e.headers, e.payload) from leat_core.event(d.message_id) e),
                 (select leat_core.content(keys[f], content_types[f], headers[f], payloads[f]) from array_position(ids, d.message_id) f))
@@ -85,14 +86,14 @@ language sql stable as $$
     ))::text, 'UTF8') || payload
 $$;
 
--- Returns leat.dedup.answer for a message with one copy.
+-- Returns the publish result that leat.dedup stores for a message with one copy.
 create function leat_core.answer(target text) returns jsonb
 language sql stable as $$
     select jsonb_build_array(jsonb_build_object('target', target))
 $$;
 
--- Returns leat.dedup.answer for each message: an object for each copy, and one without a target if the
--- message itself was dead-lettered on arrival.
+-- Returns the publish result that leat.dedup stores for each message: an object per copy, plus one without a target if
+-- the message itself was dead-lettered on arrival.
 create function leat_core.answers(
     size integer, targets leat.channels[], home integer, ns integer[], channels integer[], dead boolean[] default null, out answers jsonb[]
 )
@@ -115,8 +116,8 @@ begin
 end
 $$;
 
--- Records which new messages were dead-lettered on arrival, and completes the result for duplicates with
--- what became of their first messages.
+-- Records which new messages were dead-lettered on arrival, and fills in each duplicate's result from that of its
+-- original.
 create function leat_core.answer_duplicates(inout w leat.written, channel integer, targets leat.channels[], dedup_ids text[])
 language plpgsql as $$
 declare

@@ -1,5 +1,6 @@
--- Returns the changes of the dedup windows of live channels. Retention keeps messages beyond the events
--- of these changes, so log.dropped has them too. Without it, the catalog gives the window at the log's beginning.
+-- Returns the history of each live channel's dedup window. Retention can keep messages longer than the events that
+-- changed the window, so log.dropped preserves this history too. If it does not, the catalog supplies the window at the
+-- log's beginning.
 create function leat_core.dedup_windows(upto bigint default null) returns table (channel_id integer, "position" bigint, at timestamptz, span text)
 language sql stable set search_path = '' as $$
     select x.*
@@ -26,7 +27,7 @@ create function leat_core.dedup_differences() returns table (
 language plpgsql stable set search_path = '' set work_mem = '4MB' set plan_cache_mode = force_custom_plan set enable_nestloop = off as $$
 #variable_conflict use_column
 declare
-    now_ timestamptz := clock_timestamp(); -- after the snapshot, so what the sweeper has deleted is expired
+    now_ timestamptz := clock_timestamp(); -- read after the snapshot is taken, so that rows that the sweeper has deleted count as expired
 begin
     return query
     with windows as materialized (
@@ -71,8 +72,8 @@ language sql stable set search_path = '' as $$
     where d.certain
 $$;
 
--- Makes leat.dedup equal to the log. Publishes go on meanwhile, and their rows win. The copies that
--- links made of a message, and their deaths at an open circuit, have the time of its event.
+-- Rebuilds leat.dedup from the log. Publishes continue meanwhile, and their rows take precedence. A message's link
+-- copies, and their dead-lettering by an open circuit, are found by having the same timestamp as its event.
 create function leat_core.rebuild_dedup() returns void
 language sql set search_path = '' set work_mem = '4MB' set enable_nestloop = off as $$
     with wrong as materialized (

@@ -13,9 +13,9 @@ update leat.views_alive v
 set low_until = clock_timestamp() + $1::interval
 where coalesce(v.low_until < clock_timestamp() + coalesce($1::interval / 2, '0'), $1 is not null)`
 
-// RefusePublishes makes all brokers and SQL callers refuse publishes with disk_low for some
-// time. Other brokers may know another disk or budget, so a broker cannot end a refusal. 0 only
-// forgets a refusal that has ended.
+// RefusePublishes makes all brokers and SQL callers reject publishes with disk_low for the given time. A broker cannot
+// lift the block early, because another may monitor a different disk or budget. A span of 0 only clears a block that
+// has expired.
 func (v *Views) RefusePublishes(ctx context.Context, span time.Duration) error {
 	var until *time.Duration
 	if span > 0 {

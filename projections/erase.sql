@@ -106,8 +106,8 @@ begin
 end
 $$;
 
--- Takes the locks that an erasure needs before those of rows: the topology if it edits the catalog, and the append locks
--- of the streams whose versions or producers it changes. That keeps their retention out, too.
+-- Takes the locks that an erasure needs before any row locks: the topology lock if it edits the catalog, and the append
+-- locks of the streams whose versions or producers it changes. These also block retention on those streams.
 create function leat_core.hold_for_erasure(catalog boolean, origins bigint[], streams integer[]) returns void
 language plpgsql set search_path = '' as $$
 begin
@@ -177,8 +177,8 @@ begin
 end
 $$;
 
--- Makes the read models follow the edits of an erasure. ids has its messages and their copies, failures the events
--- in which they have failed, and renames is a list of erasure.Rename.
+-- Applies an erasure's edits to the read models. ids lists the erased messages and their copies, failures their failure
+-- events, and renames is a list of erasure.Rename.
 create function leat_core.follow_edits(ids bigint[], failures bigint[], renames jsonb) returns void
 language plpgsql set search_path = '' as $$
 #variable_conflict use_column
@@ -187,7 +187,7 @@ declare
     causes jsonb := (
         select jsonb_object_agg(e.position, e.data - 'stack') from leat.events e where e.position = any (failures) and e.kind = 'message.dead_lettered');
     r      record;
-    channels integer[]; -- with olds and news: the dedup ids that are still known, and their pseudonyms
+    channels integer[]; -- parallel to olds and news, which hold the unexpired dedup ids and their pseudonyms
     olds     text[];
     news     text[];
 begin
@@ -219,7 +219,7 @@ begin
 
     for r in select * from jsonb_to_recordset(renames) x ("table" text, channel integer, old text, new text) where x."table" <> 'dedup' loop
         case r."table"
-        when 'producers' then -- the row under the producer's own name is the later one
+        when 'producers' then -- the row under the producer's real name is newer than any under its pseudonym
             continue when not exists (select from leat.stream_producers p where p.channel_id = r.channel and p.producer = r.old);
             delete from leat.stream_producers p where p.channel_id = r.channel and p.producer = r.new;
             update leat.stream_producers p set producer = r.new where p.channel_id = r.channel and p.producer = r.old;
@@ -235,8 +235,8 @@ begin
 end
 $$;
 
--- Completes the erasures that lie after the end of a restore: their messages must not be delivered without a payload, and
--- their schedules must not run.
+-- Completes the erasures that happened after the restore point: their messages must not be delivered without a payload,
+-- and their schedules must not run.
 create function leat_core.finish_erasures() returns void
 language plpgsql set search_path = '' as $$
 begin

@@ -4,7 +4,8 @@
 --   erased    how many of its messages the erasure has found
 --   stays     an old seal or leat_core.keys_in_history needs the key
 
--- Returns the wanted keys of versioned streams, with their erased messages. others: the stream keeps further messages.
+-- Returns the wanted keys of versioned streams, with their erased messages. others is true if the stream has further
+-- messages with the key.
 create function leat_core.erased_keys(wanted jsonb, messages jsonb)
 returns table (channel integer, name text, selected boolean, erased bigint, stays boolean, offsets bigint[], versions bigint[], last bigint,
     head bigint, tombstone bigint, others boolean)
@@ -26,8 +27,8 @@ language sql stable as $$
     ) e
 $$;
 
--- Returns the keys that only messages need which retention has trimmed, and keeps retention out of their streams. This may
--- read all that a stream has had, so an erasure calls it before it holds up publishers.
+-- Returns the keys that are still needed, but only by messages that retention has trimmed, and blocks retention on
+-- their streams. This may read a stream's whole history, so an erasure calls it before it blocks publishers.
 create function leat_core.keys_in_history(wanted jsonb, messages jsonb) returns table (channel_id integer, routing_key text)
 language plpgsql set search_path = '' set enable_seqscan = off set plan_cache_mode = force_custom_plan as $$
 #variable_conflict use_column
@@ -48,7 +49,7 @@ begin
         where not k.others and k.tombstone is not null and s.first_offset > 0
         group by k.channel, s.first_offset
     loop
-        return query -- the log has dropped some of their messages
+        return query -- keys with messages that retention has dropped from the log
         select stream.id, k.key
         from leat_core.dropped_state() d, jsonb_object_keys(d.data -> 'keyVersions' -> stream.id::text) k (key)
         where k.key = any (stream.partly);
@@ -60,9 +61,9 @@ begin
 end
 $$;
 
--- Removes the erased messages from the index. A key without other messages goes altogether, and its erasure counts as a
--- version. Returns the keys that stay, with their versions: if an erased message had the last one, or the last that
--- retention has removed, a tombstone takes its place, and a stream.indexed event records that.
+-- Removes erased messages from the version index. A key with no other messages is removed entirely, and the erasure
+-- uses up a version. Returns the remaining keys with their versions. If an erased message had a key's latest version,
+-- or its latest trimmed one, a tombstone replaces it, as recorded by a stream.indexed event.
 create function leat_core.forget_versions(wanted jsonb, messages jsonb, actor text) returns table (channel_id integer, routing_key text)
 language plpgsql set search_path = '' set enable_seqscan = off set plan_cache_mode = force_generic_plan as $$
 #variable_conflict use_column

@@ -1,5 +1,5 @@
--- These functions count the messages that a policy removes at once. The channel that they take may
--- have settings that are not stored yet.
+-- These functions count the messages that a policy would remove immediately. Their channel argument may have settings
+-- that are not stored yet.
 
 -- Counts the oldest messages that exceed the limit of a dropOldest queue, in the order of
 -- leat_core.drop_oldest.
@@ -71,7 +71,7 @@ declare
     dropped bigint := 0;
 begin
     if (wanted.limit_messages, wanted.limit_bytes, wanted.overflow) <> (channel.limit_messages, channel.limit_bytes, channel.overflow)
-        or channel.amqp ? 'policyArguments' -- they may have turned a limit of 1 into 0
+        or channel.amqp ? 'policyArguments' -- policy arguments may have changed a limit of 1 to 0
     then
         dropped := leat_core.beyond_limit(wanted);
     end if;

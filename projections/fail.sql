@@ -69,13 +69,12 @@ begin
 end
 $$;
 
--- Makes dead letters of the messages in locked runs, for a reason of their own. Circuits count
--- these messages. If the queue has a channel for dead letters, that channel gets copies. They never
--- reach a FIFO queue, and only streams of AMQP clients, because declarations refuse other ways.
+-- Dead-letters the messages of locked runs for their own failure, as opposed to an open circuit. Circuits count these
+-- messages. If the queue has a dead-letter channel, that channel gets copies. These never reach a FIFO queue or a
+-- non-AMQP stream, because declarations reject such routes.
 --
--- Dead letters may go in a circle for ever, for example between a queue and another one where they wait
--- for the next attempt. But if no consumer has rejected or failed a message since it was here, it goes round
--- by itself. Then it is not copied again.
+-- Dead letters may cycle forever, for example between a work queue and a retry queue. But if no consumer has rejected
+-- or failed a message since it was last here, the cycle is purely automatic, and the message is not copied again.
 create function leat_core.dead_letter_runs(channel leat.channels, now_ timestamptz, actor text, reason text, data jsonb, runs tid[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -86,7 +85,7 @@ declare
 begin
     if leat_core.dead_letters_by_key(channel) then
         runs := leat_core.unmix_runs(runs);
-        last.amqp := channel.amqp - 'arguments' - 'policyArguments'; -- ends the recursion
+        last.amqp := channel.amqp - 'arguments' - 'policyArguments'; -- without these arguments, the recursive call skips this branch
         for keyed in select r.routing_key, array_agg(r.ctid) as runs from leat.queue_runs r where r.ctid = any (runs) group by 1 order by 1 loop
             last.dead_letter_to := leat_core.hold_amqp_queue(channel.amqp ->> 'vhost', keyed.routing_key);
             perform leat_core.dead_letter_runs(last, now_, actor, reason, data, keyed.runs);

@@ -1,6 +1,6 @@
--- While a session holds an old snapshot, the indexes keep the entries of messages that have left, and a scan from the
--- front of a queue reads them all. A floor records where the live entries begin. It stays true for ever, because
--- whatever becomes ready below it later is marked with the position of its return.
+-- While a session holds an old snapshot, the indexes keep dead entries for removed messages, and a scan from the front
+-- of a queue reads them all. A floor is a low-water mark for the live entries. It never becomes invalid, because any
+-- row that becomes ready below it later is marked with the current position in the column returned.
 
 -- Returns the value for the column returned of a run or lane that becomes ready. The fence keeps the settled position
 -- below it until this transaction ends, so no floor can overlook the row.
@@ -38,8 +38,8 @@ begin
 end
 $$;
 
--- Returns the runs and lanes that have become ready after a position, each with its index in the ids of a floor.
--- The planner inlines this function and the next two.
+-- Returns the runs and lanes that became ready after a position, each with the index of the floor entry that it
+-- affects. The planner inlines this function and the next two.
 create function leat_core.returned_after(queue integer, since bigint) returns table (place integer, id bigint)
 language sql stable as $$
     select r.rank + 1, r.first_id from leat.queue_runs r where r.channel_id = queue and r.returned > since
@@ -65,8 +65,8 @@ language sql stable as $$
     select * from leat.queue_runs r where r.channel_id = queue and r.state = 2 and r.first_id > 0 and r.delivery >= coalesce(from_delivery, 0)
 $$;
 
--- Counts the entries without a visible row that this session has read from an index. Only the difference between two
--- calls in one transaction means anything. The planner inlines this function and the next two.
+-- Counts the dead entries that this session has read from an index. Only the difference between two calls in one
+-- transaction is meaningful. The planner inlines this function and the next two.
 create function leat_core.dead_entries(index regclass) returns bigint
 language sql as $$
     select pg_stat_get_xact_tuples_returned(index) - pg_stat_get_xact_tuples_fetched(index)
@@ -84,8 +84,8 @@ language sql as $$
         + leat_core.dead_entries('leat.lanes_due')
 $$;
 
--- Replaces the floor of a queue by one at its present front. It never waits: if another transaction is replacing the
--- floor, that one does the work.
+-- Raises a queue's floor to its current first live entries. It never waits: if another transaction is already doing so,
+-- it leaves the work to that one.
 create function leat_core.raise_floor(channel leat.channels) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -94,17 +94,18 @@ declare
     raised leat.queue_floors;
     first  bigint;
 begin
-    if current_setting('transaction_isolation') <> 'read committed' then -- the snapshot may lack what is settled
+    if current_setting('transaction_isolation') <> 'read committed' then -- an older snapshot may not show all settled events
         return;
     end if;
-    raised.position := leat_core.settled_position(); -- before the statements that have to see everything up to it
+    raised.position := leat_core.settled_position(); -- must be read before the statements that have to see all events up to it
     known := leat_core.floor_of(channel.id);
     raised.ids := '{}';
     raised.delivery := coalesce((
         select r.delivery from leat_core.leased_runs(channel.id, known.delivery) r where r.delivery <= raised.position order by r.delivery limit 1),
         raised.position + 1);
     if exists (select from leat_core.returned_after(channel.id, raised.position) offset 1000) then
-        -- An open transaction holds the settled position back. Without ids, claims need not read all those returns.
+        -- An open transaction is holding back the settled position. Store a floor without ids, so that claims need not
+        -- read all the rows that have become ready since.
         raised.position := 9223372036854775807;
     elsif channel.mode = 'fifo' then
         select l.head_id into first

@@ -35,7 +35,7 @@ declare
     forgotten int8multirange := leat_core.forgotten(0);
     base      leat.checkpoints;
     parts     int8range[];
-    -- Completes the queries of the log.
+    -- Condition appended to the queries on the log.
     chosen    text := ' and e.position >= $1 and e.position < $2 and ($3 is null or e.channel_id = any ($3))'
         || case when fold.count then $q$ and nextval('leat.rebuild_seq') > 0$q$ else '' end;
 begin
@@ -69,7 +69,7 @@ begin
         from batches b
         cross join lateral unnest(b.message_ranges) r
         cross join lateral generate_series(lower(r), upper(r) - 1) i (id)
-    ), recovered as materialized ( -- the last recovery sets the attempts and the time to live anew
+    ), recovered as materialized ( -- the last recovery resets the attempts and the time to live
         select n.id, max(n.position) as position
         from named n
         where n.attempts is null

@@ -13,7 +13,7 @@ import (
 const indexKeysSQL = `-- projections.indexKeys
 select leat_core.index_keys() or leat_core.find_wide_runs()`
 
-// indexSteps bounds one call of IndexKeys to some seconds, so that a backfill pauses now and then.
+// indexSteps limits one call of IndexKeys to a few seconds, so that a backfill pauses regularly.
 const indexSteps = 64
 
 // IndexKeys adds settled events to the key index, up to 4 million of them, and removes those that retention has dropped.
@@ -28,14 +28,14 @@ func (v *Views) IndexKeys(ctx context.Context) error {
 	return nil
 }
 
-// wrongSpan is a part of the key index that differs from the log.
+// wrongSpan is a span of the key index that differs from the log.
 type wrongSpan struct {
 	Low       eventstore.Position
 	Log, View json.RawMessage
 }
 
 const (
-	// The lock precedes the snapshot, which would not keep retention from dropping partitions.
+	// Lock before taking the snapshot, because a snapshot alone does not stop retention from dropping partitions.
 	holdLogSQL = `-- projections.holdLog
 lock table only leat.events in access share mode`
 

@@ -34,9 +34,9 @@ declare
     seen record;
     room boolean := leat_core.room_for_locks(least(coalesce(cardinality(keys), 0), case when channels[1] = all (channels) then 1024 end));
 begin
-    -- An empty lane is gone only if this transaction gets its append lock, and the next statement
-    -- still finds it empty. Otherwise it stays parked behind the others. If the transaction is not
-    -- read committed, the next statement does not see new messages, so the lane stays, too.
+    -- An empty lane is marked as gone only if this transaction gets its append lock, and the next statement still finds
+    -- it empty. Otherwise it stays parked behind the other lanes. It also stays at isolation levels above read
+    -- committed, where the next statement cannot see new messages.
     select array_agg(l.tid) as lanes, array_agg(l.head_id) as heads, array_agg(l.in_flight) as in_flight,
         array_agg(case
             when l.in_flight = 0 and current_setting('transaction_isolation') = 'read committed'
@@ -67,7 +67,7 @@ begin
                 case when h.first_id is not null and h.until is null then (select leat_core.return_position()) end
             from (select) one
             left join (
-                -- An expired message need not become due: a claim settles it before the key goes on.
+                -- Do not wait for the delay of an expired message: the next claim settles it and moves on.
                 (select r.first_id, case when r.due_at > now_ and coalesce(r.expires_at > now_, true) then r.due_at end as until
                 from leat_core.lane_runs(l.channel_id, l.routing_key, s.head) r
                 where s.in_flight <= 0
@@ -202,7 +202,7 @@ begin
     -- a run. Such a transaction may leave new runs, which only the next pass finds.
     perform from leat.lanes l where l.channel_id = channel order by l.routing_key for update;
     loop
-        runs := array( -- each part has an index, so the runs of other queues cost nothing
+        runs := array( -- each branch has its own index, so the runs of other queues are not read
             select r.ctid from leat.queue_runs r where r.channel_id = channel and r.state <= 1
             union all
             select r.ctid from leat.queue_runs r where r.channel_id = channel and r.state = 2 and r.first_id > 0

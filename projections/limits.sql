@@ -4,13 +4,13 @@
 -- Publishes to such a queue wait for each other, so that the limit holds exactly. All other changes only
 -- add a row to leat.queue_sizes. They need no lock of the queue.
 
--- Decides which requests fit into the targets that have a limit. A message is queue_full if a
--- queue where it arrives is full, and over_limit if its request is larger than the limit itself. refusers names
--- that queue. The caller has taken the locks of the queues in an earlier statement.
+-- Decides which requests fit into the targets that have a limit. A message gets queue_full if one of its target queues
+-- is full, and over_limit if its request exceeds the limit itself. refusers names that queue. The caller has locked the
+-- queues in an earlier statement.
 --
--- With separately, a queue refuses only its own arrival, and the message is stored if it has another one.
--- The results ns, channels and keys lack such arrivals. Those in bounced stay, to be dead-lettered: it has
--- lists of messages by the id of their queue.
+-- With separately, a queue rejects only its own copy, and the message is stored if it has another destination. Rejected
+-- copies are removed from the results ns, channels and keys, except those in bounced, which are to be dead-lettered.
+-- bounced maps queue ids to lists of messages.
 create function leat_core.check_limits(
     targets leat.channels[], alive boolean, wait boolean, oversized boolean, separately boolean, home integer,
     inout ns integer[], inout channels integer[], inout keys text[], requests integer[], payloads bytea[],
@@ -23,7 +23,7 @@ declare
     merged  boolean;
     room    bigint := 0;
     refused integer[]; -- messages that this queue refuses separately
-    stopped text[];    -- keys of single messages that found this queue full: smaller ones must not overtake them
+    stopped text[];    -- keys for which this queue has rejected a message, so that later, smaller ones cannot overtake it
     request record;
     status  leat.write_status;
     n       integer;
@@ -47,7 +47,7 @@ begin
             if alive and not merged then
                 size := leat_core.merge_size(queue.id);
                 room := 0;
-                if queue.amqp is not null and queue.overflow = 'reject' then -- one snapshot, because a claim changes both
+                if queue.amqp is not null and queue.overflow = 'reject' then -- read the size and the consumers' free capacity in one snapshot, because a claim changes both
                     select sum(s.messages), sum(s.bytes), leat_core.consumer_room(queue) into size.messages, size.bytes, room
                     from leat.queue_sizes s
                     where s.channel_id = queue.id and s.position >= (
@@ -65,7 +65,8 @@ begin
                 leat_core.excess(size.messages + request.messages - room, queue.limit_messages, queue.amqp, 'x-max-length'),
                 leat_core.excess(leat_core.bytes_beyond(room, size.messages + request.messages, size.bytes + request.bytes),
                     queue.limit_bytes, queue.amqp, 'x-max-length-bytes'),
-                -- A consumer's room does not help a message that the empty queue would refuse.
+                -- A message that even the empty queue would reject is rejected regardless of the consumers' free
+                -- capacity.
                 case when room > 0 then greatest(leat_core.excess(1, queue.limit_messages, queue.amqp, 'x-max-length'),
                     leat_core.excess(request.bytes / request.messages, queue.limit_bytes, queue.amqp, 'x-max-length-bytes')) end)
             then
@@ -133,7 +134,7 @@ begin
         elsif cause is null then
             perform leat_core.drop_oldest(queue.id, now_, ids[1]);
         elsif cause = 'dead_letter' and queue.amqp is not null then
-            -- The caller holds runs, so it must not wait for the queue.
+            -- The caller has locked runs, so waiting for the append lock could deadlock.
             if leat_core.try_append_lock(leat_core.append_lock(queue.id, '')) then
                 perform leat_core.merge_size(queue.id);
             end if;
@@ -143,12 +144,12 @@ begin
 end
 $$;
 
--- Makes one row of all rows with the size of a queue, and returns this size. The caller has taken the
--- append lock of the queue in an earlier statement. A transaction whose snapshot is old finds a row that
--- is deleted, and gets a serialization failure.
+-- Merges a queue's rows in leat.queue_sizes into one, and returns the total. The caller has taken the queue's append
+-- lock in an earlier statement. A transaction with an old snapshot sees a deleted row, and gets a serialization
+-- failure.
 --
--- While a session holds an old snapshot, the index keeps the deleted rows. So the scan begins where the
--- newest merged row says, and that place moves on from time to time.
+-- While a session holds an old snapshot, the index keeps the deleted rows. So the scan starts at a lower bound stored
+-- in the newest merged row, which is advanced from time to time.
 create function leat_core.merge_size(queue integer, out messages bigint, out bytes bigint)
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -158,7 +159,7 @@ declare
     next  bigint := first;
 begin
     if drawn - first > 200 and current_setting('transaction_isolation') = 'read committed' then
-        next := leat_core.settled_position(); -- before the next statement, which has to see all rows below it
+        next := leat_core.settled_position(); -- must be read before the next statement, which has to see all rows below it
     end if;
     with old as (
         delete from leat.queue_sizes s where s.channel_id = queue and s.position >= first returning s.*
@@ -241,7 +242,7 @@ begin
             before := 9223372036854775807;
             continue;
         end if;
-        if over.room > 0 and cardinality(runs) < most then -- what a claim holds is using up room
+        if over.room > 0 and cardinality(runs) < most then -- messages locked by a running claim count against the consumers' free capacity
             over.room := greatest(0, over.room - greatest(0, over.waiting - (
                 select sum(cardinality(r.ids)) from leat.queue_runs r where r.ctid = any (runs))));
         end if;

@@ -32,7 +32,7 @@ func (s *modelStream) enter(origin int64, key string) {
 	s.origins, s.keys = append(s.origins, origin), append(s.keys, key)
 }
 
-// trim bounds the number of messages that the stream keeps.
+// trim limits the number of messages that the stream retains.
 func (m *model) trim(t *rapid.T) {
 	kept := rapid.IntRange(1, 10).Draw(t, "kept")
 	m.exec(t, `select leat_core.alter_channel('t', jsonb_build_object('retention_messages', $1::bigint), 'test')`, kept)
@@ -70,7 +70,7 @@ func (m *model) republish(t *rapid.T) {
 		err := m.pool.QueryRow(ctx, `select r.finished from leat.republishes o cross join lateral leat_core.republish(o, 'test', $2, 0) r where o.id = $1`, id, size).Scan(&finished)
 		require.NoError(t, err)
 	}
-	var begin int64 // of the log
+	var begin int64 // where the log begins
 	require.NoError(t, m.pool.QueryRow(ctx, `select coalesce((select b.first_position from leat.log_begin b), 1)`).Scan(&begin))
 	for _, one := range m.through {
 		if one.key == "a" && one.id >= begin {

@@ -33,7 +33,7 @@ type modelMessage struct {
 	receipt  string
 	admitted bool // the message was admitted by its key's open circuit
 	mortal   bool // the message has a time to live
-	expired  bool // which has ended
+	expired  bool // its time to live has ended
 }
 
 // model is a small broker in memory, with which the test compares the real one. It has a
@@ -635,7 +635,7 @@ func checkModel(t *testing.T, sealed bool, actions []string) {
 				m.spoil(rt)
 				_, err := m.views.Rebuild(context.Background(), 0)
 				require.NoError(rt, err)
-				m.exec(rt, `select setval('leat.position_seq', last_value + $1) from leat.position_seq`, modelPartition) // to close a partition
+				m.exec(rt, `select setval('leat.position_seq', last_value + $1) from leat.position_seq`, modelPartition) // skip ahead, so that a partition can be closed
 				m.exec(rt, `select leat_core.make_partitions($1), leat_core.close_partitions()`, modelPartition)
 			case "checkpoint":
 				m.exec(rt, `select leat_core.checkpoint(0)`)

@@ -14,10 +14,10 @@ create function leat_core.pick_fifo(
     grain        integer
 ) returns leat.pick[]
 language plpgsql
-set enable_sort = off as $$ -- leat_core.claim sets the rest
+set enable_sort = off as $$ -- leat_core.claim provides the other planner settings
 declare
     total   integer := 0; -- messages that the requests still want
-    most    integer := 0; -- the greatest want
+    most    integer := 0; -- the largest request
     every cursor for
         select l.ctid as tid, l.routing_key, l.head_id, case when most = 1 then 1 else (
             select sum(r.size) from (select w.size from leat_core.lane_runs(queue, l.routing_key, l.head_id) w limit most) r) end as likely
@@ -40,18 +40,18 @@ declare
     source  refcursor;
     lane    record;
     run     leat.lane_run;
-    keys    text[];   -- the lanes of this pass,
+    keys    text[];   -- keys of the lanes locked in this pass
     heads   bigint[];
-    tids    tid[];    -- their rows (null: settling expired runs has moved them),
-    likely  integer;  -- and how many messages they probably have
-    again   text[];   -- lanes that begin with the expired runs
+    tids    tid[];    -- their ctids; null once settling expired runs has moved the rows
+    likely  integer;  -- estimated number of messages in those lanes
+    again   text[];   -- lanes whose first run has expired
     behind  bigint[];
     expired tid[];
     budget  integer := 100; -- expired runs that one claim settles; the sweeper settles the others
     picks   leat.pick[] := '{}';
     needs   integer[] := wants;
     open    integer[] := leat_core.series(cardinality(wants)); -- requests that want more messages
-    turn    integer := 1;                                      -- index in open: whose turn it is
+    turn    integer := 1;                                      -- index in open of the request being served
     request integer;
     streak  integer := 0; -- messages that the request got in its turn
     part    integer;
@@ -101,7 +101,7 @@ begin
                 select c.admitted, case when c.state = 'half_open' then c.message_id end as probe
                 from leat.circuits c
                 where c.channel_id = queue and c.routing_key = k.key and c.state <> 'closed'
-                  and exists (select from leat.circuits o where o.channel_id = queue) -- read once, and mostly false
+                  and exists (select from leat.circuits o where o.channel_id = queue) -- evaluated once, and usually false
                 limit 1
             ) c on true
         loop

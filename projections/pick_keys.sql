@@ -1,12 +1,12 @@
--- Prepares a standard queue for a claim that picks by routing key: splits the first mixed runs that have
--- one of the keys. With others, it also splits a page of those that do not, so that a backlog of mixed
--- runs is not searched again and again. A transaction that may stay open should not lock these.
+-- Prepares a standard queue for a claim by routing key, by splitting the first mixed runs that contain one of the keys.
+-- If others is true, it also splits a page of the remaining mixed runs, so that a backlog of them is not searched
+-- repeatedly. A transaction that may stay open should not lock those.
 create function leat_core.unmix_ready(channel leat.channels, routing_keys text[], from_ids bigint[], wants integer[], others boolean) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
     any_key boolean;
 begin
-    if others and routing_keys is not null then -- otherwise a claim could skip its key's first message, in a run that another one splits
+    if others and routing_keys is not null then -- otherwise a claim could skip its key's first message while another claim splits that run
         perform pg_advisory_xact_lock(leat_core.lock_class('filter'), channel.id);
     end if;
     foreach any_key in array array[false, true] loop
@@ -39,13 +39,13 @@ create function leat_core.pick_in_turn(
 language plpgsql as $$ -- runs under its callers' settings
 declare
     need   integer := (select sum(w) from unnest(wants) w);
-    ranks  integer[]; -- that have ready runs
+    ranks  integer[]; -- the ranks that have ready runs
     lowest bigint;    -- the first ready message
     few    text[];    -- the keys of all ready runs, if these are few
     busy   text[];
     first  text;
     key    text;
-    again  boolean := false; -- the search goes on at the first key
+    again  boolean := false; -- the search has wrapped around to the first key
     keys   text[] := '{}';
     run    record;
     part   integer;
@@ -62,7 +62,7 @@ begin
     ) f;
     if ranks is null then
         return picks;
-    elsif from_ids is not null and routing_keys is null then -- in the index by key, old entries lie between the keys
+    elsif from_ids is not null and routing_keys is null then -- for a short queue, avoid the index by key and its dead entries
         select case when count(*) < 50 then array_agg(r.routing_key) end into few
         from (select r.routing_key from leat_core.ready_runs(channel.id, channel.max_priority, from_ids) r limit 50) r;
     end if;
@@ -146,7 +146,8 @@ language sql stable as $$
     group by 1
 $$;
 
--- Returns those of the routing keys for which a claim may find messages. If a claim would fail, these are all.
+-- Returns the subset of routing keys for which a claim may find messages. If a claim would fail, it returns all of
+-- them.
 create function leat_core.ready_keys(queue integer, routing_keys text[]) returns text[]
 language plpgsql stable
 set search_path = ''
@@ -157,7 +158,7 @@ set enable_sort = off as $$
 declare
     channel  leat.channels;
     from_ids bigint[];
-    front    record; -- the first ready runs or lanes; if these are all, no key has to be looked up
+    front    record; -- the first ready runs or lanes; if there are no others, no per-key lookup is needed
 begin
     select c.* into channel from leat.channels c where c.id = queue and c.deleted_at is null and exists (select from leat.views_alive);
     if not found then
@@ -186,7 +187,7 @@ begin
             select k from unnest(routing_keys) k
             where (select l.state from leat.lanes l where l.channel_id = queue and l.routing_key = k order by l.turn desc limit 1) = 0);
     elsif exists (select from leat.queue_runs r where r.channel_id = queue and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key is null) then
-        return routing_keys; -- their claims split the mixed runs
+        return routing_keys; -- the claims for these keys will split the mixed runs
     end if;
     return array(
         select k from unnest(routing_keys) k

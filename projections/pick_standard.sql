@@ -9,7 +9,7 @@ create function leat_core.pick_standard(
     grain        integer
 ) returns leat.pick[]
 language plpgsql
-set enable_sort = off as $$ -- leat_core.claim sets the rest
+set enable_sort = off as $$ -- leat_core.claim provides the other planner settings
 declare
     -- This cursor reads one rank after the other, and only as far as the loop fetches. So it
     -- costs one short index descent for each, and reads no more rows than the claim delivers.
@@ -120,7 +120,7 @@ begin
     end loop;
     close source;
     if cardinality(wants) = 1 or (need = 0 and request >= cardinality(wants))
-        or (request = 1 and wants[1] - need <= grain) -- the portion of the first request has all messages
+        or (request = 1 and wants[1] - need <= grain) -- all messages fit into the first request's share
     then
         return picks;
     end if;
@@ -139,7 +139,7 @@ declare
     run     record;
     total   integer := (select sum(p.upto - p.start + 1) from unnest(picks) p);
     left_   integer := total;
-    open    integer := cardinality(wants); -- requests that want more than the level
+    open    integer := cardinality(wants); -- requests that want more than the even share
     level   integer;
     want    integer;
     request integer := 1;

@@ -49,7 +49,7 @@ language plpgsql as $$ -- runs under its callers' settings
 declare
     p leat.parcel := parcels[1];
 begin
-    if alive and cardinality(parcels) = 1 and p.mode = 'standard' and cardinality(p.ids) <= p.run_size and p.due_at is null then -- one ready run
+    if alive and cardinality(parcels) = 1 and p.mode = 'standard' and cardinality(p.ids) <= p.run_size and p.due_at is null then -- fast path for a single ready run
         insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, keys, expires_at, ids, origins, headers)
         values (p.channel_id, false, p.ids[1], 0, 9 - coalesce(p.priority, 0), p.routing_key, case when p.routing_key is null then p.keys end,
             p.expires_at, p.ids, p.origins, p.headers);

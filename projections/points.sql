@@ -1,4 +1,5 @@
--- Which messages are for a replication point: those that match its filter and, in a group, belong to the partition in question.
+-- Decides which messages a replication point receives: those that match its filter and, in a group, belong to the given
+-- partition.
 
 -- Returns the partition of a routing key, as partitionOf in package replication does: its 64-bit FNV-1a hash modulo the
 -- number of partitions. bigint cannot wrap around, so the hash is kept in two halves. The prime is 2^40 + 435.
@@ -40,7 +41,8 @@ begin
 end
 $$;
 
--- Returns the messages that a filter selects among the most messages from start on. The planner inlines this function.
+-- Returns the messages that match a filter, examining up to most messages from the offset start. The planner inlines
+-- this function.
 create function leat_core.matching_messages(channel integer, rule jsonb, start bigint, most integer)
 returns table (stream_offset bigint, message_id bigint, routing_key text, at timestamptz, headers jsonb, content_type text, payload bytea, causes jsonb)
 language sql stable as $$
@@ -50,9 +52,9 @@ language sql stable as $$
     where rule is null or leat_core.selects(rule, m.routing_key, h.headers)
 $$;
 
--- Returns the first offset from low on whose message is for a partition of a point, or high if there is none below high.
--- With a pattern, only its keys count. An erased message has lost its key, so no partition of a group waits for it.
--- Messages that retention has trimmed are unknown, so they count.
+-- Returns the first offset in [low, high) whose message a point's partition has to process, or high if there is none. A
+-- pattern further restricts the keys. An erased message has lost its key, so it belongs to no partition of a group.
+-- Trimmed messages are unknown, so they are assumed to match.
 create function leat_core.first_for(p leat.points, part integer, low bigint, high bigint, pattern text default '') returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set jit = off as $$
 declare
@@ -126,7 +128,7 @@ begin
         return 'committed';
     end if;
     return coalesce((
-        select e.data ->> 'outcome' -- null after a reset that has brought the message again
+        select e.data ->> 'outcome' -- null if a later reset has rewound the point to before the message
         from leat_core.rare_events('{point.created,point.reset,point.altered}', array[p.channel_id],
             coalesce((select m.position from leat_core.stream_event(p.channel_id, place) m), 0)) e
         where e.data ->> 'point' = p.name and case e.kind
@@ -153,8 +155,8 @@ begin
 end
 $$;
 
--- Lets the points of a stream pass the messages from low to high that are not for them, before retention trims these.
--- Otherwise a point without a reader would report them as lost.
+-- Advances a stream's points past the non-matching messages from low to high, before retention trims them. Otherwise a
+-- point without a reader would report them as lost.
 create function leat_core.pass_trimmed(channel integer, low bigint, high bigint) returns void
 language plpgsql set search_path = '' set enable_seqscan = off as $$
 declare

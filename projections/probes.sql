@@ -5,9 +5,9 @@
 -- A non-retryable dead letter is never a probe, and later messages must not overtake it. So its circuit has no
 -- probe_at as long as it is dead.
 
--- Makes the first dead letter of a key the probe, apart from non-retryable ones that the key has passed already. If there
--- is none, the circuit may close. Returns false if another transaction holds the message. The caller holds the lane,
--- and frees it afterwards.
+-- Chooses a key's oldest dead letter as the probe, skipping non-retryable ones that later messages have already been
+-- allowed to pass. If there is none, the circuit may close. Returns false if another transaction has locked the
+-- message. The caller holds the lane, and frees it afterwards.
 create function leat_core.try_probe(circuit leat.circuits, now_ timestamptz) returns boolean
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -49,9 +49,9 @@ begin
 end
 $$;
 
--- Recovers the probe of a half-open circuit for a claim, which holds the lane. Returns whether it has done so. idle says
--- that no admitted message of the key waits. If the probe is not dead either, a purge or a redrive has taken it, and the
--- sweeper tries the next dead letter.
+-- Recovers the probe of a half-open circuit for a claim, which holds the lane, and returns whether it did. idle means
+-- that the key has no admitted message waiting. If the probe is no longer a dead letter either, it was purged or
+-- redriven, and the sweeper tries the next dead letter.
 create function leat_core.recover_probe(queue integer, key text, probe bigint, idle boolean, now_ timestamptz) returns boolean
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -77,8 +77,8 @@ begin
 end
 $$;
 
--- Begins the cool-down of the circuits that have waited for one of these dead letters, which have just left the dead
--- letters. Purges and redrives hold no lanes, so the row lock of the circuit orders the event among those of its key.
+-- Starts the cool-down of circuits that were blocked by one of these messages, which are no longer dead letters. Purges
+-- and redrives do not lock lanes, so the circuit's row lock orders the event among those of its key.
 create function leat_core.resume_probes(queue integer, keys text[], ids int8multirange, now_ timestamptz, actor text) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare

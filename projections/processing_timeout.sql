@@ -1,11 +1,12 @@
 -- The processing timeout of a queue is an upper bound on leases: neither a claim nor an extension reaches beyond it.
 -- So the sweeper finds these attempts as it finds all expired leases.
 
--- Extends the leases of locked messages to until, but not beyond their processing timeout. running says for each receipt
--- how long a handler has had the message; null: since its delivery. runs and statuses are those of leat_core.hold_receipts.
--- Returns the end of the lease for each receipt. For one that is not in flight, that end is past if its time is over.
+-- Extends the leases of locked messages to until, capped by their processing timeout. running gives, for each receipt,
+-- how long a handler has had the message; null means since delivery. runs and statuses come from
+-- leat_core.hold_receipts. Returns each receipt's lease deadline. For a receipt that is not in flight, a past deadline
+-- means that it has timed out.
 --
--- A message keeps the lease that it has, for at most one timeout from now. After a slow commit, that lease is all the time
+-- A message keeps its current lease, for at most one timeout from now. After a slow commit, that lease is all the time
 -- that the consumer gets, because the timeout may have passed before the message reached it.
 create function leat_core.extend_to_timeout(
     channel        leat.channels,
@@ -22,7 +23,7 @@ create function leat_core.extend_to_timeout(
 language plpgsql as $$ -- runs under its callers' settings
 declare
     part    record;
-    granted jsonb; -- the present ends by message id; a join might compare each receipt with each message
+    granted jsonb; -- current lease deadlines by message id; a join might compare every receipt with every message
 begin
     select jsonb_object_agg(i.id, r.due_at) into granted
     from leat.queue_runs r

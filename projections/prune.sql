@@ -1,5 +1,5 @@
--- Removes rows that only sum up events which retention has dropped, at most page of each table. Returns whether
--- there may be more. It skips rows that a projection is changing.
+-- Deletes summary rows whose events retention has dropped, up to page rows per table. Returns whether there may be
+-- more. It skips rows that a projection has locked.
 create function leat_core.prune_history(page integer) returns boolean
 language plpgsql set search_path = '' set plan_cache_mode = force_custom_plan set jit = off as $$
 declare
@@ -28,12 +28,12 @@ begin
         delete from leat.channel_flows f
         where f.ctid = any (array(select x.ctid from leat.channel_flows x where x.last_at < horizon limit page for update skip locked))
         returning 1
-    ), counters as ( -- of keys that failed, but neither opened their circuit nor succeeded again
+    ), counters as ( -- failure counters of keys that neither opened their circuit nor succeeded again
         delete from leat.circuits c
         where c.ctid = any (array(
             select x.ctid from leat.circuits x where x.state = 'closed' and x.changed_at < horizon limit page for update skip locked))
         returning 1
-    ), republishes as ( -- an unfinished one may be resumed while the log has its range
+    ), republishes as ( -- an unfinished republish can be resumed as long as the log has its range
         delete from leat.republishes r
         where r.id in (
             select x.id from leat.republishes x
@@ -46,8 +46,8 @@ begin
 end
 $$;
 
--- Removes the rows of leat.message_causes whose effect retention has dropped. The rows of kept effects stay, so this
--- goes through the causes in order: about page rows after the cause after. Returns where to continue, or null.
+-- Deletes the rows of leat.message_causes whose effect retention has dropped. Other rows stay, so it pages through the
+-- table by cause, about page rows at a time, starting at the cursor after. Returns the next cursor, or null.
 create function leat_core.prune_causes(after bigint, page integer) returns bigint
 language plpgsql set search_path = '' set enable_seqscan = off set plan_cache_mode = force_custom_plan as $$
 declare

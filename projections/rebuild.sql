@@ -16,11 +16,11 @@ begin
     delete from leat.queue_runs;
     delete from leat.lanes;
     delete from leat.wide_runs;
-    delete from leat.queue_floors; -- the new runs and lanes do not say when they returned
+    delete from leat.queue_floors; -- the rebuilt runs and lanes have no returned position, which invalidates the floors
     by_key := array(select c.id from leat.channels c where c.key_concurrency > 0 and c.deleted_at is null);
     with placed as (
         delete from leat.unplaced
-    ), keyed as ( -- the key that a run must share; null where runs may be mixed
+    ), keyed as ( -- the key that all messages of a run must share; null where keys may be mixed
         select f.*, case when f.fifo or f.state = 3 or f.channel_id = any (by_key) then f.routing_key end as own_key
         from leat_core.fold(count => true) f
     ), folded as (
@@ -56,7 +56,7 @@ begin
             case when bool_or(n.origin is not null) then array_agg(coalesce(n.origin, n.id) order by n.id) end,
             (array_agg(n.headers))[1]
         from numbered n
-        group by n.channel_id, n.own_key, n.rank, n.state = 3, n.island, (n.before - n.island) / 1600, -- as large as a publish makes them
+        group by n.channel_id, n.own_key, n.rank, n.state = 3, n.island, (n.before - n.island) / 1600, -- the same run sizes as a publish creates
             case when n.own_key is null then n.id / leat_core.mixed_width() end
         returning cardinality(ids) as size
     )
@@ -157,7 +157,7 @@ begin
     full join (select c.* from leat.circuits c where c.state <> 'closed') c
         on c.channel_id = f.channel_id and c.routing_key = f.routing_key
     where f.channel_id is null or c.channel_id is null
-       -- No event says that a circuit is closing.
+       -- The state closing has no event, so it cannot be compared with the log.
        or (c.state <> 'closing' and (f.state, f.message_id, f.probe_at) is distinct from (c.state, c.message_id, c.probe_at))
     union all
     select 0, w.channel_id, jsonb_build_object('waiting', w.messages, 'waitingBytes', w.bytes),

@@ -1,5 +1,5 @@
--- Returns the first position that each stream needs: that of its first message, or of an older origin. It reads only
--- the copies in active partitions, and in those where a stream begins. With brief, it leaves the origins out.
+-- Returns the oldest position that each stream still needs: that of its first message, or of an older origin. It reads
+-- only the copies in active partitions and in partitions where a stream begins. With brief, it ignores origins.
 create function leat_core.stream_pins(brief boolean default false) returns table (channel_id integer, pin bigint)
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
 #variable_conflict use_column
@@ -51,9 +51,8 @@ begin
 end
 $$;
 
--- Returns what still needs the log, and from which position on. Nothing refers to events before
--- the lowest of these positions. With messages, the function reads all runs of queues. Without, it
--- returns only what needs whole partitions.
+-- Returns everything that pins the log against retention, each with the oldest position that it needs. With messages,
+-- the function reads all queue runs. Without, it returns only the pins that need whole partitions.
 create function leat_core.log_pins(messages boolean default true) returns table (what text, channel text, pin bigint)
 language plpgsql set search_path = '' set jit = off as $$
 begin

@@ -18,8 +18,8 @@ begin
 end
 $$;
 
--- Reports whether a topic pattern matches a routing key. Only the last # takes more words, so the work is
--- at most the product of their lengths.
+-- Reports whether a topic pattern matches a routing key. It backtracks only to the last #, so the work is at most the
+-- product of their lengths.
 create function leat_core.topic_matches(pattern text, key text) returns boolean
 language plpgsql immutable as $$
 declare
@@ -28,7 +28,7 @@ declare
     p      integer := 1;
     w      integer := 1;
     many   integer; -- the last # that was reached
-    taken  integer; -- the word after those that it has taken
+    taken  integer; -- the first word that this # has not consumed
 begin
     loop
         if wanted[p] = '#' then
@@ -70,9 +70,9 @@ returns table (n integer, target_id integer, routing_key text)
 language plpgsql stable rows 100 as $$
 #variable_conflict use_column
 declare
-    -- The channels that messages have reached in the last step, and their keys there. A message with
-    -- the header amqp-keys has an element for each key. The arrays are in variables, because
-    -- PostgreSQL reads an element of such an array at once.
+    -- The frontier of the search: the channels that messages reached in the last step, and their keys there. A message
+    -- with the header amqp-keys has an element for each key. These are variables, because PostgreSQL can index an array
+    -- variable in constant time.
     at_ns       integer[];
     at_channels integer[];
     at_keys     text[];
@@ -83,7 +83,7 @@ declare
     found_links integer[];
     found_ends  integer[]; -- the targets
     found_keys  text[]; -- the keys that the links give to copies; null: none
-    -- Whether links with these matches lead on. Otherwise the search for them would only cost time.
+    -- Whether there are outgoing links of each match type. If not, the search for them is skipped.
     topics      boolean;
     headed      boolean;
     unmatched   boolean;
@@ -145,11 +145,10 @@ begin
             from (select distinct u.channel, u.key from unnest(at_channels, at_keys) u (channel, key)) d;
 
             with recursive walk (m, prefix, many, word, hashes) as (
-                -- walk finds the beginnings of patterns that match the first words of a key. prefix
-                -- is such a beginning, with a dot behind each word. word counts the matched words of
-                -- the key, and many says that the beginning ends with #. If several ways lead to the
-                -- same row, union keeps one of them. Each # multiplies the rows, so the walk ends at
-                -- the second one, and the patterns that begin so are tested one by one.
+                -- walk finds the pattern prefixes that match the first words of a key. prefix has a dot after each
+                -- word, word counts the matched words of the key, and many means that the prefix ends with #. union
+                -- removes rows that are reached in several ways. Each # multiplies the rows, so the walk stops at the
+                -- second one, and the patterns with that prefix are tested one by one.
                 select k.m::integer, '', false, 0, 0 from unnest(channels_) with ordinality k (channel, m)
                 union
                 select w.m, s.*
@@ -164,9 +163,8 @@ begin
                         union all
                         select '#'
                     ) x
-                    -- In the order of bytes, a slash comes right after a dot. So this range has the
-                    -- patterns with this beginning, and few others. With limit, the subquery is one
-                    -- look into the index.
+                    -- In byte order, a slash directly follows a dot. So this range covers the patterns with this
+                    -- prefix, and few others. The limit makes the subquery a single index lookup.
                     cross join lateral (
                         select from leat.links l
                         where l.source_id = channels_[w.m] and l.match = 'topic'
@@ -205,14 +203,16 @@ begin
                     select distinct u.channel, coalesce(routes_of.headers[u.n], '{}') as headers from unnest(at_ns, at_channels) u (n, channel)
                 ) h
                 join leat.links l on l.source_id = h.channel and l.match = 'headers' and l.enabled
-                -- This is quick, and most links do not get further.
+                -- A cheap prefilter that eliminates most links.
                 where (l.header_mode = 'any' or h.headers @> jsonb_strip_nulls(l.headers) or h.headers ? 'amqp-values')
-                  -- A null stands for any value. With the mode any, some pair must match. With all, no pair may fail to.
+                  -- A null matches any value. In mode any, at least one header must match; in mode all, every header
+                  -- must.
                   and (l.header_mode = 'any') = exists (
                       select from jsonb_each(l.headers) p
                       where (l.header_mode = 'any') = case
                           when p.value = 'null' then h.headers ? p.key
-                          -- RabbitMQ compares whole values. The header amqp-values has another form of some, such as bytes.
+                          -- RabbitMQ compares whole values. The header amqp-values holds the original form of some
+                          -- values, such as byte strings.
                           when (select c.amqp is not null from leat.channels c where c.id = h.channel)
                               then (p.value = h.headers -> p.key
                                   or p.value = h.headers -> 'amqp-values' -> p.key and leat_core.stands_for(p.value, h.headers -> p.key)) is true

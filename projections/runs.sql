@@ -49,8 +49,8 @@ begin
 end
 $$;
 
--- Splits the mixed ones among locked runs wherever the routing key changes. Returns all runs as they are
--- then. Whatever selects by key does this first: dead-lettering, polls with a filter, key_concurrency.
+-- Splits any mixed runs among the locked runs wherever the routing key changes, and returns the resulting runs.
+-- Everything that selects by key does this first: dead-lettering, filtered polls and key_concurrency.
 create function leat_core.unmix_runs(inout runs tid[])
 language plpgsql as $$ -- runs under its callers' settings
 begin
@@ -94,7 +94,7 @@ create function leat_core.move_runs(
     expires timestamptz default null,
     data    jsonb default null,
     stay    boolean default false,
-    priority smallint default null, -- of message.altered
+    priority smallint default null, -- the new priority, for message.altered
     out ids  int8multirange,
     out size bigint
 )
@@ -166,7 +166,7 @@ begin
         elsif not stay then
             with changed as (
                 update leat.queue_runs r
-                set state = case when effect.state = 1 and due <= now_ and not r.fifo then 0 else effect.state end, -- ready without a sweep
+                set state = case when effect.state = 1 and due <= now_ and not r.fifo then 0 else effect.state end, -- if already due, make it ready without a sweep
                     deliveries = coalesce(r.deliveries + effect.attempts, 0), due_at = due,
                     returned = case when not r.fifo and (effect.state = 0 or (effect.state = 1 and due <= now_))
                         then (select leat_core.return_position()) end,
@@ -174,7 +174,7 @@ begin
                     delivery = case effect.state when 2 then r.delivery when 3 then event end,
                     owner = case when effect.state = 2 then r.owner end,
                     expires_at = case when effect.attempts is null then expires when effect.state < 3 then r.expires_at end,
-                    cause = case when effect.state = 3 then data - 'stack' end, -- which would slow down each scan of dead letters
+                    cause = case when effect.state = 3 then data - 'stack' end, -- omit the stack trace, which would slow down every scan of dead letters
                     died_at = case when effect.state = 3 then now_ end
                 where r.ctid = any (part.runs)
                 returning r.ctid as tid

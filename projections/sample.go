@@ -9,8 +9,8 @@ import (
 
 // Sample is the result of comparing some messages of the queues with the log.
 type Sample struct {
-	Messages  int64                // that were compared, including those that have left their queues
-	Different eventstore.MessageID // one whose view differs from the log, or 0
+	Messages  int64                // messages compared, including those that have left their queues
+	Different eventstore.MessageID // a message whose view differs from the log, or 0
 }
 
 const sampleSQL = `-- projections.sample

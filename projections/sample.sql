@@ -21,7 +21,7 @@ declare
 begin
     perform leat_core.need_views();
     if exists (select from leat.unplaced) then
-        return; -- for a moment after a rebuild
+        return; -- skip the sample while runs are unplaced, as they briefly are after a rebuild
     end if;
     select r.* into picked
     from leat.queue_runs r
@@ -37,7 +37,7 @@ begin
             union
             select picked.first_id
         ) w (low)
-        cross join lateral ( -- some of the queues that the window has events of
+        cross join lateral ( -- a few of the queues that have events in the window
             select c.id, c.mode = 'fifo' as fifo
             from (
                 select e.channel_id from leat_core.active_events() e where e.position >= w.low and e.position < w.low + width
@@ -60,8 +60,9 @@ begin
 end
 $$;
 
--- Derives the messages of a queue with ids from low to before high from the log, by the rules of leat_core.fold. The state of one
--- that has left is null. If too many events would have to be searched, the only row has no id.
+-- Computes from the log the state of a queue's messages with ids in [low, high), by the rules of leat_core.fold. The
+-- state is null for a message that has left. If too many events would have to be searched, it returns a single row
+-- without an id.
 create function leat_core.fold_window(queue integer, low bigint, high bigint) returns table (
     id bigint, state integer, rank integer, routing_key text, deliveries bigint, delivery bigint, due_at timestamptz
 )
@@ -69,12 +70,12 @@ language sql stable as $$
     with candidates as materialized (
         select e.position, low <= any (e.message_ids) and high > any (e.message_ids) or e.message_ranges && int8range(low, high) as names
         from (
-            select e.position, e.message_ids, e.message_ranges -- near events, on the index events_batches
+            select e.position, e.message_ids, e.message_ranges -- events close to their messages, using the index events_batches
             from leat_core.active_events() e
             where (e.channel_id, e.position) > (queue, low) and (e.channel_id, e.position) <= (queue, high + 16384)
               and e.message_ids is not null
             union all
-            select e.* -- all others, on the index events_late
+            select e.* -- all other events, using the index events_late
             from (values (0), (4096), (1048576)) w (spread)
             cross join lateral (
                 select e.position, e.message_ids, e.message_ranges

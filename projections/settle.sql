@@ -66,8 +66,8 @@ begin
         perform leat_core.lock_lanes(deliveries, message_ids);
     end if;
 
-    -- Consumers mostly ack in the order of the delivery: whole runs, which this statement deletes, and perhaps
-    -- the beginning of one more, which the next one cuts off.
+    -- Consumers mostly ack in delivery order. That covers whole runs, which this statement deletes, and perhaps a
+    -- prefix of one more run, which the next statement cuts off.
     with known as materialized ( -- comes first, so that leat.views_alive is locked first
         select exists (select from leat.views_alive) as alive
     ), deleted as (
@@ -143,11 +143,10 @@ begin
 end
 $$;
 
--- Settles the rest for leat_core.ack_many, if some messages are not whole runs or not in flight.
--- Takes the messages out of their runs. Appends the events for all settled messages, also for
--- those that ack_many has settled: settled has their places in message_ids. Returns the statuses
--- and the ids of all settled messages. Also returns the FIFO keys of the messages that this
--- function has taken out.
+-- The slow path of leat_core.ack_many, for messages that are not whole runs or not in flight. Removes the messages from
+-- their runs, and appends the events for all settled messages, including those of the fast path, whose indexes in
+-- message_ids are in settled. Returns the statuses, the ids of all settled messages, and the FIFO keys of those that it
+-- removed itself.
 create function leat_core.ack_rest(
     channels    integer[],
     actors      text[],
@@ -230,7 +229,7 @@ $$;
 create function leat_core.lock_receipts(channels integer[], deliveries bigint[], message_ids bigint[]) returns void
 language plpgsql as $$ -- runs under its callers' settings
 declare
-    many   boolean := cardinality(message_ids) > 100; -- locking all runs of the deliveries is cheaper then
+    many   boolean := cardinality(message_ids) > 100; -- for many messages, it is cheaper to lock all runs of the deliveries
     locked tid[];
 begin
     loop

@@ -10,16 +10,16 @@ import (
 	"leat/eventstore"
 )
 
-// recountEvery is how often all queues are recounted, for SQL callers whose snapshot is older than a limit.
+// recountEvery is how often all queues are recounted. This catches SQL callers whose snapshot predates a queue's limit.
 const recountEvery = 24 * time.Hour
 
 // sizeChecks remembers which queues need no recount. A size goes wrong only through a transaction that is
 // open while its queue gets a limit. So a queue is recounted until those transactions have ended.
 type sizeChecks struct {
 	mu  sync.Mutex
-	all time.Time // of the last recount of all queues
-	// Changes of channels up to done need no further recount. Those up to seen join them after a
-	// recount that begins when the log has settled up to drawn.
+	all time.Time // when all queues were last recounted
+	// Channel changes up to position done need no further recount. done advances to seen after a recount that started
+	// once the log had settled up to drawn.
 	done, seen, drawn eventstore.Position
 }
 
@@ -27,7 +27,7 @@ const (
 	lockSizesSQL = `-- projections.lockSizes
 select pg_try_advisory_xact_lock(leat_core.lock_class('sizes'), 1), leat_core.settled_position(), s.last_value
 from leat.position_seq s`
-	// Without a position, it recounts all queues.
+	// mendSizesSQL recounts all queues if it is given no position.
 	mendSizesSQL = `-- projections.mendSizes
 with limited as materialized (
     select array(select c.id from leat.channels c where c.limit_messages + c.limit_bytes > 0 and c.deleted_at is null) as ids

@@ -21,12 +21,13 @@ select leat_core.take_snapshot() is not null`
 // snapshotLag is the part of the log that has no snapshot yet.
 type snapshotLag struct{ settled, last eventstore.Position }
 
-// Snapshot takes the view snapshots that are due, from which queries about the past start. Each is a short transaction, and
-// many brokers may share the work. It begins no further one after the time limit; 0 means no limit. Call it every few seconds.
+// Snapshot takes the view snapshots that are due, from which point-in-time queries start. Each is a short transaction,
+// and many brokers may share the work. It starts no new snapshot after the time limit; 0 means no limit. Call it every
+// few seconds.
 func (v *Views) Snapshot(ctx context.Context, limit time.Duration) error {
 	var lag snapshotLag
 	err := v.pool.QueryRow(ctx, snapshotLagSQL).Scan(&lag.settled, &lag.last)
-	if idle := v.idleAt.Load(); idle != nil && *idle == lag { // weighing the last span again would read it
+	if idle := v.idleAt.Load(); idle != nil && *idle == lag { // nothing has changed, so avoid rereading the last span
 		return nil
 	}
 	more := true
@@ -94,8 +95,8 @@ with wrong as (
 delete from leat.checkpoint_runs r where r.checkpoint = (table wrong)`
 )
 
-// repairSnapshots takes the snapshots again from the oldest wrong one on. If that does not help, it takes all of them again,
-// which loses what only they knew about messages that retention has dropped.
+// repairSnapshots retakes the snapshots, starting at the oldest wrong one. If that does not help, it retakes all of
+// them, which loses their record of messages that retention has dropped.
 func (v *Views) repairSnapshots(ctx context.Context) error {
 	for _, all := range []bool{false, true} {
 		var first eventstore.Position

@@ -55,7 +55,7 @@ begin
     if (least(last, settled) > after) is not true then
         return null;
     end if;
-    if (open.low <= after + 1) is not true then -- finding gaps opens every partition
+    if (open.low <= after + 1) is not true then -- check for gaps only if needed, because that opens every partition
         if exists (select from leat.log_gaps g where g.high > after and g.low <= last) then
             return null;
         end if;
@@ -73,7 +73,7 @@ begin
                     + case when e.message_ranges is null then 0 else (select coalesce(sum(upper(r) - lower(r)), 0)::integer from unnest(e.message_ranges) r) end)
                     over (order by e.position rows unbounded preceding) as weight
                 from leat.events e
-                where e.position >= $1 and e.position < $2 and cardinality(e.message_ids) >= 0 -- is not null would offer another index
+                where e.position >= $1 and e.position < $2 and cardinality(e.message_ids) >= 0 -- an IS NOT NULL test would let the planner choose another index
             ) s
             where s.weight >= $3
             order by s.position
@@ -84,8 +84,8 @@ begin
 end
 $$;
 
--- Sums up a span by channel: the lowest time of its events, and a low estimate of their size. If they all publish a
--- message without a delay, published has their positions.
+-- Summarizes a span by channel: the earliest time of its events, and a low estimate of their size. If they are all
+-- publishes without a delay, published lists their positions.
 create function leat_core.survey_span(after bigint, upto bigint) returns table (channel_id integer, earliest timestamptz, bytes bigint, published bigint[])
 language sql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off set enable_sort = off as $$
     select min(s.channel_id), min(s.earliest), sum(s.bytes)::bigint, case when count(*) = 1 then min(s.published) end
@@ -111,7 +111,8 @@ language sql stable as $$ -- runs under its callers' settings
     from leat_core.replay(after, after, array(table deleted)) r
 $$;
 
--- Stores the changes of a span. Returns its lowest time, and the size of what was written as a share of the span's.
+-- Stores the changes of a span. Returns its earliest event time, and the bytes written as a fraction of the span's
+-- size.
 create function leat_core.write_chunks(after bigint, upto bigint, out earliest timestamptz, out share numeric)
 language plpgsql set search_path = '' set work_mem = '8MB' set enable_seqscan = off set enable_sort = off as $$
 declare
@@ -121,7 +122,7 @@ declare
 begin
     with span as materialized (
         select * from leat_core.survey_span(after, upto)
-    ), queues as materialized ( -- one that has only grown needs no replay, which saves most of the work
+    ), queues as materialized ( -- a queue that has only grown needs no replay, which saves most of the work
         select s.channel_id, case when whole then s.published end as published
         from span s
         where (select c.kind from leat.channels c where c.id = s.channel_id) = 'queue'
@@ -135,7 +136,7 @@ begin
         from (select x.chunk, array_agg(x.id order by x.id) as ids from changes x where x.chunk is not null group by x.chunk) e
         where c.ctid = e.chunk
         returning c.ctid as tid
-    ), grouped as ( -- the messages of a chunk use the same arrays, and their ids are near enough for skips
+    ), grouped as ( -- a chunk's messages use the same optional arrays, and their ids are close enough to store as gaps
         select x.channel_id, x.state, array_agg(x.id) as ids,
             array_agg(x.id - x.origin) filter (where x.origin is not null) as origins,
             array_agg(x.copied) filter (where x.origin is not null) as copied,
@@ -162,8 +163,8 @@ begin
         returning ctid as tid
     )
     select array(table ended union all table begun), min(s.earliest), sum(s.bytes) into written, earliest, bytes from span s;
-    -- Only the stored row knows its compressed size. Chunks that have ended do not count, and neither do the first few
-    -- kilobytes: a purge takes few bytes of the log, and the snapshot after it should come soon.
+    -- The compressed size is known only once the rows are stored. Chunks that merely ended do not count, nor do the
+    -- first few kilobytes: a purge takes few bytes in the log, and must not delay the next snapshot.
     share := (
         select sum(200 + (select sum(s) from unnest(array[pg_column_size(c.skips), pg_column_size(c.untils), pg_column_size(c.origins),
             pg_column_size(c.copied), pg_column_size(c.changed), pg_column_size(c.delivered), pg_column_size(c.attempts), pg_column_size(c.due_ats)]) s))
@@ -172,8 +173,8 @@ begin
 end
 $$;
 
--- Returns a snapshot that has only its position and its lists of channels and circuits. Long lists are left out until
--- the log has grown by a position for each of their bytes.
+-- Returns a snapshot row with only its position and its lists of channels and circuits. To limit their overhead, long
+-- lists are omitted until the log has grown by one position per byte of the lists.
 create function leat_core.snapshot_lists(upto bigint) returns leat.snapshots
 language plpgsql stable set search_path = '' as $$
 declare
@@ -219,7 +220,7 @@ $$;
 -- Removes at most page rows of each table that only describe moments before the log begins. Returns whether there may be more.
 create function leat_core.prune_snapshots(page integer) returns boolean
 language sql set search_path = '' as $$
-    with first as materialized ( -- until it exists, the earlier ones lead up to it
+    with first as materialized ( -- until this snapshot exists, the earlier ones are needed to compute it
         select s.position from leat.snapshots s, leat.log_begin b where s.position = b.first_position - 1
     ), snapshots as (
         delete from leat.snapshots s

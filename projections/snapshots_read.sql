@@ -1,5 +1,6 @@
--- Returns the snapshot from which leat_core.replay computes some queues at a position: 0 if it has to start from nothing.
--- Returns null if only leat_core.fold can, or is much faster because the snapshots of an old log are still being taken.
+-- Returns the snapshot from which leat_core.replay should compute the given queues at a position, or 0 to start from
+-- scratch. Returns null if leat_core.fold has to be used instead, or is much faster because the snapshots are still
+-- being backfilled.
 create function leat_core.replay_base(upto bigint, queues integer[]) returns bigint
 language plpgsql stable set search_path = '' as $$
 declare
@@ -58,8 +59,8 @@ language sql immutable as $$
     select case when shown is null then '{0,1,2,3}' when shown = 0 then '{0,1}' else array[shown] end
 $$;
 
--- Returns an id up to which a queue probably held as many messages after an id as are wanted, or null for the highest.
--- A page replays only these ids.
+-- Estimates where a page ends: the id up to which the queue held the wanted number of messages after the cursor, or
+-- null for no bound. A page replays only these ids.
 create function leat_core.page_end(upto bigint, queue integer, after bigint, shown smallint, wanted bigint) returns bigint
 language plpgsql stable set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
@@ -67,7 +68,7 @@ declare
     width bigint := 4 * wanted;
     last  bigint;
 begin
-    while last is null and after < base loop -- the index has no order, so the range grows
+    while last is null and after < base loop -- the index is unordered, so widen the range step by step
         select min(c.first_id) - 1 into last
         from (
             select c.first_id, sum(cardinality(c.skips)) over (order by c.first_id rows between unbounded preceding and 1 preceding) as before
@@ -87,11 +88,11 @@ begin
 end
 $$;
 
--- Returns the messages that some queues held at a position, with the columns of leat_core.fold. A delayed message
--- that was due at the moment is shown as ready. With most, it may leave out all but the first so many. base overrides
--- leat_core.replay_base.
+-- Returns the messages that the given queues held at a position, with the columns of leat_core.fold. A delayed message
+-- that was due at the moment is shown as ready. If most is given, the result may be cut after that many messages. base
+-- overrides leat_core.replay_base.
 --
--- gone says that retention has dropped events of the message since, so that its other columns are incomplete.
+-- gone means that retention has since dropped events of the message, so its other columns are incomplete.
 create function leat_core.messages_at(
     upto bigint, moment timestamptz, queues integer[], ids int8range default '(,)', shown_as smallint default null, most bigint default null,
     base bigint default null
@@ -122,7 +123,7 @@ begin
         where s.shown = coalesce(shown_as, s.shown)
         order by r.id
         limit most
-    ), places as ( -- in groups, so that no array grows with the queue
+    ), places as ( -- event positions in batches, to limit the size of the arrays
         select array_agg(p.position) as positions
         from (
             select p.position, row_number() over (order by p.position) / 5000 as n
@@ -161,8 +162,8 @@ begin
 end
 $$;
 
--- Returns the last snapshot up to a position that has the lists of channels and circuits. While the log is whole, that may be
--- the empty one at position 0. Otherwise it may be a row of nulls.
+-- Returns the last snapshot up to a position that has the lists of channels and circuits. If there is none, it returns
+-- an empty snapshot at position 0 while the log is complete, and otherwise a row of nulls.
 create function leat_core.lists_before(upto bigint) returns leat.snapshots
 language plpgsql stable set search_path = '' set enable_seqscan = off as $$
 declare

@@ -1,5 +1,5 @@
--- Returns the last snapshot up to a position, or a row of nulls. One before the beginning of the log counts only
--- if it was computed from the events that retention has left.
+-- Returns the last snapshot up to a position, or a row of nulls. A snapshot from before the log's beginning counts only
+-- if it was computed from the events that retention has kept.
 create function leat_core.snapshot_before(upto bigint) returns leat.snapshots
 language sql stable set search_path = '' set enable_seqscan = off as $$
     select s.*
@@ -38,7 +38,7 @@ language sql stable as $$ -- runs under its callers' settings
             e.priority, e.kind = 'message.dead_lettered' and e.data ->> 'reason' = 'expired', e.message_ids, e.message_ranges, e.origin_ids
         from leat.events e
         where e.position >= $1 and e.position < $2 and e.stream_offset is null and ($3 is null or e.channel_id = any ($3)) and $q$
-        || case when upper(ids) <= after + 1 then 'e.message_ids is not null' -- then the index events_batches has them all
+        || case when upper(ids) <= after + 1 then 'e.message_ids is not null' -- in this case the index events_batches covers all relevant events
             else format($q$(e.message_ids is not null or e.kind = 'message.published' and e.position < %s)$q$, coalesce(upper(ids), 9223372036854775807)) end,
         leat_core.parts(after, upto), channels)
         e (position bigint, channel_id integer, kind leat.event_kind, due_at timestamptz, priority smallint, died_of_age boolean,
@@ -58,7 +58,7 @@ set enable_seqscan = off set enable_bitmapscan = off set enable_nestloop = off s
 #variable_conflict use_column
 declare
     forgotten int8multirange := leat_core.forgotten(base + 1);
-    low       bigint := coalesce(lower(ids), 0); -- comparing numbers is much faster than asking the range
+    low       bigint := coalesce(lower(ids), 0); -- comparing numbers is much faster than a range containment test
     high      bigint := coalesce(upper(ids), 9223372036854775807);
     begins    bigint := (select b.first_position from leat.log_begin b);
     -- No event of a message precedes its id, or the declaration of its channel.

@@ -90,7 +90,7 @@ func TestSnapshotsAreVerifiedAndRepaired(t *testing.T) {
 	}
 
 	exec(t, pool, `delete from leat.snapshot_chunks where since = `+second)
-	exec(t, pool, `select leat_core.purge_queue(id, 'test') from leat.channels`) // now the checkpoint's faults do not show in a fold
+	exec(t, pool, `select leat_core.purge_queue(id, 'test') from leat.channels`) // with empty queues, a replay cannot reveal a corrupt checkpoint
 	exec(t, pool, `update leat.checkpoint_runs set deliveries = 7`)
 	require.Contains(t, string(differences(t, views, false)[0].Log), `"snapshot": `+second)
 	exec(t, pool, `select leat_core.drop_snapshots($1)`, second)

@@ -8,7 +8,7 @@ declare
     step     record;
 begin
     if exists (select from leat.log_gaps) or (leat_core.snapshot_before(null)).position is null and exists (select from leat.snapshots) then
-        return; -- queries do not use them, and leat_core.verify_views reports the gap
+        return; -- queries do not use the snapshots then, and leat_core.verify_views reports the gap
     end if;
     return query -- queries rely on these columns without unpacking the chunk
     select c.since, c.first_id, c.channel_id, jsonb_build_object('first', m.first, 'last', m.last, 'messages', m.size),
@@ -63,7 +63,7 @@ begin
 end
 $$;
 
--- Describes a message of a snapshot in a difference.
+-- Formats a snapshot's message for a verification report.
 create function leat_core.describe(m leat.snapshot_message) returns jsonb
 language sql stable as $$
     select case when m.id is not null then jsonb_strip_nulls(jsonb_build_object('state', ('{ready,delayed,in_flight,dead}'::text[])[m.state + 1],
@@ -71,7 +71,8 @@ language sql stable as $$
         'delivered', m.delivered, 'recovered', m.recovered, 'until', nullif(m.until, 9223372036854775807))) end
 $$;
 
--- Compares what a span has changed with the messages that begin and end at its snapshot. ended is the number of the latter.
+-- Compares a span's changes with the stored messages whose validity begins or ends at its snapshot. ended is the number
+-- whose validity ends there.
 create function leat_core.verify_span(after bigint, upto bigint, ended numeric) returns table (message_id bigint, channel_id integer, log jsonb, view jsonb)
 language sql stable set search_path = '' set work_mem = '4MB' as $$
     with changes as materialized (
@@ -144,7 +145,7 @@ begin
     where l.id is null or s.id is null;
     if leat_core.circuits_changed(stored.position, since) or (stored.circuit_events, stored.circuit_times, stored.circuit_messages)
         is distinct from (since.circuit_events, since.circuit_times, since.circuit_messages)
-    then -- an erasure may have emptied events of the lists, so this compares the circuits that they lead to
+    then -- an erasure may have blanked the listed events, so compare the resulting circuits instead
         return query
         select coalesce(l.message_id, s.message_id, 0), coalesce(l.channel_id, s.channel_id), to_jsonb(l) - 'channel_id', to_jsonb(s) - 'channel_id'
         from leat_core.fold_circuits(stored.position, stored.channels, since) l
@@ -154,8 +155,9 @@ begin
 end
 $$;
 
--- Compares the checkpoint with the snapshots, which the caller has verified. An erasure leaves other remains in the checkpoint
--- than in the log, and retention may have dropped messages that have left their queues since, so these are not compared.
+-- Compares the checkpoint with the snapshots, which the caller has verified. It skips erased data, which looks
+-- different in the checkpoint and the log, and messages that have since left their queues and been dropped by
+-- retention.
 create function leat_core.verify_checkpoint() returns table (snapshot bigint, message_id bigint, channel_id integer, log jsonb, view jsonb)
 language sql stable set search_path = '' set work_mem = '4MB' as $$
     with copy as materialized (

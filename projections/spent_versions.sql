@@ -1,6 +1,6 @@
 -- The read model of eventstore/spent_versions.sql.
 
--- Returns the spent versions of a key.
+-- Returns a key's spent versions: those that an erasure or restore removed, and that must not be reused.
 create function leat_core.spent_of(channel integer, key text) returns setof leat.spent_versions
 language plpgsql stable rows 1 set search_path = '' set enable_seqscan = off as $$
 declare
@@ -10,15 +10,15 @@ begin
 end
 $$;
 
--- Returns the version of a key, and the highest one that it has had. blank: the stream has nothing under the key, so a
--- writer may take it for new. The planner inlines this.
+-- Returns a key's current version, and the highest that it has ever had. blank means that the stream has no message
+-- with the key, so a writer may treat it as new. The planner inlines this function.
 create function leat_core.key_state(channel integer, key text) returns table (version bigint, highest bigint, blank boolean)
 language sql stable as $$
     select greatest(h.version, s.version, 0), greatest(h.version, s.highest, 0), h.version is null
     from (
         select max(s.version) as version, max(s.highest) as highest
         from leat_core.spent_of(channel, key) s
-        where exists (select from leat.spent_versions a where a.channel_id = channel) -- saves the digest
+        where exists (select from leat.spent_versions a where a.channel_id = channel) -- avoids hashing the key in the common case
     ) s
     left join leat_core.key_head(channel, key) h on true
 $$;

@@ -1,7 +1,6 @@
--- Returns where each stream begins and ends, as the log has it up to a position. The trimmed
--- messages decide the beginning, and the last message decides the end. epochs has where each epoch
--- after the first one began, also those that a fork has from its source. With count, also adds up the payloads, which reads all messages that the
--- streams keep.
+-- Computes each stream's first and next offset from the log up to a position. Trim events determine the start, and the
+-- last message the end. epochs lists where each later epoch began, including those that a fork inherits from its
+-- source. With count, it also sums the payload sizes, which reads all retained messages.
 create function leat_core.fold_streams(count boolean, upto bigint default 9223372036854775807) returns table (
     channel_id   integer,
     first_offset bigint,
@@ -22,7 +21,7 @@ language sql stable set search_path = '' set jit = off as $$
         cross join lateral jsonb_each(e.data -> 'streams') s
         where e.position <= upto
         group by s.key
-    ), dropped_epochs as materialized ( -- where format 1 kept them
+    ), dropped_epochs as materialized ( -- storage format 1 kept the epochs here
         select k.channel_id, jsonb_object_agg(k.epoch, k.began) as epochs
         from jsonb_to_recordset((select s.data -> 'epochs' from leat_core.dropped_state() s)) k (channel_id integer, epoch bigint, began bigint)
         group by k.channel_id
@@ -176,7 +175,7 @@ language sql stable set search_path = '' as $$
             select distinct on (t.id) t.*
             from leat_core.rare_log('{republish.started,republish.resumed,republish.advanced,republish.finished}') e
             cross join lateral jsonb_populate_record(null::leat.republishes, jsonb_build_object('id', e.position) || e.data) t
-            where e.data ? 'target_id' -- format 1 has other payloads, and its upgrade appends a current one
+            where e.data ? 'target_id' -- events of storage format 1 have a different payload, and the upgrade appends a current one
             order by t.id, e.position desc
         ) r
         where r.id >= coalesce((select b.first_position from leat.log_begin b), 1)
@@ -225,14 +224,14 @@ begin
         join leat.streams s on s.channel_id = c.id
         join leat.stream_ends h on h.channel_id = s.channel_id
         cross join lateral (select min(m.next) as next from leat.mirrors m where m.channel_id = s.channel_id) m
-        where c.deleted_at is null and (c.retention_messages > 0 or c.retention_bytes > 0 or c.retention_age > '0') -- channels_trimmed
+        where c.deleted_at is null and (c.retention_messages > 0 or c.retention_bytes > 0 or c.retention_age > '0') -- matches the partial index channels_trimmed
           and least(h.next_offset, m.next) > s.first_offset
           and ((c.retention_messages > 0 and h.next_offset - s.first_offset > c.retention_messages)
             or (c.retention_bytes > 0 and h.bytes - s.first_bytes > c.retention_bytes)
             or (c.retention_age > '0' and coalesce(s.first_at, '-infinity') < now_ - c.retention_age))
         for update of s skip locked
     loop
-        most := greatest(stream.first_kept - stream.first_offset + 1, 16); -- read little more than what goes
+        most := greatest(stream.first_kept - stream.first_offset + 1, 16); -- read only slightly more than will be trimmed
         loop
             most := least(most, room, stream.upto - stream.first_offset);
             select max(m.stream_offset) + 1 as first_offset, sum(m.size) as bytes

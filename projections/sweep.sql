@@ -11,7 +11,7 @@ create function leat_core.sweep(
     out channels integer[],      -- channels with messages that have become deliverable
     out next_due timestamptz,    -- the next time at which something is due; null: nothing waits
     out more     boolean,        -- a page was full: call again
-    out wasted   bigint          -- how many old entries the scans have read
+    out wasted   bigint          -- how many dead index entries the scans read
 )
 language plpgsql security definer
 set search_path = ''

@@ -8,10 +8,11 @@ language sql stable as $$
     select k.* from leat.stream_keys k where k.channel_id = channel and k.routing_key = key order by k.version desc limit 1
 $$;
 
--- Gives new messages their versions, request by request. A request whose expectation fails takes none. One
--- of its messages is a version_conflict, with the key in notes and the key's version before the request in versions.
+-- Assigns versions to new messages, request by request. A request whose expected version is wrong gets none. One of its
+-- messages then has the status version_conflict, with the key in notes and the key's prior version in versions.
 --
--- A key skips its spent versions (spent_versions.sql). A client cannot know that, so it may count on through a request.
+-- A key skips its spent versions (spent_versions.sql). A client cannot know that, so within a request it may expect
+-- consecutive versions.
 create function leat_core.take_versions(
     entry leat.channels, keys text[], ids bigint[], requests integer[], expected bigint[], unchanged jsonb[],
     inout statuses leat.write_status[], inout notes text[], out versions bigint[]
@@ -19,16 +20,16 @@ create function leat_core.take_versions(
 language plpgsql as $$ -- runs under its callers' settings
 declare
     size   integer := cardinality(keys);
-    slots  integer[];    -- of each message: the first one with its key
-    heads  bigint[];     -- by slot
+    slots  integer[];    -- each message's slot: the index of the first message with the same key
+    heads  bigint[];     -- by slot: the key's current version
     tops   bigint[];     -- by slot: the highest spent version; null if the stream has none
-    blanks bigint[];     -- by slot: a version at which the key has no message, and so also counts as 0
-    shifts numeric[];    -- by slot: how far the request's own count is behind
-    before bigint[];     -- of each message: the version of its key before it
+    blanks bigint[];     -- by slot: a version at which the key has no message, so that an expected version of 0 also matches
+    shifts numeric[];    -- by slot: how far the client's numbering lags because of skipped versions
+    before bigint[];     -- for each message: its key's previous version
     slot   integer;
     spent  boolean;
     low    integer := 1; -- the first message of the request
-    wanted numeric[];    -- by slot: what the request expects next, so that a duplicate passes its expectation on
+    wanted numeric[];    -- by slot: the next expected version, carried past duplicates
     failed integer;
     other  record;
     undone bigint[];     -- the new messages of refused requests
@@ -192,14 +193,14 @@ begin
         delete from leat.stream_keys k where k.channel_id = channel and k.routing_key = one.routing_key and k.version <= one.version;
         insert into leat.stream_keys (channel_id, routing_key, version)
         select channel, one.routing_key, one.version
-        where not exists ( -- an erased message has left a later one
+        where not exists ( -- an erased message may have left a later tombstone
             select from leat.stream_keys k where k.channel_id = channel and k.routing_key = one.routing_key and k.stream_offset is null);
     end loop;
 end
 $$;
 
--- Returns leat.stream_keys as the log has it, or only its tombstones, which log.dropped events carry on. Those of
--- messages after upto may then be missing.
+-- Computes leat.stream_keys from the log, or only its tombstones, which log.dropped events preserve. In that case,
+-- tombstones of messages after upto may be missing.
 create function leat_core.fold_keys(only_tombstones boolean default false, upto bigint default null) returns setof leat.stream_keys
 language plpgsql stable set search_path = '' set work_mem = '8MB' set jit = off as $$
 declare
@@ -215,7 +216,7 @@ begin
         with indexed as (
             select (e.data ->> 'offset')::bigint + v.n - 1 as place, v.version::bigint
             from (
-                select e.data || '{}' as data -- detoasts it once
+                select e.data || '{}' as data -- the concatenation detoasts data only once
                 from leat_core.rare_log('{stream.indexed}', channels => array[s.id]) e
                 offset 0
             ) e

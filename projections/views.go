@@ -16,7 +16,7 @@ import (
 	"leat/projections/async"
 )
 
-// defaultWait is for transactions that use the views, before the views are written anew.
+// defaultWait is how long a rebuild waits for open transactions that use the views.
 const defaultWait = 5 * time.Second
 
 // Views keeps the queue views of one database complete.
@@ -24,7 +24,7 @@ type Views struct {
 	pool   *pgxpool.Pool
 	logger *slog.Logger
 	sizes  sizeChecks
-	idleAt atomic.Pointer[snapshotLag] // when Snapshot last found nothing to do
+	idleAt atomic.Pointer[snapshotLag] // the state at which Snapshot last found nothing to do
 }
 
 // New makes Views for the pool's database. The pool may go through a transaction pooler.
@@ -47,7 +47,7 @@ select exists (select from leat.views_alive)`
 
 // Alive reports whether the views are complete. During a rebuild they are not.
 func (v *Views) Alive(ctx context.Context) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // the connection may have gone silent
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // the connection may hang without an error
 	defer cancel()
 	var alive bool
 	err := v.pool.QueryRow(ctx, aliveSQL).Scan(&alive)
@@ -239,8 +239,8 @@ func (v *Views) lose(ctx context.Context, wait time.Duration) error {
 	})
 }
 
-// restore fills lost views, and answers the number of their messages. Only one broker does
-// this at a time. If the views are complete by then, restore only counts.
+// restore refills lost views, and returns how many messages they hold. Only one broker does this at a time. If the
+// views are complete by then, it only counts.
 func (v *Views) restore(ctx context.Context) (int64, error) {
 	var messages int64
 	err := pgx.BeginFunc(ctx, v.pool, func(tx pgx.Tx) error {
@@ -266,8 +266,8 @@ func (v *Views) restore(ctx context.Context) (int64, error) {
 const checkpointSQL = `-- projections.checkpoint
 select leat_core.checkpoint()`
 
-// Checkpoint copies the views, so that a rebuild can start from the copy. It answers the
-// copy's position, or nil if the log has not grown enough.
+// Checkpoint copies the views, so that a rebuild can start from the copy. It returns the copy's position, or nil if the
+// log has not grown enough.
 func (v *Views) Checkpoint(ctx context.Context) (*eventstore.Position, error) {
 	var position *eventstore.Position
 	if err := v.pool.QueryRow(ctx, checkpointSQL).Scan(&position); err != nil {

@@ -76,8 +76,7 @@ func TestG1RebuildEqualsLive(t *testing.T) {
 	require.Empty(t, differences(t, views, false), "rebuilt")
 }
 
-// If the keeper fills the tables that a manual rebuild has emptied, the rebuild returns the
-// number of messages anyway.
+// If Views.Keep refills the tables that a manual rebuild has emptied, the rebuild still returns the number of messages.
 func TestRebuildMeetsKeeper(t *testing.T) {
 	t.Parallel()
 	ctx := context.Background()
@@ -88,7 +87,7 @@ func TestRebuildMeetsKeeper(t *testing.T) {
 	keeper, err := pool.Begin(ctx)
 	require.NoError(t, err)
 	defer func() { _ = keeper.Rollback(ctx) }()
-	_, err = keeper.Exec(ctx, `select pg_advisory_xact_lock(leat_core.lock_class('views'), 1)`) // the keeper is about to check the tables
+	_, err = keeper.Exec(ctx, `select pg_advisory_xact_lock(leat_core.lock_class('views'), 1)`) // simulate Views.Keep about to check the tables
 	require.NoError(t, err)
 	answers, errs := make(chan int64, 1), make(chan error, 1)
 	go func() {

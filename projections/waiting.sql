@@ -34,13 +34,13 @@ begin
             ) r
             limit 1;
         end if;
-        if key is not null and not found then -- perhaps in a mixed run
+        if key is not null and not found then -- the message may be in a run with mixed keys
             select r.ctid as tid, r.routing_key into run
             from leat.queue_runs r
             where r.channel_id = queue and r.state <= 1 and (r.state = 1 and not r.fifo)::integer in (0, 1) and r.routing_key is null
               and r.first_id <= message_id and message_id = any (r.ids)
             limit 1;
-        elsif key is null then -- a copy, whose key the log does not tell so easily: the nearest runs come first
+        elsif key is null then -- a copy, whose key is hard to find in the log: search the nearest runs first
             select r.tid, r.routing_key into run
             from (
                 (
@@ -80,7 +80,7 @@ begin
         for update;
         exit when found;
     end loop;
-    -- The expiry cannot move along: it may be the publisher's deadline rather than the queue's message_ttl.
+    -- The expiry cannot be postponed too: it may be the publisher's deadline rather than the queue's message_ttl.
     if due > now_ and due >= run.expires_at then
         raise exception 'The message expires at %, before it would be due. Publish it again with the new delay.',
             to_json(run.expires_at) #>> '{}' using errcode = 'LE003';

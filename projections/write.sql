@@ -5,25 +5,24 @@
 -- expression again in each transaction. So each feature has its own statements behind a condition, and
 -- rare features share a condition.
 
--- Appends messages to one channel, copies them along its links, and projects them into the queues.
--- An array has an element for each message, or is null if no message uses it. leat.written describes the result.
+-- Appends messages to one channel, copies them along its links, and projects them into the queues. Each array has one
+-- element per message, or is null if no message uses it. leat.written describes the result.
 --
--- With wait, the function waits for locks. Otherwise a message is busy if another transaction holds
--- its channel or key. Streams and queues with a limit are held all the time, so it waits up to
--- patience milliseconds for those.
+-- With wait, the function waits for locks. Otherwise a message gets the status busy if another transaction has locked
+-- its channel or key. Streams and queues with a limit are locked all the time, so it waits up to timeout_ms for those.
 --
--- A broker passes the routes that it has decided, sorted by channel and message, with their version
--- in leat.route_versions. Without the current version, the routes are decided here. If an exchange sends
--- every message to one and the same channel under its own key, the broker names only this sole target.
+-- A broker passes the routes that it has computed, sorted by channel and message, with their version in
+-- leat.route_versions. If that version is missing or stale, the routes are computed here. If an exchange sends every
+-- message to the same channel with its key unchanged, the broker passes only single_target.
 --
--- A broker may also name a consumer that waits for the messages (leat_core.deliver_parcel).
+-- A broker may also name a waiting consumer, for direct delivery (leat_core.deliver_parcel).
 create function leat_core.write_messages(
     channel       integer,
     wait          boolean,
     routing_keys  text[],
     payloads      bytea[],                    -- null: the messages are copies, see cause
     actors        text[] default null,
-    headers       jsonb[] default null,       -- of copies: laid over those of their origins
+    headers       jsonb[] default null,       -- for copies: overrides of the origin's headers
     content_types text[] default null,
     priorities    smallint[] default null,
     due_ats       timestamptz[] default null,
@@ -31,31 +30,31 @@ create function leat_core.write_messages(
     dedup_ids     text[] default null,
     delays        interval[] default null,
     ttls          interval[] default null,
-    requests      integer[] default null,     -- equal numbers are stored or refused together; null: all are
+    requests      integer[] default null,     -- request number; each request is atomic. Null: all form one request
     patience      integer default 0,
     version       bigint default null,
-    ns            integer[] default null,     -- of each route: its message,
-    channels      integer[] default null,     -- its queue or stream,
-    keys          text[] default null,        -- and the routing key there
-    cause         text default null,          -- of copies: dead_letter, redrive or republish
-    source        integer default null,       -- of copies: their former channel,
-    parents       bigint[] default null,      -- their ids there,
-    origins       bigint[] default null,      -- and the messages that hold the payloads
+    ns            integer[] default null,     -- per route: the index of its message
+    channels      integer[] default null,     -- per route: the target queue or stream
+    keys          text[] default null,        -- per route: the routing key in the target
+    cause         text default null,          -- for copies: dead_letter, redrive or republish
+    source        integer default null,       -- for copies: the source channel
+    parents       bigint[] default null,      -- for copies: their ids in the source channel
+    origins       bigint[] default null,      -- for copies: the messages that hold the payloads
     expected      bigint[] default null,      -- the version that the message's key must have
-    unchanged     jsonb[] default null,       -- of the first message of a request: versions by key
+    unchanged     jsonb[] default null,       -- on a request's first message: expected versions by key
     oversized     boolean default false,      -- a request may be larger than a queue's limit
     separately    boolean default false,      -- a full queue refuses only its own copy, and is named in the notes
-    sole          integer default null,       -- instead of ns, channels and keys
-    drained       bigint default null,        -- null: no consumer waits
+    sole          integer default null,       -- the target of all messages, in place of the route arrays
+    drained       bigint default null,        -- the id that the broker's claims have reached; null: no consumer waits
     consumer      text default null,
-    lease         interval default null,      -- null: that of the queue
+    lease         interval default null,      -- null: the queue's lease
     latest_cause  bigint default null,        -- the greatest cause in extras; null: unknown
     extras        jsonb[] default null        -- further data of the events: causedBy, in ascending order, and what a message corrects
 ) returns leat.written
 language plpgsql
 set search_path = ''
-set plan_cache_mode = force_generic_plan -- a new plan would cost more than the call
--- Queue tables are empty at one time and full at another. The plan must not change with them.
+set plan_cache_mode = force_generic_plan -- replanning would cost more than running the function
+-- Queue tables swing between empty and full, so the plan must not depend on their statistics.
 set enable_seqscan = off
 set enable_bitmapscan = off as $$
 #variable_conflict use_variable
@@ -65,8 +64,8 @@ declare
     step     record;
     lost     boolean;             -- the queue views are lost or being rebuilt
     entry    leat.channels;
-    target   leat.channels;       -- the sole target, or else entry
-    r        leat.routing;        -- without targets: all messages arrive in target, which needs no locks
+    target   leat.channels;       -- the single target, or else the channel published to
+    r        leat.routing;        -- unset if all messages go to target, which then needs no locks
     ids      bigint[];
     statuses leat.write_status[]; -- null: all messages are stored
     offsets  bigint[];
@@ -88,7 +87,7 @@ begin
         w.statuses := leat_core.statuses(size, 'busy');
         return w;
     end if;
-    if sole is null then -- a whole row costs less than its columns
+    if sole is null then -- fetching a whole row is cheaper than fetching its columns
         select c as entry, c as target into step from leat.channels c
         where c.id = channel and c.deleted_at is null and exists (select from leat.views_alive v where v.low_until is null);
     else
@@ -135,7 +134,7 @@ begin
         ids[n] := nextval('leat.position_seq');
     end loop;
 
-    -- 3. Admit.
+    -- 3. Admit: check causes, producers, dedup ids, queue limits and expected versions.
     if cause is null and (num_nonnulls(dedup_ids, r.limited, r.versioned, expected, unchanged, extras) > 0 or entry.producers <> '{}') then
         if extras is not null and (latest_cause < ids[1]) is not true then
             statuses := leat_core.check_causes(extras, ids, statuses);
@@ -156,7 +155,7 @@ begin
             statuses := step.statuses;
         end if;
         if r.limited is not null then
-            if wait and lost then -- such a caller cannot be told to try again later
+            if wait and lost then -- a caller that waits for locks has no way to retry a busy message
                 perform leat_core.need_views();
                 lost := false;
             end if;
@@ -171,7 +170,7 @@ begin
                 bounced := step.bounced;
             end if;
         end if;
-        if entry.versioned or expected is not null or unchanged is not null then -- last: a later refusal would leave a gap
+        if entry.versioned or expected is not null or unchanged is not null then -- checked last, because a later rejection would leave a gap in the versions
             step := leat_core.take_versions(entry, routing_keys, ids, requests, expected, unchanged,
                 leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses), w.notes);
             statuses := step.statuses;
@@ -180,10 +179,10 @@ begin
         end if;
     end if;
 
-    -- 4. Pack. New messages that are all alike and arrive in one queue are one parcel as they are.
+    -- 4. Pack into parcels. New messages that share their attributes and go to one queue already form a single parcel.
     alike := cause is null and statuses is null and size <= 1000 and case
         when sole is null then r.names is null and entry.kind = 'queue'
-        else actors is null or (actors[1] = all (actors)) is true end; -- the event of copies names their actor
+        else actors is null or (actors[1] = all (actors)) is true end; -- a message.copied event has a single actor
     if alike and sole is null then
         parcels := array[leat_core.parcel(channel, target.mode, target.key_concurrency, routing_keys, ids)];
     elsif alike then
@@ -231,7 +230,7 @@ begin
         end if;
     end if;
 
-    -- 5. Append.
+    -- 5. Append the events to the log.
     if entry.message_ttl > '0' or entry.max_priority < any (priorities)
         or entry.amqp is not null and leat_core.too_soon(now_) > any (expires_ats)
     then
@@ -243,7 +242,7 @@ begin
         data := case when data is null and dedup_ids is null then extras else leat_core.add_extras(size, extras, dedup_ids, data) end;
     end if;
     if coalesce(ids[1], arrived[1]) % 65536 + size + coalesce(cardinality(arrived), 0) >= 65536 then
-        perform leat_core.make_partitions(ahead => 2); -- brokers make more ahead, but perhaps none is running
+        perform leat_core.make_partitions(ahead => 2); -- brokers create partitions further ahead, but none may be running
     end if;
     insert into leat.events (position, at, kind, channel_id, stream_offset, routing_key, payload, content_type, headers,
         priority, due_at, expires_at, actor, data)
@@ -256,7 +255,7 @@ begin
         done := leat_core.log_copies(now_, coalesce(cause, 'link'), coalesce(source, channel), parcels, r.versioned);
     end if;
 
-    -- 6. Project: into the hands of a waiting consumer, or else into the queues.
+    -- 6. Project: deliver directly to a waiting consumer, or else add the messages to the queues.
     if drained is not null and alike and r.limited is null and lost is not true then
         lease := least(coalesce(lease, target.lease), nullif(target.processing_timeout, '0'));
         w.delivery := leat_core.deliver_parcel(now_, target, parcels[1], consumer, now_ + lease, drained);
@@ -279,13 +278,13 @@ begin
             done := leat_core.grow_queues(now_, r.targets, r.ns, r.channels, w.dead, coalesce(origins, ids), coalesce(arrived, ids), cause, bounced);
         end if;
     end if;
-    if (wait or cause is not null) and (r.targets is null or r.ns is not null) then -- a broker announces its own publishes
+    if (wait or cause is not null) and (r.targets is null or r.ns is not null) then -- brokers send the wake-ups for their own publishes
         if exists (select from leat.listeners) then
             done := leat_core.wake(coalesce(r.channels, array[target.id]));
         end if;
     end if;
 
-    -- 7. Report.
+    -- 7. Report the result.
     w.ids := ids;
     if r.names is not null then
         w.target_ids := r.linked;

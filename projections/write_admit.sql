@@ -1,5 +1,5 @@
--- What leat_core.write_messages finds out, locks and checks before it appends. These functions run under its
--- settings. Their statuses are null as long as every message can be stored.
+-- The routing, locking and validation steps of leat_core.write_messages. These functions run under its settings. Their
+-- statuses stay null as long as every message can be stored.
 
 -- Returns the same status for each of size messages.
 create function leat_core.statuses(size integer, status leat.write_status default 'stored') returns leat.write_status[]
@@ -19,8 +19,9 @@ begin
 end
 $$;
 
--- Lists where messages and their copies arrive, and what those channels need. The parameters are those of
--- leat_core.write_messages. target is the sole target, if the caller has found the routes to be current.
+-- Lists the destinations of messages and their copies, and groups those channels by the handling that they need. The
+-- parameters are those of leat_core.write_messages. target is the row of single_target, if the caller found the routes
+-- to be current.
 create function leat_core.find_arrivals(
     entry leat.channels, routing_keys text[], headers jsonb[], origins bigint[], version bigint, sole integer, target leat.channels,
     ns integer[], channels integer[], keys text[]
@@ -30,7 +31,7 @@ language plpgsql as $$
 declare
     size      integer := cardinality(routing_keys);
     targets   leat.channels[] := '{}';
-    fifos     integer[]; -- variables grow in place, fields of the result would not
+    fifos     integer[]; -- array variables grow in place, unlike fields of the result
     streams   integer[];
     versioned integer[];
     limited   integer[];
@@ -98,8 +99,8 @@ exception
 end
 $$;
 
--- Takes the append locks of arrivals: that of the routing key in the queues fifos, and that of the
--- whole channel in serial. A message is busy if another transaction holds a lock of any of its arrivals.
+-- Takes the append locks for all destinations: per routing key for the queues in fifos, and per channel for those in
+-- serial. A message gets the status busy if another transaction holds any of its locks.
 create function leat_core.hold_keys(
     size integer, ns integer[], channels integer[], keys text[], fifos integer[], serial integer[], wait boolean, patience integer
 ) returns leat.write_status[]
@@ -125,15 +126,15 @@ begin
         locks := array(select distinct unnest(locks) order by 1);
     end if;
     room := leat_core.room_for_locks(coalesce(cardinality(locks), 0));
-    if cardinality(locks) = 1 and leat_core.try_append_lock(locks[1], room) then -- the fast path
+    if cardinality(locks) = 1 and leat_core.try_append_lock(locks[1], room) then -- fast path for a single uncontended lock
         return null;
     end if;
     refused := leat_core.take_append_locks(locks, wait, room);
     if refused is null then
         return null;
     elsif patience > 0 then
-        -- This waits in PostgreSQL's lock queue. With repeated tries, the other publishers of a busy
-        -- stream would always come first.
+        -- Wait in PostgreSQL's lock queue. Repeated try-locks would starve behind the other publishers of a busy
+        -- stream.
         locks := array(select leat_core.append_lock(s, '') from unnest(serial) s intersect select unnest(refused) order by 1);
         before := current_setting('lock_timeout');
         begin
@@ -156,7 +157,8 @@ begin
 end
 $$;
 
--- Refuses the messages whose greatest cause is no earlier id. A lookup of each cause would cost more than its message.
+-- Rejects messages whose highest cause id is not below the new ids. Looking up each cause would cost more than writing
+-- the message.
 create function leat_core.check_causes(extras jsonb[], ids bigint[], inout statuses leat.write_status[])
 language plpgsql as $$
 begin
@@ -182,9 +184,9 @@ begin
 end
 $$;
 
--- Lets a refused message refuse its whole request, and deletes the dedup ids that such requests have
--- stored. A duplicate of a message that is refused here has no first message any more. It becomes
--- busy, so the broker sends it again.
+-- Rejects every request that contains a rejected message, and deletes the dedup ids that those requests stored. A
+-- duplicate of a message rejected here no longer has an original. It gets the status busy, so that the broker retries
+-- it.
 create function leat_core.refuse_requests(channel integer, requests integer[], dedup_ids text[], ids bigint[], inout statuses leat.write_status[])
 language plpgsql as $$
 declare

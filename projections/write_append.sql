@@ -1,4 +1,4 @@
--- How leat_core.write_messages appends what it has admitted. These functions run under its settings.
+-- The packing and appending steps of leat_core.write_messages. These functions run under its settings.
 
 -- Returns the array of the numbers from 1 to size, without starting a statement.
 create function leat_core.series(size integer) returns integer[]
@@ -6,8 +6,8 @@ language sql immutable as $$
     select array_positions(array_fill(true, array[size]), true)
 $$;
 
--- Returns a parcel without times or a priority. Its runs stay below the 2 kB from which PostgreSQL
--- compresses a row. They are not mixed in a queue that picks by key.
+-- Builds a parcel without a due time, expiry or priority. Its run size keeps rows below PostgreSQL's 2 kB compression
+-- threshold. In a queue with key_concurrency, its runs never mix routing keys.
 create function leat_core.parcel(
     channel integer, mode text, key_concurrency integer, keys text[], ids bigint[],
     origins bigint[] default null, parents bigint[] default null, actor text default null, headers jsonb default null
@@ -22,8 +22,8 @@ language sql stable as $$
         null, null, null, null, null, actor, headers, case when keys[1] = all (keys) then keys[1] end, keys, ids, origins, parents)::leat.parcel
 $$;
 
--- Returns a parcel with the times and the priority that its messages have in a queue. Returns null if the messages
--- differ in these, or need leat_core.hand_over.
+-- Sets a parcel's due time, expiry and priority for a queue. Returns null if its messages differ in these, or need
+-- leat_core.hand_over.
 create function leat_core.time_parcel(
     now_ timestamptz, queue leat.channels, p leat.parcel, priorities smallint[], due_ats timestamptz[], expires_ats timestamptz[]
 ) returns leat.parcel[]
@@ -43,21 +43,21 @@ begin
 end
 $$;
 
--- Returns the priority that counts in a queue; null is 0.
+-- Returns a message's effective priority in a queue, with null for 0.
 create function leat_core.priority(given smallint, mode text, max_priority smallint) returns smallint
 language sql immutable as $$
     select case when mode = 'standard' and given > 0 then nullif(least(given, max_priority), 0::smallint) end
 $$;
 
--- Gives arrivals their ids and offsets, applies the TTL and priority bound of their channels, and groups
--- them into parcels. Arrivals in the channel home are the messages themselves; all others are copies.
+-- Assigns ids and offsets to arrivals, applies their channels' TTL and maximum priority, and groups them into parcels.
+-- Arrivals in the channel published_to are the messages themselves; all others are copies.
 create function leat_core.pack(
     now_ timestamptz, targets leat.channels[], home integer,
-    ns integer[], channels integer[], keys text[], -- of each arrival; the other arrays are of each message
+    ns integer[], channels integer[], keys text[], -- indexed by arrival; the other arrays are indexed by message
     origins bigint[], parents bigint[], actors text[], headers jsonb[], priorities smallint[], due_ats timestamptz[],
     expires_ats timestamptz[], payloads bytea[],
     out parcels leat.parcel[],
-    out ids     bigint[] -- of each arrival
+    out ids     bigint[] -- indexed by arrival
 )
 language plpgsql as $$
 declare
@@ -65,9 +65,9 @@ declare
     p         leat.parcel;
     varied    boolean := num_nonnulls(priorities, due_ats, expires_ats, headers) > 0;
     copies    boolean;
-    low       integer;      -- the first arrival of the target,
-    high      integer := 0; -- and its last
-    turns     integer[];    -- its arrivals in the order of their parcels; null: in their own order
+    low       integer;      -- index of the target's first arrival
+    high      integer := 0; -- index of its last arrival
+    turns     integer[];    -- the target's arrivals sorted by priority; null: in their given order
     head      bigint;       -- the offset of the next parcel
     i         integer;
     n         integer;
@@ -89,7 +89,7 @@ begin
                 ids[high] := origins[ns[high]];
             end if;
         end loop;
-        continue when high < low or (target.mode = 'stream' and not copies); -- a stream has nothing to place
+        continue when high < low or (target.mode = 'stream' and not copies); -- messages published directly to a stream need no parcel
         head := null;
         turns := null;
         if target.mode = 'stream' then
@@ -148,8 +148,8 @@ language sql stable as $$
     select least(expires_at, greatest(now_, due_at) + nullif(ttl, '0'))
 $$;
 
--- Returns the expiry times and the data for the events of new messages, which have what counts in their own channel: its
--- TTL, its bound of priorities, and the time that leat_core.hand_over has granted.
+-- Returns the expiry times and event data of new messages, after applying their own channel's TTL and maximum priority,
+-- and any extra time that leat_core.hand_over has granted.
 create function leat_core.apply_policy(
     now_ timestamptz, entry leat.channels, size integer, ids bigint[], parcels leat.parcel[], priorities smallint[], dedup_ids text[],
     due_ats timestamptz[], inout expires_ats timestamptz[], inout data jsonb[]
@@ -181,7 +181,8 @@ begin
 end
 $$;
 
--- Returns the total payload size of the messages ns. Copies have their payloads in the log.
+-- Returns the total payload size of the messages with the given indexes. For copies, it reads the payloads from the
+-- log.
 create function leat_core.payload_bytes(ns integer[], payloads bytea[], origins bigint[], out bytes bigint)
 language plpgsql stable as $$
 declare
@@ -249,11 +250,11 @@ language plpgsql as $$
 declare
     one    leat.parcel;
     actors text[];
-    routed bigint[]; -- of each actor: the position of its event
+    routed bigint[]; -- per actor: the position of its message.routed event
     copies leat.parcel[];
-    froms  bigint[]; -- of each parcel of copies: the position of its actor's event,
-    places bigint[]; -- and that of its own
-    numbers jsonb[]; -- the versions of its copies
+    froms  bigint[]; -- per parcel: the position of its actor's message.routed event
+    places bigint[]; -- per parcel: the position of its message.copied event
+    numbers jsonb[]; -- per parcel: the key versions of its copies
 begin
     one := parcels[cardinality(parcels)];
     if cause = 'link' and versioned is null and one.origins is not null and parcels[cardinality(parcels) - 1].origins is null then

@@ -1,8 +1,9 @@
 -- Direct delivery: new messages go to a waiting consumer in the transaction that publishes them, so they are never
 -- ready. The events and the read models are those of a publish followed by a claim.
 
--- Puts a parcel in flight, and returns its delivery. Returns null, and changes nothing, if a claim could deliver
--- anything else, or these messages not yet. The claims of the consumer's broker have passed the id drained.
+-- Leases a parcel to a consumer, and returns the delivery. Returns null and changes nothing if a claim could deliver
+-- other messages first, or could not deliver these yet. drained is the message id that the broker's claims have
+-- reached.
 create function leat_core.deliver_parcel(now_ timestamptz, queue leat.channels, p leat.parcel, consumer text, until timestamptz, drained bigint)
 returns bigint
 language plpgsql as $$ -- runs under its callers' settings
@@ -10,7 +11,7 @@ declare
     drawn bigint;
 begin
     if queue.paused <> '' or queue.key_concurrency > 0 or queue.max_priority > 9 or p.due_at > now_ or p.expires_at <= now_
-        or cardinality(p.ids) > (case when queue.mode = 'fifo' then 100 else p.run_size end) -- one run, or one for each key
+        or cardinality(p.ids) > (case when queue.mode = 'fifo' then 100 else p.run_size end) -- the parcel must fit into one run, or one run per key
     then
         return null;
     end if;
@@ -26,7 +27,7 @@ begin
             order by r.rank, r.first_id
             limit 1) is null;
     else
-        -- The caller holds the append locks. So a key without a lane gets none meanwhile, and no circuit.
+        -- The caller holds the append locks, so a key without a lane cannot get a lane or a circuit meanwhile.
         with runs as (
             insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins,
                 delivery, deliveries, due_at, owner)

@@ -64,14 +64,14 @@ func (q *Queries) User(ctx context.Context, name string) (User, error) {
 // Token is a token of a user, or a session.
 type Token struct {
 	ID         string
-	User       string   // or the person that has logged in with the OIDC issuer
-	Claims     []string // of that person
+	User       string   // a user, or a person who logged in through OIDC
+	Claims     []string // that person's OIDC claims
 	Label      string
 	CreatedAt  time.Time
 	ExpiresAt  *time.Time // nil: never
-	LastUsedAt *time.Time // up to a minute old; nil: never
+	LastUsedAt *time.Time // may lag by up to a minute; nil: never used
 	RevokedAt  *time.Time
-	Digest     []byte        // of the secret part
+	Digest     []byte        // hash of the secret
 	Idle       time.Duration // a session ends when it was not used for so long; 0 for a token
 }
 
@@ -126,14 +126,13 @@ select a.version::text,
        clock_timestamp()
 from leat.access a`
 
-// AccessVersion returns a text that is new after each change of Access, and the time of the database.
+// AccessVersion returns an opaque version that changes whenever Access does, and the database's time.
 func (q *Queries) AccessVersion(ctx context.Context) (version string, now time.Time, err error) {
 	err = q.pool.QueryRow(ctx, accessVersionSQL).Scan(&version, &now)
 	return version, now, wrap(err, "look for changes of users and tokens")
 }
 
-// Access reads all users, tokens and sessions. The answer may be newer than a version that was read
-// before, but not older.
+// Access reads all users, tokens and sessions. The result is at least as new as any version read before the call.
 func (q *Queries) Access(ctx context.Context) (a Access, err error) {
 	if a.Users, err = q.Users(ctx); err != nil {
 		return a, err

@@ -11,7 +11,7 @@ import (
 	"leat/queries"
 )
 
-// Queries answer the same, whether the partitions are closed or not.
+// Queries return the same results whether or not the partitions are closed.
 func TestClosedPartitionsChangeNoAnswer(t *testing.T) {
 	t.Parallel()
 	ctx, pool := t.Context(), dbtest.New(t)

@@ -15,15 +15,15 @@ type Archive struct {
 	Interval time.Duration       // how long an event waits for its file at most
 	To       eventstore.Position // the archive has the log up to here
 	Files    int
-	Lag      time.Duration // age of the first event that it lacks; seals and notes of files do not count
-	Erasures int           // that have yet to reach it
-	// The greatest Erasure.End among them.
+	Lag      time.Duration // age of the oldest unarchived event, ignoring log.sealed and log.archived
+	Erasures int           // erasures not yet applied to the archive
+	// The greatest Erasure.End of the pending erasures.
 	LastErasureEnd eventstore.Position
-	Failure        string // of the last run
-	Due            bool   // there is a reason for a run
+	Failure        string // error of the last run
+	Due            bool   // an archiver run is due
 
 	NeedsTakeover bool   // the database is a copy, and only reads the archive
-	DamagedFiles  int    // that are missing, or differ from the manifest
+	DamagedFiles  int    // files that are missing or differ from the manifest
 	FirstDamaged  string // the name of the oldest one
 }
 

@@ -16,11 +16,11 @@ import (
 type archivedLog struct {
 	archive *archive.Snapshot
 	end     eventstore.Position // the last position that it takes from the archive
-	rest    *recentLog          // has the later events; nil without a database
+	rest    *recentLog          // source of the events after the archive's end; nil without a database
 }
 
-// OfArchive makes Queries that need no database. They answer only Message, History, Lineage, FamilyHistory, Flow, Find,
-// ChannelNames and PastMessages.
+// OfArchive returns Queries that need no database. They support only Message, History, Lineage, FamilyHistory, Flow,
+// Find, ChannelNames and PastMessages.
 func OfArchive(r *archive.Reader) *Queries { return &Queries{archive: r} }
 
 // fromWire undoes the defaults that the API has filled in.
@@ -93,7 +93,7 @@ type arrivalData struct {
 
 func arrivalDataOf(e *Event) (d arrivalData) {
 	if e != nil && len(e.Data) > 0 {
-		_ = json.Unmarshal(e.Data, &d) // what another program has written counts as absent
+		_ = json.Unmarshal(e.Data, &d) // data in an unexpected format counts as absent
 	}
 	return d
 }
@@ -125,7 +125,7 @@ func arrivalsOf(e *Event, d *arrivalData) (list []beginning) {
 	return list
 }
 
-// place adds the state of its channel to a beginning. It returns false for a message whose history is incomplete.
+// place fills in the state of a message's channel. It returns false if the message's history is incomplete.
 func (a *archivedLog) place(ctx context.Context, b *beginning) (whole bool, err error) {
 	if forgotten, err := a.archive.Forgotten(b.ID); forgotten || err != nil {
 		return false, err
@@ -149,7 +149,7 @@ func (a *archivedLog) place(ctx context.Context, b *beginning) (whole bool, err 
 	return true, nil
 }
 
-// beginning returns nil if the archive lacks the message.
+// beginning returns how a message entered its channel, or nil if it is not in the archive.
 func (a *archivedLog) beginning(ctx context.Context, id eventstore.MessageID) (*beginning, error) {
 	var first *Event
 	err := a.archive.Naming([]eventstore.MessageID{id}, a.end, func(_ eventstore.MessageID, e *wire.Event) bool {
@@ -274,7 +274,7 @@ func (a *archivedLog) history(ctx context.Context, b *beginning, after cursor, l
 	return all[0][:min(limit, len(all[0]))], nil
 }
 
-// checkHistory accepts all, because an archive has no gaps.
+// checkHistory always succeeds, because an archive has no gaps.
 func (a *archivedLog) checkHistory(context.Context, *beginning, []Event) error { return nil }
 
 func (a *archivedLog) content(ctx context.Context, b *beginning, m *Message) (time.Time, error) {

@@ -42,7 +42,7 @@ func brief(e *Event) Event {
 func (a *archivedLog) copies(
 	ctx context.Context, routes []route, known []eventstore.MessageID, after eventstore.MessageID, limit int,
 ) (found []beginning, err error) {
-	made := map[eventstore.Position]map[eventstore.MessageID][]beginning{} // many members share a route
+	made := map[eventstore.Position]map[eventstore.MessageID][]beginning{} // cache, because many members share one message.routed event
 	for _, r := range routes {
 		if made[r.routed] == nil {
 			if made[r.routed], err = a.copiesBy(ctx, r.routed); err != nil {
@@ -115,7 +115,7 @@ func (a *archivedLog) pauses(_ context.Context, list []beginning) ([][]pause, er
 }
 
 func (a *archivedLog) beginnings(ctx context.Context, ids []eventstore.MessageID) (list []beginning, err error) {
-	for _, id := range slices.Sorted(slices.Values(ids)) { // in order, neighbors share their blocks
+	for _, id := range slices.Sorted(slices.Values(ids)) { // sorted, so that neighboring IDs reuse the same blocks
 		b, err := a.beginning(ctx, id)
 		if err != nil {
 			return nil, err

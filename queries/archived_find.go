@@ -126,7 +126,7 @@ func compareHits(a, b hit) int {
 	return int(a.id - b.id)
 }
 
-// about is aboutSQL.
+// about is the Go equivalent of aboutSQL: it builds the searchable metadata of a message.
 func about(b *beginning, dedupID *string, headers []byte) []byte {
 	lines := []string{b.ID.String(), b.Channel, b.RoutingKey}
 	if dedupID != nil {

@@ -12,12 +12,11 @@ import (
 	"leat/eventstore"
 )
 
-// asOfWithin bounds the time of a query about the past, which has to read the log.
+// asOfWithin is the timeout for a point-in-time query, which has to read the log.
 const asOfWithin = 60 * time.Second
 
-// Moment is a position in the log, with its time. A query as of a moment answers what the
-// same query would have answered then. Messages that were due count as ready. A lease that
-// had ended, but was not swept yet, still exists.
+// Moment is a position in the log, with its time. A query as of a moment returns what the same query would have
+// returned then. Messages that were due count as ready. A lease that had expired, but was not yet swept, still exists.
 type Moment struct {
 	Position eventstore.Position // all events up to it had happened; 0 is before the first event
 	At       time.Time
@@ -29,8 +28,7 @@ select leat_core.settled_position(),
        clock_timestamp()
 from leat.position_seq s`
 
-// The latest time of several neighbours, because a single append may have waited for a
-// lock.
+// Takes the latest time of several neighbouring events, because one that waited for a lock has too early a timestamp.
 const timeOfSQL = `-- queries.timeOf
 select coalesce(max(e.at), 'epoch')
 from leat_core.events_before($1, 20) e`
@@ -59,9 +57,8 @@ func (q *Queries) MomentAt(ctx context.Context, p eventstore.Position) (m Moment
 const lastUntilSQL = `-- queries.lastUntil
 select coalesce(leat_core.position_until($1, $2), 0)`
 
-// MomentOf returns the moment of a time, which is after the last event that is not later.
-// It refuses times in the future, and times before the beginning of the log. Like ReadLog,
-// it waits for open transactions that may append older events.
+// MomentOf returns the moment for a time: the position of the last event at or before it. It rejects times in the
+// future or before the beginning of the log. Like ReadLog, it waits for open transactions that may append older events.
 func (q *Queries) MomentOf(ctx context.Context, at time.Time) (m Moment, err error) {
 	settled, drawn, now, err := q.now(ctx)
 	if err == nil && at.After(now) {
@@ -95,7 +92,7 @@ func (q *Queries) now(ctx context.Context) (settled, drawn eventstore.Position, 
 	return settled, drawn, now, err
 }
 
-// livingSQL says that a channel c is $2, or that it existed at the position $1 if $2 is null.
+// livingSQL is true if channel c is $2 or, if $2 is null, if c existed at position $1.
 const livingSQL = `c.id = any ((select leat_core.channels_at($1, $2))::integer[])`
 
 // reachesSQL reports whether the content of queues can be computed. Snapshots may know it. Otherwise the log must have all
@@ -207,8 +204,8 @@ func (q *Queries) queueAt(ctx context.Context, name string, m Moment) (eventstor
 	return c.ID, err
 }
 
-// channelsAsOfSQL lists the channels of the moment with their settings. It leaves out
-// streams, which keep their own past.
+// channelsAsOfSQL lists the channels at the moment, with their settings. It omits streams, whose history can be read
+// directly.
 const channelsAsOfSQL = `-- queries.channelsAsOf
 with chosen as materialized (
     select c.id
@@ -338,7 +335,7 @@ func (q *Queries) circuitsAsOf(ctx context.Context, f CircuitsFilter, after mark
 const timeoutSQL = `-- queries.timeout
 select set_config('statement_timeout', $1, true), set_config('jit', 'off', true), (select true from only leat.events limit 1)`
 
-// past is collect for statements about the past.
+// past is like collect, for point-in-time queries.
 func past[T any](ctx context.Context, q *Queries, m Moment, scan pgx.RowToFunc[T], sql string, args ...any) (list []T, err error) {
 	err = q.readPast(ctx, m, func(tx pgx.Tx) (err error) {
 		list, err = collect(ctx, tx, scan, sql, args...)
@@ -347,8 +344,8 @@ func past[T any](ctx context.Context, q *Queries, m Moment, scan pgx.RowToFunc[T
 	return list, err
 }
 
-// readPast runs statements that replay the log. It runs one such query at a time, and bounds the time of each
-// statement, because a replay is long while an old log is still getting its snapshots.
+// readPast runs statements that replay the log, one query at a time and with a statement timeout. A replay is slow
+// while an old log's snapshots are still being backfilled.
 func (q *Queries) readPast(ctx context.Context, m Moment, read func(pgx.Tx) error) error {
 	select {
 	case q.folding <- struct{}{}:
@@ -389,7 +386,7 @@ func (q *Queries) MessageAsOf(ctx context.Context, id eventstore.MessageID, m Mo
 	return message, wrap(err, "look at message %d as of %d", id, m.Position)
 }
 
-// at changes a beginning to what was known at the moment.
+// at resets the channel state in b to what it was at the moment.
 func (b *beginning) at(ctx context.Context, q *Queries, m Moment) (err error) {
 	if b.Deleted {
 		err = q.pool.QueryRow(ctx, deletedAtSQL, b.ChannelID, m.Position).Scan(&b.Deleted)

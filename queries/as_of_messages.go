@@ -12,8 +12,8 @@ import (
 const pageEndSQL = `-- queries.pageEnd
 select leat_core.page_end($1, $2, $3, $4, $5)`
 
-// messagesAsOfSQL has the messages of a page that have ids up to $13. A filter cannot judge a message whose events
-// are gone, so that one is listed, with an origin that the log does not have.
+// messagesAsOfSQL returns a page's messages with IDs up to $13. A message whose events were dropped cannot be filtered,
+// so it is always listed, with an origin that is missing from the log.
 const messagesAsOfSQL = `-- queries.messagesAsOf
 with page as (
     select f.id, case when f.gone then 0 else coalesce(f.origin, f.id) end as origin, f.routing_key, f.rank, f.deliveries, f.due_at,
@@ -29,8 +29,8 @@ with page as (
     limit $3
 )` + shownMessagesSQL
 
-// messagesAsOf replays only a range of ids after the cursor, and widens it until the page is full. So all pages together
-// cost what the queue held.
+// messagesAsOf replays only a range of IDs after the cursor, and widens it until the page is full. So the total cost of
+// all pages is proportional to the queue's length.
 func (q *Queries) messagesAsOf(
 	ctx context.Context, queue string, f MessagesFilter, after cursor, limit int, state *int16,
 ) (rows []sized[Message], err error) {

@@ -26,7 +26,7 @@ select coalesce(s.position, 0), l.settled
 from leat_core.snapshot_before(null) s, leat_core.settled_position() l (settled)
 where l.settled - coalesce(s.position, 0) > 4 * (32768 << coalesce(s.stretch, 0))`
 
-// backfills returns those that are behind.
+// backfills returns the backfills that have not caught up.
 func (q *Queries) backfills(ctx context.Context) (behind []Backfill, err error) {
 	for _, b := range backfills {
 		rows, err := collect(ctx, q.pool, pgx.RowToStructByPos[Progress], b.sql)

@@ -15,13 +15,13 @@ type Backlog struct {
 	Ready, Delayed, InFlight, Dead int64
 	NewDead                        int64                // dead letters that died recently
 	Oldest                         eventstore.MessageID // the message that has waited longest; 0 if none waits
-	Wait                           time.Duration        // since it was published, or since its delay or backoff ended
-	Consumers                      int64                // connected to any broker
-	Idle                           *time.Duration       // since a consumer last took or settled a message; nil: none has, or none waits
+	Wait                           time.Duration        // how long Oldest has waited since it was published or became due
+	Consumers                      int64                // consumers connected to any broker
+	Idle                           *time.Duration       // time since a consumer last received or settled a message; nil if never, or if no message waits
 	Paused                         bool
 	Full                           *float64 // share of the limit that is used; nil: there is no limit
 	OpenCircuits                   int64
-	InFlightFor                    time.Duration // since the oldest delivery that is not settled
+	InFlightFor                    time.Duration // age of the oldest unsettled delivery
 	ProcessingTimeout              time.Duration
 	Retrying                       int64 // those of Delayed that have failed before
 }
@@ -68,9 +68,9 @@ with runs as (
     where c.kind = 'queue' and c.deleted_at is null
 ),` + backlogsOfRunsSQL
 
-// A run keeps its due_at when it becomes ready. The messages of a delay queue do not wait for a consumer: it forwards
-// them when they expire, and has never had one. A full join cannot be a nested loop, whose cost would be the
-// square of the queues; coalesce keeps the planner from making it a left join.
+// A run keeps its due_at when it becomes ready. A delay queue, which forwards messages when they expire and has never
+// had a consumer, does not count as a backlog. The full join prevents a nested loop, whose cost would be quadratic in
+// the number of queues; coalesce keeps the planner from turning it into a left join.
 const backlogsOfRunsSQL = `
 counts as materialized (
     select r.channel_id, ` + countsSQL + `,
@@ -118,7 +118,7 @@ left join lateral (
 where coalesce(c.id, 0) > 0
 order by c.id`
 
-// Backlogs describes all queues, the oldest first. A dead letter is new for the time recent.
+// Backlogs describes all queues, the one with the oldest backlog first. Dead letters younger than recent count as new.
 func (q *Queries) Backlogs(ctx context.Context, recent time.Duration) ([]Backlog, error) {
 	return q.backlogs(ctx, backlogsSQL, recent)
 }

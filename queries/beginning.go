@@ -18,16 +18,16 @@ const (
 	copyPositions = 10_000_000
 )
 
-// maxAncestors bounds the path from a message to its origin.
+// maxAncestors limits the length of the path from a message to its origin.
 const maxAncestors = 1000
 
-// beginning says how a message came into its channel.
+// beginning describes how a message entered its channel: by a publish, or as a copy.
 type beginning struct {
 	ID         eventstore.MessageID
 	Origin     eventstore.MessageID // its own id if it was published
 	Parent     eventstore.MessageID // the message that it copies or corrects; otherwise 0
-	Cause      string               // of a copy: link, dead_letter, redrive or republish; or correction
-	Position   eventstore.Position  // of the event that made the message
+	Cause      string               // why it was created: link, dead_letter, redrive, republish or correction
+	Position   eventstore.Position  // position of the event that created the message
 	Channel    string
 	ChannelID  eventstore.ChannelID
 	Exchange   bool // the channel stores nothing
@@ -37,9 +37,9 @@ type beginning struct {
 	At         time.Time
 	DueAt      *time.Time
 	ExpiresAt  *time.Time
-	Offset     *eventstore.Offset     // in a stream
+	Offset     *eventstore.Offset     // set only in a stream
 	Trimmed    bool                   // the stream does not keep the message any more
-	CausedBy   []eventstore.MessageID // of a published message
+	CausedBy   []eventstore.MessageID // set only for a published message, not a copy
 
 	archived bool // its event is in the archive
 }
@@ -123,12 +123,12 @@ func (l liveLog) beginnings(ctx context.Context, ids []eventstore.MessageID) ([]
 	return plannedOnce(ctx, l.q.pool, scanBeginning, beginningsSQL, int64s(ids), 0, copyPositions, copyEvents)
 }
 
-// ancestry is source.ancestry.
+// ancestry returns a message and its ancestors; see source.ancestry.
 func (q *Queries) ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]beginning, error) {
 	return q.source.ancestry(ctx, id, steps)
 }
 
-// beginning returns nil if the message does not exist.
+// beginning returns how a message entered its channel, or nil if the message does not exist.
 func (q *Queries) beginning(ctx context.Context, id eventstore.MessageID) (*beginning, error) {
 	found, err := q.ancestry(ctx, id, 0)
 	if err != nil || len(found) == 0 {
@@ -146,28 +146,28 @@ func scanBeginning(row pgx.CollectableRow) (b beginning, err error) {
 	return b, err
 }
 
-// planned is collect with the settings of plansSQL.
+// planned is like collect, but applies the planner settings of plansSQL.
 func planned[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql string, args ...any) ([]T, error) {
 	return plannedIn(ctx, db, &pgx.Batch{}, scan, sql, args...)
 }
 
-// One plan fits all messages. Planning takes milliseconds, which is far longer than running
-// the statement. So a session makes the plan only once.
+// This forces a generic plan, which suits all messages. Planning takes milliseconds, far longer than running the
+// statement, so a session does it only once.
 const anyPlanSQL = `-- queries.anyPlan
 select set_config('plan_cache_mode', 'force_generic_plan', true)`
 
-// ownPlanSQL is for statements whose best plan depends much on what they select.
+// ownPlanSQL forces a custom plan, for statements whose best plan depends heavily on their parameters.
 const ownPlanSQL = `-- queries.ownPlan
 select set_config('plan_cache_mode', 'force_custom_plan', true)`
 
-// plannedOnce is planned for statements that a session plans only at the first call.
+// plannedOnce is like the function planned, but uses a cached generic plan.
 func plannedOnce[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql string, args ...any) ([]T, error) {
 	batch := &pgx.Batch{}
 	batch.Queue(anyPlanSQL)
 	return plannedIn(ctx, db, batch, scan, sql, args...)
 }
 
-// plannedIn is planned with other settings, which the batch already has.
+// plannedIn is like the function planned, for a batch that already contains further planner settings.
 func plannedIn[T any](
 	ctx context.Context, db batcher, batch *pgx.Batch, scan pgx.RowToFunc[T], sql string, args ...any,
 ) (list []T, err error) {

@@ -10,10 +10,10 @@ import (
 	"leat/eventstore"
 )
 
-// effectFinder returns the messages that name one of some messages as a cause: the limit lowest ids, in order.
+// effectFinder returns the messages caused by any of the given messages, in ID order, up to limit.
 type effectFinder = func(ctx context.Context, causes []eventstore.MessageID, limit int) ([]eventstore.MessageID, error)
 
-// recentEvents bounds the events after the position of the projection that a reader searches itself.
+// recentEvents is the maximum number of events that a reader scans itself when the projection lags.
 const recentEvents = 100_000
 
 const causesGenerationSQL = `(select p.generation from leat.projections p where p.name = 'causes' and p.state = 'live')`
@@ -71,8 +71,8 @@ func (l liveLog) effectIndex(ctx context.Context) (find effectFinder, complete b
 	}, complete, err
 }
 
-// Effects returns the messages that name one of some messages as a cause: the limit lowest ids, in order. The error is
-// busy if the projection causes is too far behind to find them all.
+// Effects returns the messages caused by any of the given messages, in ID order, up to limit. The error is busy if the
+// "causes" projection lags too far to find them all.
 func (q *Queries) Effects(ctx context.Context, causes []eventstore.MessageID, limit int) (effects []eventstore.MessageID, err error) {
 	err = q.fromPrimary(ctx, func(q *Queries) error {
 		find, complete, err := q.source.effectIndex(ctx)

@@ -23,11 +23,11 @@ type ChannelStatus struct {
 	OldestReadyAge time.Duration // time since the publish of the oldest ready message; 0 if no message is ready
 	// OldestInFlightAge is the time since the oldest delivery that is not settled; 0 if there is none.
 	OldestInFlightAge time.Duration
-	Full              *float64     // share of a queue's limit that is used; nil: it has none, or the moment is past
-	Consumers         *int64       // that are connected to any broker; nil: the moment is past
-	Stream            StreamStatus // of a stream
+	Full              *float64     // fraction of the queue's limit in use; nil without a limit, or in a point-in-time query
+	Consumers         *int64       // consumers connected to any broker; nil in a point-in-time query
+	Stream            StreamStatus // set only for a stream
 
-	rank int64 // by which a page is sorted
+	rank int64 // sort key for paging
 }
 
 // StreamStatus describes the messages of a stream.
@@ -39,7 +39,7 @@ type StreamStatus struct {
 	Closed bool              // the stream takes no more messages
 }
 
-// channelSorts are the orders of channels. In the last three, channels with the same number follow by name.
+// channelSorts lists the sort orders for channels. The last three break ties by name.
 var channelSorts = []string{
 	"name",
 	"dead",   // most dead letters first
@@ -62,7 +62,7 @@ type ChannelPage struct {
 	Channels []ChannelStatus
 	Next     string        // cursor of the next page, or "" on the last page
 	Total    int64         // how many channels the filter selects
-	Sum      ChannelStatus // of these channels: the numbers of their messages together, and the greatest ages
+	Sum      ChannelStatus // totals over the selected channels: summed counts and maximum ages
 }
 
 // The statement reads each run of all queues once. A queue of a million messages has 5,000
@@ -144,7 +144,7 @@ const countsSQL = `sum(cardinality(r.ids)) filter (where r.state = 0 or (r.state
         min(r.first_id) filter (where r.state = 0 or (r.state = 1 and r.due_at <= statement_timestamp())) as oldest,
         min(r.delivery) filter (where r.state = 2) as oldest_delivery`
 
-// The epoch is that of leat_core.epoch_of. To call the function for each of 10,000 channels takes 0.3 s.
+// The epoch column inlines leat_core.epoch_of, because calling it for 10,000 channels takes 0.3 s.
 const channelColumnsSQL = `c.id,
        c.name,
        c.kind,
@@ -183,7 +183,7 @@ left join lateral (
     select * from leat.stream_heads h where h.channel_id = c.id order by h.next_offset desc limit 1
 ) h on true
 left join counts n on n.channel_id = c.id
-left join lateral ( -- a copy has no event under its id: its own comes just after
+left join lateral ( -- the ID of a copy is not the position of an event; its event follows shortly after
     select e.at from leat_core.next_event(n.oldest) e
 ) e on true
 left join lateral (
@@ -214,7 +214,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 	if err != nil {
 		return page, err
 	}
-	var limit *int // null: all
+	var limit *int // nil means no limit
 	if f.Limit > 0 {
 		limit = new(f.Limit + 1)
 	}
@@ -228,7 +228,7 @@ func (q *Queries) Channels(ctx context.Context, f ChannelsFilter) (page ChannelP
 		}, channelsSQL, int32s(f.Channels), optional(f.Search), optional(f.Kind), f.Sort, after.number, after.text, limit)
 		return err
 	})
-	if err == nil && len(page.Channels) == 0 && f.Cursor != "" { // the numbers come with a channel
+	if err == nil && len(page.Channels) == 0 && f.Cursor != "" { // the totals come with each row, so an empty page lacks them
 		f.Cursor, f.Limit = "", 1
 		page, err = q.Channels(ctx, f)
 		page.Channels, page.Next = nil, ""
@@ -259,12 +259,12 @@ func (q *Queries) Channel(ctx context.Context, name string) (ChannelStatus, erro
 	return channel, wrap(err, "look at channel %q", name)
 }
 
-// counts returns where the numbers of messages go.
+// counts returns the scan destinations for the message counts.
 func (c *ChannelStatus) counts() []any {
 	return []any{&c.Ready, &c.Delayed, &c.Retrying, &c.InFlight, &c.Dead, &c.OpenCircuits, &c.OldestReadyAge, &c.OldestInFlightAge}
 }
 
-// columns returns where the columns of channelStatusSQL go.
+// columns returns the scan destinations for channelStatusSQL.
 func (c *ChannelStatus) columns() []any {
 	return slices.Concat(c.fields(), c.counts(), []any{&c.Full, &c.Consumers, &c.Stream.First, &c.Stream.End, &c.Stream.Bytes, &c.Stream.Points, &c.Stream.Closed})
 }

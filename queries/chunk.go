@@ -16,7 +16,7 @@ const (
 	chunkFirst  = 64 // events of the first statement, when their size is not known yet
 	chunkEvents = 4096
 	chunkWeight = 1 << 20  // bytes of payloads and lists that a statement should read
-	chunkMost   = 16 << 20 // bytes after which a statement is ended
+	chunkMost   = 16 << 20 // bytes after which a statement is aborted
 )
 
 const eventsSQL = `-- queries.Events
@@ -91,7 +91,7 @@ type chunk struct {
 	cut            bool // the statement was ended early
 }
 
-// next returns how many rows to ask for next, if this chunk was asked for so many.
+// next returns the row limit for the next statement, given the limit of this one.
 func (c chunk) next(rows int) int {
 	if c.events == 0 {
 		return rows
@@ -100,8 +100,8 @@ func (c chunk) next(rows int) int {
 	return max(1, min(wanted, 4*rows, chunkEvents))
 }
 
-// read visits at most limit events of the window. If rows are much larger than before, it
-// ends the statement early, which costs the connection.
+// read visits at most limit events of the window. If rows are much larger than before, it aborts the statement, which
+// closes the connection.
 func (r *LogReader) read(ctx context.Context, limit int, visit func(*Event)) (c chunk, err error) {
 	sql := eventsSQL
 	switch {
@@ -261,7 +261,7 @@ func (r *eventRow) kindOf() eventstore.Kind {
 	return kind
 }
 
-// same converts text. If it equals before, it answers before, which needs no new memory.
+// same converts text to a string. If it equals before, it returns that string to avoid an allocation.
 func same(before string, text []byte) string {
 	if before == string(text) {
 		return before

@@ -32,7 +32,7 @@ type Circuit struct {
 	ChangedAt  time.Time
 	ProbeAt    *time.Time             // open: when the next probe is delivered; nil: never
 	Admitted   []eventstore.MessageID // messages that the circuit lets through
-	Dead       *int64                 // dead letters of the key; nil: not known, because the moment is past or the views are rebuilt
+	Dead       *int64                 // the key's dead letters; nil in a point-in-time query, or while the views are rebuilt
 }
 
 // CircuitsFilter selects circuits.

@@ -35,7 +35,7 @@ func (f *family) addCorrections(ctx context.Context, of []*relative, next []begi
 			r.NextCopies = cursor(last).String()
 			continue
 		}
-		found, err := f.queries.ancestry(ctx, r.correction, 0) // nothing if it has left the log
+		found, err := f.queries.ancestry(ctx, r.correction, 0) // empty if the correction is no longer in the log
 		if err != nil {
 			return nil, err
 		}

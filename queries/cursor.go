@@ -42,7 +42,7 @@ func parseCursorOf(prefix, s string) (cursor, error) {
 	return 0, invalid("cursor", "must be the nextCursor of an earlier page")
 }
 
-// mark has the last number and text of a page that is ordered by both.
+// mark is a keyset pagination cursor: the number and text by which a page's last row is sorted.
 type mark struct {
 	number int64
 	text   string

@@ -14,7 +14,7 @@ type DeadLettersFilter struct {
 	RoutingKey *string   // nil selects all
 	Reason     string    // one of eventstore.DeathReasons; "" selects all
 	Detail     *string   // reason that the last consumer gave, or "" for none; nil selects all
-	ErrorClass *string   // the same for its error class
+	ErrorClass *string   // like Detail, but for the error class
 	DiedAfter  time.Time // inclusive; zero selects all
 	DiedBefore time.Time // exclusive; zero selects all
 	Cursor     string    // from an earlier page
@@ -22,7 +22,7 @@ type DeadLettersFilter struct {
 	AsOf       *Moment   // nil means now
 	Payload    int       // how many bytes of each payload to read: 0 to WholePayload
 
-	WithPayload bool // the same as Payload: WholePayload
+	WithPayload bool // equivalent to setting Payload to WholePayload
 }
 
 // DeadLetters lists the dead letters of a queue by message id. The second result is the
@@ -47,8 +47,8 @@ type DeadLetterGroup struct {
 	ErrorClass  string  // error class that the last consumer gave; "" for none
 	RoutingKey  *string // nil unless the groups are divided by routing key
 	Messages    int64
-	FirstAt     time.Time // first death
-	LastAt      time.Time // last death
+	FirstAt     time.Time // when the first message was dead-lettered
+	LastAt      time.Time // when the last message was dead-lettered
 	LastMessage eventstore.MessageID
 }
 
@@ -68,7 +68,7 @@ type DeadLetterGroupsFilter struct {
 	ByClass  bool                   // whether to join the groups of an error class, whatever their Detail
 }
 
-// A bitmap reads the runs in the order of the table, which takes a fifth of the time.
+// A bitmap scan reads the runs in physical order, which is five times as fast.
 const groupPlansSQL = `-- queries.groupPlans
 select set_config('enable_bitmapscan', 'on', true),
        set_config('enable_indexscan', 'off', true),
@@ -98,7 +98,7 @@ from (
            max(r.last_message) as last_message,
            sum(sum(r.messages)) over () as all_messages,
            sum(sum(r.runs)) over () as all_runs
-    from ( -- equal reasons first, because removing ids is slow
+    from ( -- group identical reasons first, because normalizing them is slow
         select r.channel_id,
                coalesce(r.cause ->> 'reason', '') as reason,
                case when $9 then '' else coalesce(r.cause ->> 'detail', '') end as detail,
@@ -155,7 +155,7 @@ func (q *Queries) DeadLetterGroups(ctx context.Context, f DeadLetterGroupsFilter
 	}
 }
 
-// deadLetterGroups counts the dead letters in at most so many runs.
+// deadLetterGroups counts dead letters, reading at most the given number of runs.
 func (q *Queries) deadLetterGroups(ctx context.Context, f *DeadLetterGroupsFilter, cause []*string, most int) (found DeadLetterGroups, err error) {
 	err = q.readViews(ctx, func(tx pgx.Tx) error {
 		channels := int32s(f.Channels)

@@ -14,7 +14,7 @@ import (
 // Declared is everything that a configuration can declare.
 type Declared struct {
 	Channels  []Channel
-	New       []Channel // how new queues of each mode, streams and exchanges would be
+	New       []Channel // the default settings of each queue mode, of streams and of exchanges
 	Links     []Link
 	Relays    []DeclaredRelay
 	Mirrors   []Mirror
@@ -38,10 +38,10 @@ type DeclaredRelay struct {
 
 // Configuration is the configuration that was applied last.
 type Configuration struct {
-	Position eventstore.Position // of its event
+	Position eventstore.Position // position of the config.applied event
 	At       time.Time
 	Actor    string
-	Data     json.RawMessage // as commands.NoteConfiguration got it
+	Data     json.RawMessage // the data that was passed to NoteConfiguration
 }
 
 const declaredChannelsSQL = `-- queries.declaredChannels
@@ -122,7 +122,7 @@ func DeclaredIn(ctx context.Context, tx pgx.Tx) (d Declared, err error) {
 	if d.VHosts, err = collect(ctx, tx, scanVHost, vhostsSQL); err != nil {
 		return d, err
 	}
-	if _, past := tx.(pastCatalog); !past { // the past of points would need all their commits
+	if _, past := tx.(pastCatalog); !past { // reconstructing past points would require reading all their commits
 		if d.Points, err = collect(ctx, tx, scanDeclaredPoint, declaredPointsSQL); err != nil {
 			return d, err
 		}

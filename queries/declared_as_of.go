@@ -28,7 +28,7 @@ func (q *Queries) DeclaredAsOf(ctx context.Context, m Moment) (d Declared, err e
 	return d, wrap(err, "read what was declared at position %d", m.Position)
 }
 
-// Tables of the past have no indexes and no statistics.
+// Tables reconstructed from the log have no indexes and no statistics.
 const pastPlansSQL = `-- queries.pastPlans
 select set_config('enable_nestloop', 'off', true), set_config('jit', 'off', true)`
 

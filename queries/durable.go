@@ -26,8 +26,8 @@ type DurableStream struct {
 // Epoch returns the current epoch.
 func (s *DurableStream) Epoch() eventstore.Position { return s.Epochs[len(s.Epochs)-1] }
 
-// Place returns the place of an offset, in the epoch in which the stream first reached it. So each place has one name,
-// and the names of later places are greater.
+// Place returns the stream position of an offset, using the epoch in which the stream first reached it. So each offset
+// has exactly one position, and later ones sort higher.
 func (s *DurableStream) Place(offset eventstore.Offset) eventstore.StreamPosition {
 	i := len(s.Epochs) - 1
 	for i > 0 && s.Began[i] >= offset {

@@ -21,8 +21,8 @@ type EventsFilter struct {
 	Kinds        []eventstore.Kind
 	MessageID    eventstore.MessageID
 	Actor        string  // a client, or a user with all its clients
-	RoutingKey   *string // of message.published, and of other events with a single key; nil selects all
-	DedupID      string  // of message.published
+	RoutingKey   *string // matches message.published and other events with a single key; nil selects all
+	DedupID      string  // matches message.published events only
 	Kept         bool    // also read the events that retention has kept before the log's beginning
 	Backwards    bool    // from the last event to the first
 	Follow       bool    // do not wait for open transactions, because the reader comes back for their events
@@ -78,7 +78,7 @@ func (q *Queries) Events(ctx context.Context, f EventsFilter) (page []Event, nex
 	return page, next, nil
 }
 
-// check refuses an invalid filter. It answers the position in the cursor.
+// check validates the filter, and returns the cursor's position.
 func (f *EventsFilter) check() (after eventstore.Position, err error) {
 	last, err := parseCursorOf(f.cursorPrefix(), f.Cursor)
 	if err != nil {
@@ -114,7 +114,7 @@ select c.id
 from leat.channels c
 where c.name = $1`
 
-// channelsNamed returns the channels that have the name, or had it. For "" it answers none.
+// channelsNamed returns the channels that have or once had the name. For "" it returns none.
 func (q *Queries) channelsNamed(ctx context.Context, name string) ([]eventstore.ChannelID, error) {
 	if name == "" {
 		return nil, nil

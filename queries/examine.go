@@ -15,10 +15,10 @@ import (
 type Fault struct {
 	Check  string // one of Examined
 	Detail string // what is wrong, and why it matters
-	Mend   string // the SQL that mends it, which may have a comment for the administrator
+	Mend   string // SQL that fixes it, possibly with a comment for the administrator
 }
 
-// Examined has the names of what Examine looks at.
+// Examined lists the names of the checks that Examine runs.
 var Examined = []string{"durability", "autovacuum", "horizon", "log", "partitions", "indexes", "connections", "locks", "rights", "streams", "slots"}
 
 const restart = ` -- and restart PostgreSQL`
@@ -229,15 +229,15 @@ select case
        end
 from (` + standbysSQL + `) s`
 
-// Guarantee says where a confirmed message is, if Examine finds no fault of the durability.
+// Guarantee describes how durably a confirmed message is stored, provided that Examine finds no durability fault.
 func (q *Queries) Guarantee(ctx context.Context) (text string, err error) {
 	err = q.pool.QueryRow(ctx, guaranteeSQL).Scan(&text)
 	return text, wrap(err, "look at the standbys")
 }
 
-// Examine looks for faults of a database, its server and the rights of this role. connections is the greatest number
-// of connections of a broker. patience is how old a transaction may get that holds back vacuum, or readers of the log.
-// The schema has to be that of this binary.
+// Examine checks a database, its server and this role's privileges for faults. connections is a broker's maximum number
+// of connections. The last argument is how long a transaction may hold back vacuum or the log's readers. The schema
+// must be that of this binary.
 func (q *Queries) Examine(ctx context.Context, connections int, patience time.Duration) ([]Fault, error) {
 	status, err := q.Status(ctx)
 	if err != nil {

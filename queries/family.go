@@ -11,11 +11,11 @@ import (
 	"leat/eventstore"
 )
 
-// Bounds of an answer about a family, and of the events that it reads.
+// Limits on the size of a lineage result, and on the events read to compute it.
 const (
 	familyDepth   = 100     // generations below the path from the origin to the message
-	familyEvents  = 100     // events of a message that the answer has
-	familyWalk    = 20_000  // events that are read for a generation; for each message at least those of the answer
+	familyEvents  = 100     // events per message in the result
+	familyWalk    = 20_000  // events read per generation, but at least enough to fill each message's history
 	familyBatches = 100_000 // batch events that are searched for the next events of a generation
 	familyStep    = 1000    // batch events that are searched for each message at least
 )
@@ -32,12 +32,12 @@ type relative struct {
 	Member
 	begun  beginning
 	routed []eventstore.Position // events that made copies of the member
-	last   eventstore.Position   // of the last event that was read, which may be beyond Events
+	last   eventstore.Position   // position of the last event read, which may be beyond Events
 	copies []*relative
 
 	correction eventstore.MessageID // the message that replaces this dead letter, or 0
 
-	folded  Message   // as the events that were read have left it
+	folded  Message   // the message's state after the events read so far
 	changed time.Time // when its state changed last
 	trouble trouble
 }
@@ -173,7 +173,7 @@ func (f *family) readEvents(ctx context.Context, members []*relative) error {
 type familyEvent struct {
 	Event
 	n   int
-	cut bool // the event is the last that was searched, and does not belong to the member
+	cut bool // marks where the search stopped; the event does not belong to the member
 	now time.Time
 }
 
@@ -194,7 +194,7 @@ func (r *relative) take(events []familyEvent, limit int, known effects) {
 			r.correction = correctionOf(e.Data)
 		}
 	}
-	// Events after a cut published the message again later.
+	// Any events after the search's cutoff are later republishes of the message.
 	if cut := slices.IndexFunc(events, func(e familyEvent) bool { return e.cut }); cut >= 0 {
 		whole, events = false, events[:cut]
 	} else if !whole {
@@ -276,8 +276,8 @@ func (l liveLog) copies(ctx context.Context, routes []route, known []eventstore.
 	return plannedOnce(ctx, l.q.pool, scanBeginning, copiesSQL, parents, routed, int64s(known), after, limit)
 }
 
-// copies returns the copies of the members that are not in the family yet, up to the bound.
-// A member gets a cursor if some of its copies may be missing.
+// copies returns the members' copies that are not yet in the family, up to its size limit. A member gets a cursor if
+// some of its copies may be missing.
 func (f *family) copies(ctx context.Context, of []*relative, after eventstore.MessageID) ([]beginning, error) {
 	var parents []eventstore.MessageID
 	var routes []route

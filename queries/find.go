@@ -18,8 +18,8 @@ import (
 // How much of the log one statement searches. This bounds the age of its snapshot.
 const (
 	findEvents = 50_000
-	findLikely = 256      // events that the key index has named
-	findBytes  = 64 << 20 // of payloads
+	findLikely = 256      // candidate events from the key index
+	findBytes  = 64 << 20 // bytes of payloads
 )
 
 // findAge is how far back Find scans by default.
@@ -32,8 +32,8 @@ type FindFilter struct {
 	RoutingKey   *string
 	DedupID      string
 	Content      Content
-	From, To     eventstore.Position  // of their events, inclusive
-	BeforeID     eventstore.MessageID // of the event at To, only the messages with lower ids; 0 selects all
+	From, To     eventstore.Position  // positions of the messages' events, inclusive
+	BeforeID     eventstore.MessageID // within the event at To, select only messages with lower IDs; 0 selects all
 	Since, Until time.Time            // Since inclusive, Until exclusive; without Since, From, RoutingKey and DedupID, the search goes back a day
 	Limit        int                  // 1 to MaxLimit; 0 is DefaultLimit
 }
@@ -45,8 +45,8 @@ func (f *FindFilter) indexSearch() indexSearch {
 // repeats reports whether an earlier search has returned a hit.
 func (f *FindFilter) repeats(h hit) bool { return f.BeforeID > 0 && h.at == f.To && h.id >= f.BeforeID }
 
-// Content has texts that messages must have as values of headers, and of their payloads. The text of
-// the number 1 is the same as that of the string "1".
+// Content lists values that a message's headers and payload must have. Values are compared as text, so the number 1
+// equals the string "1".
 type Content struct {
 	Headers map[string]string // by name, or by path
 	Payload map[string]string // by path: order.id is the member id of the member order
@@ -55,7 +55,7 @@ type Content struct {
 // Found is the result of Find so far, or a step of it.
 type Found struct {
 	Messages []Message            // with excerpts instead of payloads, the newest first
-	Since    time.Time            // of the filter, or its default
+	Since    time.Time            // the filter's Since, or its default
 	From, To eventstore.Position  // the range to search
 	Searched eventstore.Position  // everything from here on is searched
 	BeforeID eventstore.MessageID // if the limit has ended the search within the event before Searched: the last id that was found
@@ -103,8 +103,8 @@ from (
 ) w
 where w.after < $4`
 
-// A copy has the content of its origin. If a payload has a text, it has the bytes of the text, unless it writes
-// some characters with a backslash. Words may be outside of the payload, too.
+// A copy has the content of its origin. As a prefilter, a payload that contains a text must contain its raw bytes,
+// unless it uses backslash escapes. Search words may also match outside the payload.
 const findSQL = `-- queries.find
 select m.position,
        m.id,
@@ -204,7 +204,7 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 		}
 	}
 	err = q.fromPrimary(ctx, func(q *Queries) error { return q.source.stillThere(ctx, found.From) })
-	// A search of the whole log asks for no particular beginning, so it follows retention that has run meanwhile.
+	// A search of the whole log has no fixed start, so it simply moves its start if retention runs meanwhile.
 	if gone, ok := errors.AsType[*eventstore.Error](err); whole && ok && gone.Code == eventstore.EventsGone &&
 		gone.First > found.From && gone.First <= found.To {
 		found.From, err = gone.First, nil
@@ -288,7 +288,7 @@ func (f *FindFilter) check() error {
 	return err
 }
 
-// findIn goes on with a search, and returns the next step.
+// findIn continues a search, and returns the next step's results.
 func (q *Queries) findIn(ctx context.Context, f *FindFilter, before Found) (step Found, err error) {
 	limit := f.Limit - len(before.Messages)
 	hits, low, err := q.source.findHits(ctx, f, reach{before.From, before.Searched - 1}, limit+1)
@@ -319,8 +319,8 @@ func (q *Queries) findIn(ctx context.Context, f *FindFilter, before Found) (step
 type hit struct {
 	at    eventstore.Position
 	id    eventstore.MessageID
-	about []byte // lines with the texts outside of the payload
-	wrong bool   // the payload has the text in another place
+	about []byte // searchable text other than the payload, one field per line
+	wrong bool   // a false positive: the payload has the text, but not where required
 }
 
 func (l liveLog) findHits(ctx context.Context, f *FindFilter, all reach, limit int) ([]hit, eventstore.Position, error) {
@@ -364,7 +364,7 @@ func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p piece) ([]hit, err
 	if len(search) > 0 {
 		part = new(search.rarePart())
 	}
-	var text []byte // the longest, which the fewest payloads have
+	var text []byte // the longest text, which is the most selective
 	for _, t := range f.Content.Payload {
 		if text == nil || len(t) > len(text) {
 			text = []byte(t)

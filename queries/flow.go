@@ -43,12 +43,12 @@ type Flow struct {
 // FlowMessage is a message of a flow. Its Member has no Depth and no NextCopies.
 type FlowMessage struct {
 	Member
-	CausedBy    []eventstore.MessageID // of a published message; a copy has its parent instead
+	CausedBy    []eventstore.MessageID // set for a published message; a copy has a parent instead
 	Attempts    int
-	PublishedAt time.Time  // of a copy: when it was made
-	DeliveredAt *time.Time // of the first delivery
+	PublishedAt time.Time  // for a copy, when it was copied
+	DeliveredAt *time.Time // time of the first delivery
 	SettledAt   *time.Time // when it left its queue, or died
-	Reason      string     // of a dead letter
+	Reason      string     // why it was dead-lettered, if it was
 
 	Publisher string // the client that has published it, or made the copy
 	Type      string // its header type, ce-type or amqp-type
@@ -73,7 +73,7 @@ func (q *Queries) Flow(ctx context.Context, id eventstore.MessageID, f FlowFilte
 	return flow, wrap(err, "read the flow of message %d", id)
 }
 
-// flowStart returns the beginning of the message that a flow is about. allow is FlowFilter.Allow.
+// flowStart looks up the message whose flow is requested. allow is FlowFilter.Allow.
 func (q *Queries) flowStart(ctx context.Context, id eventstore.MessageID, allow func(string) error) (*beginning, error) {
 	b, err := q.beginning(ctx, id)
 	switch {
@@ -98,7 +98,7 @@ func (f *FlowFilter) check() (after flowPlace, err error) {
 	}
 	m, err := parseMark(flowPrefix, f.Cursor)
 	after.id = eventstore.MessageID(m.number)
-	_, _ = fmt.Sscanf(m.text, "%d.%d", &after.branch, &after.generation) // the comparison below finds a failure
+	_, _ = fmt.Sscanf(m.text, "%d.%d", &after.branch, &after.generation) // the comparison below detects a parse error
 	if err != nil || after.id < 1 || after.branch < 0 || after.generation < 0 || after.cursor() != f.Cursor {
 		return after, invalid("cursor", "must be the nextCursor of an earlier page")
 	}
@@ -107,8 +107,8 @@ func (f *FlowFilter) check() (after flowPlace, err error) {
 
 const flowPrefix = "o."
 
-// flowPlace orders the messages of a flow, from near to far. All edges that lead to a message exist from its beginning. So it
-// keeps its place while the flow grows, and no page repeats or skips it.
+// flowPlace is the sort key of a message in a flow, from near to far. All edges into a message exist from its creation,
+// so its key is stable while the flow grows, and no page repeats or skips it.
 type flowPlace struct {
 	// Branch 0 is the message with its ancestors, and branch 1 its descendants. Branch n+1 has the further descendants of the nth
 	// generation of ancestors.

@@ -13,7 +13,7 @@ import (
 	"leat/eventstore"
 )
 
-// previewBytes bounds what a flow shows of a payload or a type.
+// previewBytes is the maximum length of a payload preview or message type in a flow.
 const previewBytes = 120
 
 // excerpt is the part of a message's content that a flow needs.
@@ -84,7 +84,7 @@ func (m *FlowMessage) describe(e excerpt) {
 	}
 	for _, name := range []string{"type", "ce-type", "amqp-type"} {
 		var text string
-		_ = json.Unmarshal(headers[name], &text) // other values are no type
+		_ = json.Unmarshal(headers[name], &text) // values other than strings are ignored
 		m.Type = cmp.Or(m.Type, preview([]byte(text)))
 	}
 	m.Preview = preview(e.Payload)

@@ -17,7 +17,7 @@ import (
 const (
 	StepFailed  = "failed"
 	StepPending = "pending"
-	StepDelayed = "delayed" // on purpose, so nobody waits for it
+	StepDelayed = "delayed" // delayed on purpose, so waiting for the flow ignores it
 )
 
 // FlowProgress says what is left of the work that a message has set off.
@@ -25,7 +25,7 @@ type FlowProgress struct {
 	Steps []FlowStep
 	// Unconfirmed says that the message may have more descendants, which a later call will find.
 	Unconfirmed bool
-	// TooLarge says that the descendants exceed the bounds of a flow.
+	// TooLarge means that the descendants exceed the size limits of a flow.
 	TooLarge bool
 }
 
@@ -47,8 +47,8 @@ func (p *FlowProgress) settled() bool {
 func (q *Queries) FlowProgress(ctx context.Context, id eventstore.MessageID, allow func(channel string) error) (FlowProgress, error) {
 	progress, found, err := q.flowProgress(ctx, id, allow)
 	if err == nil && progress.settled() {
-		// A walk has no single snapshot, so it can see an ack or a commit, and miss what the handler published before
-		// that. A second walk begins after all of them.
+		// A walk does not use a single snapshot, so it can see an ack or commit but miss what the handler published
+		// before it. A second walk starts after all those acks, and so sees everything.
 		var again map[eventstore.MessageID]bool
 		progress, again, err = q.flowProgress(ctx, id, allow)
 		progress.Unconfirmed = progress.Unconfirmed || !maps.Equal(found, again)
@@ -79,7 +79,7 @@ func (q *Queries) flowProgress(
 					return err
 				}
 				t = trouble{backsOff: m.Attempts > 0, failure: failureText(m.Reason, m.ErrorClass, m.Detail)}
-				progress.TooLarge = progress.TooLarge || m.State == Redriven // the walk has missed its successor
+				progress.TooLarge = progress.TooLarge || m.State == Redriven // the walk missed the message's redriven copy
 			} else {
 				m.State = r.State
 			}
@@ -114,7 +114,7 @@ func (w *flowWalk) descendants(ctx context.Context, start *beginning) ([]*relati
 
 // trouble is what the history of a message says about its failures, beyond its state.
 type trouble struct {
-	failure  string    // of its last failed attempt, or its death
+	failure  string    // why its last attempt failed, or why it was dead-lettered
 	backsOff bool      // a failure, and not a publisher, a snooze or an operator, has set its due time
 	due      time.Time // the end of that backoff
 	outlived bool      // it was a dead letter until deadLetterRetention removed it

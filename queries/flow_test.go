@@ -135,7 +135,7 @@ func TestFlowAfterRetention(t *testing.T) {
 	require.Equal(t, append(effects, late), ids)
 	require.Equal(t, chain[1:2], flow.Messages[0].CausedBy)
 
-	f.do(`delete from leat.projections; delete from leat.message_causes; delete from leat.channel_flows`) // as after a restore
+	f.do(`delete from leat.projections; delete from leat.message_causes; delete from leat.channel_flows`) // simulate a restore
 	f.project()
 	again, _ := f.page(chain[3], queries.FlowFilter{})
 	require.Equal(t, ids, again, "a new projection has the kept effects too")
@@ -169,7 +169,8 @@ func TestLongChains(t *testing.T) {
 	require.Equal(t, chain[3:6], ids)
 }
 
-// A job causes many invoices. The flow of the last one's mail begins with its own story, and reads the other invoices last.
+// A job causes many invoices. The flow of the last invoice's mail lists its own ancestors and descendants first, and
+// the other invoices last.
 func TestFlowGoesOutward(t *testing.T) {
 	t.Parallel()
 	f := newFlows(t)
@@ -181,7 +182,7 @@ func TestFlowGoesOutward(t *testing.T) {
 	invoice := f.chain(job, 1)[0]
 	booking, story := f.chain(invoice, 2), f.chain(invoice, 3)
 	mail := story[0]
-	var report eventstore.MessageID // two ways lead to it
+	var report eventstore.MessageID // reachable by two paths
 	require.NoError(t, f.pool.QueryRow(t.Context(), `select leat.publish('q', 'x', caused_by => $1)`, []eventstore.MessageID{siblings[0], mail}).Scan(&report))
 	direct := []eventstore.MessageID{mail, invoice, job, story[1], report, story[2]}
 	outward := slices.Concat(direct, booking, siblings)
@@ -198,11 +199,11 @@ func TestFlowGoesOutward(t *testing.T) {
 	}
 
 	_, first := f.page(mail, queries.FlowFilter{Limit: 10})
-	late := f.chain(story[2], 1) // the projection does not have it
+	late := f.chain(story[2], 1) // not yet indexed by the projection
 	ids, _ := f.page(mail, queries.FlowFilter{Limit: 5, Cursor: first.Next})
 	require.Equal(t, outward[10:15], ids, "a nearer message moves no other one to the next page")
 
-	dbtest.BlockPartition(t, f.pool, 2) // that of the other invoices
+	dbtest.BlockPartition(t, f.pool, 2) // the partition of the other invoices
 	ids, flow := f.page(mail, queries.FlowFilter{Scope: queries.FlowDirect})
 	require.ElementsMatch(t, slices.Concat(direct, late), ids)
 	require.Equal(t, queries.Flow{Messages: flow.Messages}, flow, "it is complete")

@@ -8,10 +8,10 @@ import (
 	"leat/eventstore"
 )
 
-// Bounds of a flow with all its pages, besides maxAncestors.
+// Limits on a flow across all its pages, in addition to maxAncestors.
 const (
 	flowMessages    = 10_000
-	flowGenerations = 1000 // below the message and its ancestors, in all branches together
+	flowGenerations = 1000 // generations of descendants, summed over all branches
 )
 
 // flowWalk goes outward from a message, in the order of flowPlace, until it has a page. It passes the earlier pages again, but reads
@@ -22,13 +22,13 @@ type flowWalk struct {
 	after  flowPlace
 	page   []flowPlace // one beyond the limit shows that there is a next page
 
-	found       map[eventstore.MessageID]bool       // the messages that have a place
-	begun       map[eventstore.MessageID]*beginning // those that were looked up; nil if the source does not have it
-	generations int                                 // that the walk has descended
+	found       map[eventstore.MessageID]bool       // messages already placed in the flow
+	begun       map[eventstore.MessageID]*beginning // cache of message lookups; nil for a message that the source lacks
+	generations int                                 // number of generations descended so far
 	effectsOf   effectFinder
 	truncated   bool
 	indexLags   bool // effectsOf may miss effects
-	exhausted   bool // a bound leaves no room for further descendants
+	exhausted   bool // a limit was reached, so no more descendants are added
 }
 
 func newFlowWalk(q *Queries, f FlowFilter, after flowPlace) *flowWalk {
@@ -108,7 +108,7 @@ func (w *flowWalk) branchOut(ctx context.Context, line [][]eventstore.MessageID)
 	if cmp.Or(w.filter.Scope, FlowAll) != FlowAll {
 		return w.descend(ctx, 1, line[0])
 	}
-	_, err = w.visit(ctx, slices.Concat(line...)) // together, because a long chain would take a query for each ancestor
+	_, err = w.visit(ctx, slices.Concat(line...)) // in one batch, because a long chain would otherwise take a query per ancestor
 	for up := 0; err == nil && up < len(line); up++ {
 		err = w.descend(ctx, up+1, line[up])
 	}
@@ -137,10 +137,10 @@ func (w *flowWalk) descend(ctx context.Context, branch int, ids []eventstore.Mes
 	return nil
 }
 
-// needed returns how many effects are enough for a generation: they fill the page or the flow, even if they include all messages
-// that have a place already.
+// needed returns how many effects to fetch for a generation: enough to fill the page or the flow, even if they include
+// every message found so far.
 func (w *flowWalk) needed(generation flowPlace) int {
-	if w.filter.Visible != nil || !generation.follows(w.after) { // any number of them may not count for the page
+	if w.filter.Visible != nil || !generation.follows(w.after) { // any number of effects may be hidden, or belong to earlier pages
 		return flowMessages + 1
 	}
 	return len(w.found) + w.filter.Limit + 1 - len(w.page)
@@ -156,7 +156,7 @@ func (w *flowWalk) children(ctx context.Context, ids []eventstore.MessageID, eff
 	if err != nil {
 		return nil, err
 	}
-	children, err := w.effectsOf(ctx, ids, effects) // also of messages that have left the log
+	children, err := w.effectsOf(ctx, ids, effects) // includes effects of messages that are no longer in the log
 	for i := range copies {
 		children, w.begun[copies[i].ID] = append(children, copies[i].ID), &copies[i]
 	}
@@ -168,7 +168,8 @@ func (w *flowWalk) children(ctx context.Context, ids []eventstore.MessageID, eff
 	return children, err
 }
 
-// newOf returns the lowest of the ids that have no place yet, and whether there were more than room. It ignores the id 0.
+// newOf returns the lowest IDs that are not yet in the flow, up to room, and whether there were more. It ignores the ID
+// 0.
 func (w *flowWalk) newOf(ids []eventstore.MessageID, room int) (_ []eventstore.MessageID, cut bool) {
 	slices.Sort(ids)
 	ids = slices.DeleteFunc(slices.Compact(ids), func(id eventstore.MessageID) bool { return id == 0 || w.found[id] })
@@ -198,7 +199,7 @@ func (w *flowWalk) add(ctx context.Context, at flowPlace, ids []eventstore.Messa
 	return nil
 }
 
-// visible returns those of some messages that count for the page.
+// visible returns the messages that pass FlowFilter.Visible.
 func (w *flowWalk) visible(ctx context.Context, ids []eventstore.MessageID) (visible []eventstore.MessageID, err error) {
 	if w.filter.Visible == nil {
 		return ids, nil
@@ -212,7 +213,7 @@ func (w *flowWalk) visible(ctx context.Context, ids []eventstore.MessageID) (vis
 	return visible, err
 }
 
-// begin returns the beginnings of those messages that the source has, in the same order.
+// begin looks up how each message entered its channel. It keeps their order, and omits those that the source lacks.
 func (w *flowWalk) begin(ctx context.Context, ids []eventstore.MessageID) (begun []beginning, err error) {
 	var unread []eventstore.MessageID
 	for _, id := range ids {
@@ -237,14 +238,14 @@ func (w *flowWalk) begin(ctx context.Context, ids []eventstore.MessageID) (begun
 	return begun, nil
 }
 
-// visit is begin with the histories of the messages.
+// visit is like begin, but also loads the messages' histories.
 func (w *flowWalk) visit(ctx context.Context, ids []eventstore.MessageID) (members []*relative, err error) {
 	begun, err := w.begin(ctx, ids)
 	if err != nil {
 		return nil, err
 	}
 	unread := slices.DeleteFunc(slices.Clone(begun), func(b beginning) bool { return w.members[b.ID] != nil })
-	for some := range slices.Chunk(w.enter(unread), DefaultLimit) { // the bounds of readEvents are shared by its messages
+	for some := range slices.Chunk(w.enter(unread), DefaultLimit) { // in chunks, because the messages of one call share its event limit
 		if err := w.readEvents(ctx, some); err != nil {
 			return nil, err
 		}

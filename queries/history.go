@@ -78,7 +78,7 @@ const walkSQL = `
                 ) b
             ) b
             where b.named or b.late or b.n = m.most
-            limit 1 -- in the order from below: a sort here would read all of it
+            limit 1 -- relies on the subquery's order: sorting here would read all its rows
         ) n
         where s.named
           and (s.ended is not true or (s.probe and s.kind not in ('circuit.closed', 'circuit.opened')))
@@ -318,12 +318,12 @@ cross join lateral (
     limit 1
 ) d (position)`
 
-// never stands for the death of a message that is not dead.
+// never is the dead-letter position of a message that is not dead.
 const never = eventstore.Position(math.MaxInt64)
 
-// deaths returns the position at which each message was dead-lettered, or never. A dead
-// letter's history ends there, so later events need not be searched. While the queue views
-// are rebuilt, and at a replica, it answers never for all messages, because the log is enough.
+// deaths returns the position at which each message was dead-lettered, or never. A dead letter's history ends there, so
+// later events need not be searched. This is only an optimization: during a rebuild of the queue views, and on a
+// replica, it returns never for all messages.
 func (q *Queries) deaths(ctx context.Context, messages []beginning) ([]eventstore.Position, error) {
 	ids, channels, list := places(messages)
 	for i := range list {
@@ -353,7 +353,7 @@ func (q *Queries) deaths(ctx context.Context, messages []beginning) ([]eventstor
 	return list, err
 }
 
-// places are the messages as parameters of a statement, and a list for its results.
+// places returns the messages' IDs and channels as statement parameters, and a slice for the results.
 func places(messages []beginning) (ids []int64, channels []int32, list []eventstore.Position) {
 	for _, b := range messages {
 		ids = append(ids, int64(b.ID))

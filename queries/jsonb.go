@@ -32,13 +32,13 @@ func (o jsonbObject) text() json.RawMessage {
 		if i > 0 {
 			text = append(text, ", "...)
 		}
-		text, _ = jsontext.AppendQuote(text, name) // it was parsed, so it is UTF-8
+		text, _ = jsontext.AppendQuote(text, name) // cannot fail: a parsed name is valid UTF-8
 		text = append(append(text, ": "...), o[name]...)
 	}
 	return append(text, '}')
 }
 
-// joined is a || b.
+// joined merges two JSON objects, like the jsonb operator ||.
 func joined(a, b []byte) json.RawMessage {
 	if len(a) > 0 && len(b) == 0 {
 		return a
@@ -48,7 +48,7 @@ func joined(a, b []byte) json.RawMessage {
 	return o.text()
 }
 
-// without is data - names.
+// without removes members from a JSON object, like the jsonb operator -.
 func without(data []byte, names ...string) json.RawMessage {
 	if !bytes.HasPrefix(data, []byte("{")) {
 		return data
@@ -60,7 +60,7 @@ func without(data []byte, names ...string) json.RawMessage {
 	return o.text()
 }
 
-// textAt is value #>> path. It returns false for null.
+// textAt extracts the text at a path, like the jsonb operator #>>. It returns false for null.
 func textAt(value []byte, path ...string) (text string, found bool) {
 	for _, step := range path {
 		var list []json.RawMessage

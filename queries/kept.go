@@ -2,7 +2,7 @@ package queries
 
 import "context"
 
-// The sample is about 16 MB. It divides the size on disk among the channels.
+// The size on disk is apportioned to channels by a sample of about 16 MB.
 const keptSpaceSQL = `-- queries.keptSpace
 with compacted as materialized (
     select sum(pg_total_relation_size(p.oid)) as bytes, sum(pg_relation_size(p.oid)) as heap, max(p.high) as high

@@ -6,7 +6,8 @@ import (
 	"leat/eventstore"
 )
 
-// keyBackfillSQL counts the index as behind if it lacks more than a few seconds of the highest throughput.
+// keyBackfillSQL reports the key index as lagging if it lacks more events than a few seconds at peak throughput
+// produce.
 const keyBackfillSQL = `-- queries.keyBackfill
 select greatest(n.position - p.first, 0), p.settled - p.first + 1
 from (
@@ -33,8 +34,8 @@ func (s indexSearch) keyed() bool {
 // piece is the part of a range that a search reads next.
 type piece struct {
 	reach
-	indexed   bool                  // otherwise any event may match
-	positions []eventstore.Position // of the events that may match, in the order of the search
+	indexed   bool                  // the key index covers the piece; otherwise any event may match
+	positions []eventstore.Position // positions of the candidate events, in search order
 }
 
 const searchIndexSQL = `-- queries.searchIndex
@@ -43,7 +44,8 @@ select p.first, p.last, p.positions from leat_core.search_index($1, $2, $3, $4, 
 // leastIndexed is the number of positions that are scanned without a look at the index, which usually lacks the last ones anyway.
 const leastIndexed = 1024
 
-// searchIndex returns the beginning of a range, or its end if backwards, with at most enough positions.
+// searchIndex returns the first piece of a range, or the last if backwards. The parameter enough limits its candidate
+// positions.
 func (q *Queries) searchIndex(ctx context.Context, s indexSearch, all reach, backwards bool, enough int) (p piece, err error) {
 	if all.high-all.low < leastIndexed {
 		return piece{reach: all}, nil

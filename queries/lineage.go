@@ -21,7 +21,7 @@ type Member struct {
 	OriginID   eventstore.MessageID // the message that has its payload; a correction has its own
 	ParentID   eventstore.MessageID // 0 for the origin
 	Depth      int                  // 0 for the origin
-	Cause      string               // of a copy: link, dead_letter, redrive or republish; or correction
+	Cause      string               // why it was created: link, dead_letter, redrive, republish or correction
 	Channel    string
 	RoutingKey string
 	State      State   // "" if events were left out
@@ -45,10 +45,9 @@ type LineageFilter struct {
 	Limit  int    // 1 to MaxLimit; 0 is DefaultLimit; members between the origin and the message do not count
 }
 
-// Lineage returns the family of a message, from its origin on. The answer is the same for
-// each member. For a large family, it has the members that are closest to the path from the
-// origin to the message. With a cursor, it has the message, its copies after the cursor,
-// and their copies.
+// Lineage returns the family of a message, starting at its origin. The result is the same for each member. For a large
+// family, it has the members closest to the path from the origin to the message. With a cursor, it has the message, its
+// copies after the cursor, and their copies.
 func (q *Queries) Lineage(ctx context.Context, id eventstore.MessageID, f LineageFilter) (Lineage, error) {
 	after, limit, err := checkPage(f.Cursor, f.Limit)
 	if err != nil {
@@ -87,7 +86,8 @@ func (q *Queries) family(ctx context.Context, l *Lineage, path []beginning, afte
 	return nil
 }
 
-// FamilyHistory is Lineage for the largest family, with up to more events beyond the first ones of each member.
+// FamilyHistory is like Lineage with the maximum limit, but also continues the members' truncated histories. The
+// parameter more limits the additional events.
 func (q *Queries) FamilyHistory(ctx context.Context, id eventstore.MessageID, more int) (Lineage, error) {
 	l, err := q.Lineage(ctx, id, LineageFilter{Limit: MaxLimit})
 	if err != nil || !l.Truncated {

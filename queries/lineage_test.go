@@ -232,8 +232,8 @@ func TestG6UnknownMessages(t *testing.T) {
 	}
 }
 
-// The answer has a limited size, reports this, and has cursors to continue. It always
-// contains the path to the requested message.
+// A large result is truncated, says so, and has cursors to continue. It always contains the path to the requested
+// message.
 func TestG6FamilyInParts(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -317,12 +317,12 @@ func TestG6CostOfAFamily(t *testing.T) { // not parallel: it counts what the dat
 		return buffers
 	}
 	gap := eventstore.MessageID(b.draw(1)[0])
-	before := statements() // in a log with one partition
+	before := statements() // baseline, while the log has one partition
 	b.noise()
 	for i, n := range statements() {
 		require.Less(t, n, 4*before[i]+40, "statement %d had %d", i, before[i])
 	}
-	// Before 20,000 copies of other messages.
+	// This event precedes 20,000 copies of other messages, which the lookup must not read.
 	event := b.routings(members[3])[0]
 	require.Less(t, b.buffers(queries.BeginningsSQL, []int64{event}, 0, 10_000_000, 100_000), 20, "no copy has the position of an event")
 	begin := time.Now()

@@ -24,8 +24,8 @@ type Link struct {
 // Match says which messages a link takes.
 type Match struct {
 	Type    string          // all, exact, topic, headers or unmatched
-	Pattern *string         // of exact and topic
-	Headers json.RawMessage // of headers, like Mode
+	Pattern *string         // for the types exact and topic
+	Headers json.RawMessage // for the type headers, as is Mode
 	Mode    string          // all or any
 }
 

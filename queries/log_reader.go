@@ -11,21 +11,21 @@ import (
 // LogReader reads the log in order, or in reverse order, piece by piece.
 type LogReader struct {
 	primary  *Queries
-	queries  *Queries // that give the next events: those of the primary, or of the replica
+	queries  *Queries // where the next events are read: the primary or the replica
 	filter   EventsFilter
 	channels []eventstore.ChannelID
 	left     int                   // how many more events it may give
 	all      reach                 // positions that are still to be read
-	to       eventstore.Position   // the last position when ReadLog was called; it is read when it is settled
+	to       eventstore.Position   // end of the log when ReadLog was called; the reader gets there once it has settled
 	held     bool                  // open transactions may hold some events back
 	window   reach                 // positions that are read by one statement with a filter
 	likely   []eventstore.Position // the only events of the window that may match; nil: any
 	indexed  int                   // events that the key index has named so far
-	narrowed bool                  // the window was cheap, so a page may go on after it
+	narrowed bool                  // the window was cheap to read, so the page may continue past it
 	rows     int                   // how many rows to ask for next
 	most     int                   // bytes that the next chunk may have
 	message  *beginning            // the message of the filter
-	named    cursor                // its last event that was read
+	named    cursor                // the last event read from that message's history
 	restore  *Event                // a log.restored event that the filter excludes, and the follower has yet to get
 	row      eventRow              // memory for all rows
 }
@@ -100,7 +100,7 @@ func (r *LogReader) Complete() bool {
 // Settled is the last position that the reader reads for now.
 func (r *LogReader) Settled() eventstore.Position { return r.all.high }
 
-// Extend lets the reader go on, up to a position that is settled now.
+// Extend moves the end of the reader's range to a newer settled position.
 func (r *LogReader) Extend(ctx context.Context, settled eventstore.Position) error {
 	r.all.high = max(r.all.high, settled)
 	if r.filter.To > 0 {
@@ -122,7 +122,7 @@ func (r *LogReader) Next(ctx context.Context, visit func(*Event)) error {
 		visit(e)
 	}
 	err := r.readOn(ctx, low, inOrder)
-	if r.queries.failed(ctx, err) { // the primary goes on after the last event
+	if r.queries.failed(ctx, err) { // if the replica fails, resume on the primary after the last event
 		r.queries = r.primary
 		err = r.readOn(ctx, low, inOrder)
 	}
@@ -153,7 +153,7 @@ func (r *LogReader) readOn(ctx context.Context, low eventstore.Position, visit f
 func (r *LogReader) next(ctx context.Context, visit func(*Event)) (err error) {
 	if r.window.empty() {
 		if err := r.openWindow(ctx); err != nil || r.window.empty() {
-			r.window = reach{1, 0} // the next call looks again
+			r.window = reach{1, 0} // leave the window empty, so that the next call opens a new one
 			return err
 		}
 	}
@@ -181,7 +181,7 @@ func (r *LogReader) openWindow(ctx context.Context) (err error) {
 	f := &r.filter
 	p := piece{reach: r.all}
 	if s := (indexSearch{f.RoutingKey, f.DedupID, r.channels}); s.keyed() || (f.Channel != "" && !f.onlyBatches()) {
-		// If other conditions reject most events, it asks for more each time.
+		// Fetch more index candidates each time, in case the other conditions reject most of them.
 		if p, err = r.queries.searchIndex(ctx, s, r.all, f.Backwards, min(max(r.left, r.indexed), chunkEvents)); err != nil {
 			return err
 		}
@@ -200,7 +200,7 @@ func (r *LogReader) openWindow(ctx context.Context) (err error) {
 	return err
 }
 
-// openIndexed passes the positions before the first event of a piece, and makes its events the window.
+// openIndexed skips to the first candidate event of a piece, and makes its candidates the window.
 func (r *LogReader) openIndexed(p piece) {
 	switch {
 	case len(p.positions) == 0 && r.filter.Backwards:

@@ -115,7 +115,7 @@ func (m *Message) settle(now time.Time, deleted bool) {
 	}
 }
 
-// begun is the message as it was at its beginning, without content.
+// begun returns a message's initial state, without its content.
 func begun(b *beginning) Message {
 	m := Message{
 		ID:          b.ID,

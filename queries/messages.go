@@ -37,7 +37,7 @@ type Message struct {
 	Channel     string
 	RoutingKey  string
 	Priority    int
-	Offset      *eventstore.Offset // in a stream
+	Offset      *eventstore.Offset // set only in a stream
 	State       State
 	Attempts    int // deliveries that count as attempts
 	PublishedAt time.Time
@@ -51,11 +51,11 @@ type Message struct {
 	ErrorClass  string              // dead: error class that the last consumer gave
 	DiedAt      *time.Time          // dead: time of death
 	Payload     []byte
-	PayloadSize int    // of the whole payload, if Payload has only its beginning; else 0
-	Excerpt     string // of the payload, or of what else Find has found; only from Find
+	PayloadSize int    // full size of the payload if Payload is truncated; otherwise 0
+	Excerpt     string // the matching part of the payload or metadata; set only by Find
 	ContentType string
 	Headers     json.RawMessage
-	CausedBy    []eventstore.MessageID // of a copy: those of its origin
+	CausedBy    []eventstore.MessageID // a copy has the causes of its origin
 }
 
 // WholePayload reads payloads of any size.
@@ -66,7 +66,7 @@ type MessagesFilter struct {
 	State      State     // "" selects all messages in the queue
 	Reason     string    // of Dead messages, one of eventstore.DeathReasons; "" selects all
 	Detail     *string   // of Dead messages: reason that the last consumer gave, or "" for none; nil selects all
-	ErrorClass *string   // the same for its error class
+	ErrorClass *string   // like Detail, but for the error class
 	DiedAfter  time.Time // of Dead messages; inclusive; zero selects all
 	DiedBefore time.Time // of Dead messages; exclusive; zero selects all
 	RoutingKey *string   // nil selects all
@@ -75,7 +75,7 @@ type MessagesFilter struct {
 	Limit      int       // 1 to MaxLimit; 0 is DefaultLimit
 	Payload    int       // how many bytes of each payload to read: 0 to WholePayload
 
-	WithPayload bool // the same as Payload: WholePayload
+	WithPayload bool // equivalent to setting Payload to WholePayload
 }
 
 // messagesSQL reads the first runs after the cursor, as many as the page has rows, and the
@@ -159,7 +159,7 @@ with runs as (
 
 const (
 	hasKeySQL   = `(r.routing_key = $10 or $10 = any (r.keys))`
-	keyRangeSQL = `(r.state = 1 and not r.fifo)::integer = d.delayed and r.rank = k.rank` // of the index runs_key
+	keyRangeSQL = `(r.state = 1 and not r.fifo)::integer = d.delayed and r.rank = k.rank` // matches the columns of the index runs_key
 )
 
 // Conditions of the partial indexes of leat.queue_runs. They also exclude states that the
@@ -354,7 +354,7 @@ func scanMessage(row pgx.CollectableRow, total *int) (m Message, err error) {
 	case Ready:
 		m.DueAt = nil
 	case Dead:
-		m.Delivery = 0 // for a dead letter, the run has the position of the death there
+		m.Delivery = 0 // for a dead letter, this column holds the dead-letter event's position instead
 	}
 	return m, nil
 }

@@ -22,7 +22,7 @@ type Mirror struct {
 	FailedAt   *time.Time
 	DeclaredAt time.Time
 	Lost       int64         // offsets or positions that retention removed before the target had them
-	Age        time.Duration // of the oldest message or event that the target lacks
+	Age        time.Duration // age of the oldest message or event not yet mirrored
 }
 
 // Pool returns the connections to the primary, on which mirrors keep their checkpoints.
@@ -84,8 +84,8 @@ where $1 = (
     order by b.since desc, b.id
     limit 1)`
 
-// MirrorsOf lists the mirrors that a broker has to run: all of them, if it is the one that began last. So a broker that
-// replaces a dead one runs them at once.
+// MirrorsOf lists the mirrors that a broker has to run. The most recently started broker runs all of them, so one that
+// replaces a dead broker takes over at once.
 func (q *Queries) MirrorsOf(ctx context.Context, broker string) ([]Mirror, error) {
 	mirrors, err := collect(ctx, q.pool, pgx.RowToStructByPos[Mirror], mirrorsOfSQL, broker)
 	return mirrors, wrap(err, "list the mirrors of a broker")

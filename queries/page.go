@@ -2,9 +2,8 @@ package queries
 
 import "github.com/jackc/pgx/v5"
 
-// pageBytes bounds the stored size of a page: payloads, headers and lists of ids. Larger
-// rows are not read, and come with the next page. A single row that is larger is a page of
-// its own.
+// pageBytes limits a page's stored size: payloads, headers and ID lists. Rows beyond the limit go to the next page. A
+// single oversized row gets a page of its own.
 const pageBytes = 8 << 20
 
 // sized is a row of a page. total is how many rows the page would have without the bound on
@@ -22,8 +21,7 @@ func withTotal[T any](scan func(row pgx.CollectableRow, total *int) (T, error)) 
 	}
 }
 
-// cut removes the additional row, which only shows whether there is another page. It
-// answers the cursor of that page.
+// cut removes the extra row that was fetched to detect a next page, and returns that page's cursor.
 func cut[T any](rows []sized[T], limit int, id func(T) int64) (page []T, next string) {
 	for _, r := range rows[:min(len(rows), limit)] {
 		page = append(page, r.row)

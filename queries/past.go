@@ -12,19 +12,19 @@ import (
 	"leat/eventstore/wire"
 )
 
-// PastFilter selects the messages that a channel has had, as a republish does. A field that is not set does not bound them.
+// PastFilter selects a channel's past messages, as a republish does. Unset fields match everything.
 type PastFilter struct {
 	Channel              string              // stands for the last channel of that name
-	From, To             eventstore.Position // of the messages' events, both inclusive
-	FromOffset, ToOffset *eventstore.Offset  // of a stream, both inclusive
+	From, To             eventstore.Position // positions of the messages' events, both inclusive
+	FromOffset, ToOffset *eventstore.Offset  // stream offsets, both inclusive
 	Since, Until         time.Time           // Since is inclusive, Until is exclusive
-	Pattern              eventstore.Pattern  // of routing keys
+	Pattern              eventstore.Pattern  // routing key pattern
 }
 
 // PastMessage is a message as it came into its channel. It has no payload if it is gone.
 type PastMessage struct {
 	Message
-	Position eventstore.Position // of its event
+	Position eventstore.Position // position of the message's event
 	Gone     bool                // it was erased, or its origin is older than the archive
 }
 

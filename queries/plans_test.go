@@ -164,8 +164,8 @@ func scans(t *testing.T, b bench, mode, sql, args string) (found []planNode) {
 	return found
 }
 
-// Each session plans a query about one message only once, because planning takes far longer
-// than the query. It reads the log each time, for the given filter.
+// Each session plans a query about one message only once, because planning takes far longer than the query. Reads of
+// the log are planned each time, for their filter.
 func TestPlansThatAreKept(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

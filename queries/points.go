@@ -186,7 +186,7 @@ func scanPoint(row pgx.CollectableRow) (p eventstore.Point, err error) {
 		nexts     []eventstore.Offset
 		committed []time.Time
 		holders   []string
-		brokers   []string // of the holders
+		brokers   []string // brokers of the members that hold the partitions
 		policy    failurePolicy
 	)
 	err = row.Scan(&p.Stream, &p.Name, &p.Next.Epoch, &p.Paused, &p.CreatedAt, &p.End, &first, &nexts, &committed, &holders, &brokers, &p.Age,

@@ -14,7 +14,7 @@ import (
 type Projection struct {
 	Name           string
 	Generation     int
-	Version        int    // of the code that computes it
+	Version        int    // version of the projection's code
 	State          string // live, building or retired
 	Stopped        bool
 	Position       eventstore.Position // last position of the log that it includes
@@ -59,9 +59,8 @@ where p.name = $1
 // arrivalLook is the time between two checks of a projection's position.
 const arrivalLook = 25 * time.Millisecond
 
-// Arrive waits until a projection includes all events up to a position. With the position
-// that a command answered, a client can read its own writes. Arrive waits at most for
-// patience, and answers the position of the projection.
+// Arrive waits until a projection includes all events up to a position, or until the timeout, and returns the
+// projection's position. With the position that a command returned, a client can read its own writes.
 func (q *Queries) Arrive(ctx context.Context, projection string, at eventstore.Position, patience time.Duration) (eventstore.Position, error) {
 	deadline := time.NewTimer(patience)
 	defer deadline.Stop()

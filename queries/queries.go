@@ -32,13 +32,13 @@ type Queries struct {
 	source   source
 	archive  *archive.Reader // nil: there is none
 	patience time.Duration   // how long to wait for open transactions that have published
-	folding  chan struct{}   // full while a query about the past reads the log
+	folding  chan struct{}   // semaphore, held while a point-in-time query reads the log
 	effects  atomic.Pointer[effects]
 
 	replica *eventstore.Replica // nil: there is none
-	standby *Queries            // queries that read the replica; nil: there is none, or it is these
+	standby *Queries            // Queries that read the replica; nil if there is none, or if these are the replica's
 
-	// DeadLetterGroups first reads groupLook runs, and then as many as it can read in groupTime.
+	// DeadLetterGroups first samples groupLook runs, and then reads as many as fit into groupTime.
 	groupLook int
 	groupTime time.Duration
 }

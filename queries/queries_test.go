@@ -308,7 +308,7 @@ func TestFilters(t *testing.T) {
 		{State: queries.Ready, Reason: "rejected"},
 		{State: queries.Dead, Reason: "old age"},
 		{Cursor: "1"},
-		{Cursor: "MS4tMQ"}, // 1.-1
+		{Cursor: "MS4tMQ"}, // base64 of 1.-1
 		{RoutingKey: new("\x00")},
 	} {
 		_, _, err := b.Messages(ctx, "q", f)

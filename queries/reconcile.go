@@ -12,13 +12,13 @@ import (
 	"leat/eventstore/spec"
 )
 
-// Bounds of a page of a reconciliation. It ends as soon as it has reached one of them.
+// Limits on one page of a reconciliation. The page ends as soon as it reaches any of them.
 const (
 	reconcileWindow      = 1 << 16   // positions that one statement searches for messages
-	reconcileWindows     = 16        // such statements
-	reconcileMessages    = 30_000    // messages to judge; the last window may add more
-	reconcileDifferences = 10_000    // the last batch may add more
-	reconcileWork        = 1_000_000 // messages that its walks visit
+	reconcileWindows     = 16        // search statements per page
+	reconcileMessages    = 30_000    // messages checked per page; the last window may add more
+	reconcileDifferences = 10_000    // differences per page; the last batch may add more
+	reconcileWork        = 1_000_000 // messages visited per page while following effects
 )
 
 // ReconcileFilter selects the messages to check, and says what is expected of them.
@@ -27,11 +27,11 @@ type ReconcileFilter struct {
 	From, To       eventstore.Position // when messages came to Source, inclusive
 	Since, Until   time.Time           // the same as times: Since inclusive, Until exclusive
 	Match          *spec.Match         // selects among the messages of Source; nil selects all
-	Within         *time.Duration      // an older message is due, and a slower effect is late; nil: no limit
-	AtLeastOne     bool                // more than one effect is no difference
+	Within         *time.Duration      // deadline for a message's effect, after which it is missing or late; nil: none
+	AtLeastOne     bool                // do not report messages with more than one effect
 	Via            []string            // the only other channels to follow; nil follows all
 	Cursor         string              // Next of the previous page
-	// MayRead says of which channels the result may tell. Others are followed all the same. nil allows all.
+	// MayRead reports whether the result may reveal a channel. Hidden channels are still followed. nil allows all.
 	MayRead func(channel string) bool
 }
 
@@ -42,10 +42,10 @@ type Reconciliation struct {
 	Missing, Repeated, Late []ReconciledMessage // in the order in which the messages came
 	Apart                   []ReconciledApart   // in the order of reasons and channels
 
-	From, To eventstore.Position // the period of all pages
+	From, To eventstore.Position // the range of positions that all pages together cover
 	Reached  eventstore.Position // the pages so far cover the period up to here
 	Dropped  bool                // the period would begin earlier, but retention has dropped those events
-	AsOf     Moment              // later events are not judged
+	AsOf     Moment              // later events are ignored
 	Behind   string              // what keeps AsOf from the end of the log: "transaction", "projection" or ""
 	Next     string              // cursor of the next page; "" on the last one
 }
@@ -56,10 +56,11 @@ type ReconciledMessage struct {
 	At      time.Time
 	State   State
 	Effects []eventstore.MessageID // the first 10
-	Took    time.Duration          // until the first of them
+	Took    time.Duration          // time until the first effect
 }
 
-// ReconciledApart counts the messages that are not judged for one reason, by where they, or those that they led to, have stopped.
+// ReconciledApart counts the messages that are exempt from the check, grouped by the reason and by the channel where
+// they or their descendants stopped.
 type ReconciledApart struct {
 	Reason   string // underWay, dead, expired, cancelled or undecided
 	Channel  string // "" if the reason is undecided
@@ -111,7 +112,7 @@ func (f *ReconcileFilter) check() (matching.Filter, error) {
 	return selects, errors.Join(faults...)
 }
 
-// beginReconcile fixes the period, and the moment as of which all pages judge.
+// beginReconcile fixes the period to check, and the moment as of which all pages are evaluated.
 func (q *Queries) beginReconcile(ctx context.Context, f *ReconcileFilter) (c reconcileCursor, err error) {
 	if err := q.requireChannels(ctx, append([]string{f.Source, f.Target}, f.Via...)); err != nil {
 		return c, err
@@ -165,7 +166,7 @@ func beginsAtDrop(ctx context.Context, s source, f *ReconcileFilter, low eventst
 	if err != nil {
 		return false, err
 	}
-	if first == low { // a time leads to an event, and the positions before the first one may be unused, or the ids of copies
+	if first == low { // a time resolves to an event, and positions before the first event may be unused or be IDs of copies
 		return begin > 1, nil
 	}
 	if err = s.stillThere(ctx, low-1); errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
@@ -238,8 +239,8 @@ func (r *reconciler) run(ctx context.Context, s source) (err error) {
 	return nil
 }
 
-// judgeInBatches judges the first messages, at least one, and returns their number. If a batch has more descendants than a
-// walk may hold, it tries a smaller one.
+// judgeInBatches checks a prefix of the messages, at least one, and returns its length. If a batch has more descendants
+// than a walk can hold, it retries with a smaller one.
 func (r *reconciler) judgeInBatches(ctx context.Context, messages []arrival) (judged int, err error) {
 	for size := walkBatch; judged < len(messages); {
 		batch := messages[judged:min(judged+size, len(messages))]
@@ -262,7 +263,7 @@ func (r *reconciler) judgeInBatches(ctx context.Context, messages []arrival) (ju
 	return judged, nil
 }
 
-// judge counts a message whose descendants are known.
+// judge classifies a message whose descendants are known, and adds it to the page.
 func (r *reconciler) judge(m *arrival, n *effectNode) {
 	p := &r.page
 	p.Messages++

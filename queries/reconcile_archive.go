@@ -23,7 +23,7 @@ type archivedEffectLog struct {
 	archive *archive.Snapshot
 	reach
 	judged   eventstore.Position
-	rest     *liveEffectLog // has the later events; nil without a database
+	rest     *liveEffectLog // source of the events after the archive's end; nil without a database
 	channels map[*archive.Channel]*channelLife
 }
 
@@ -79,7 +79,7 @@ func (a *archivedEffectLog) changes(_ context.Context, c *channelLife, nodes []*
 	for i, n := range nodes {
 		ids[i] = n.id
 	}
-	var last eventstore.Position // Naming comes once for each message of an event
+	var last eventstore.Position // Naming visits an event once for each of its messages
 	return a.archive.Naming(ids, a.high, func(_ eventstore.MessageID, e *wire.Event) bool {
 		if e.Position != last && e.Channel == c.name && changeStates[eventstore.Kind(e.Kind)] != "" {
 			visit(fromWire(e))
@@ -109,5 +109,5 @@ func (a *archivedEffectLog) channelOf(ctx context.Context, m *arrival) (*channel
 	return c, err
 }
 
-// unchanged accepts all, because a snapshot does not change.
+// unchanged always succeeds, because an archive snapshot is immutable.
 func (*archivedEffectLog) unchanged(context.Context) error { return nil }

@@ -71,14 +71,15 @@ where (e.message_ranges && int8range($4, $5, '[]') or $4 <= any (e.message_ids) 
       select from leat.events r
       where (r.position between $1 and $2 or r.position < 0) and r.kind = 'message.routed' and r.channel_id = $3 and leat_core.is_rare(r.kind, r.data)))`
 
-// lateGap is the distance between two messages from which their late events are looked up separately.
+// lateGap is the ID distance above which two messages get separate lookups in the index events_late.
 const lateGap = 1 << 20
 
 func (l *liveEffectLog) changes(ctx context.Context, c *channelLife, nodes []*effectNode, visit func(*Event)) error {
 	if c.id == 0 {
 		return nil
 	}
-	// All near events come first, because they end most messages, which spares the search for their late ones.
+	// Read the events close to the messages first. They finish most messages, which saves searching events_late for
+	// those.
 	near := neighbours(nodes, nearPositions)
 	for _, p := range l.parts {
 		var lows, highs []int64

@@ -15,14 +15,14 @@ type reconcileCursor struct {
 	To      eventstore.Position  `json:"t"`
 	Dropped bool                 `json:"d,omitempty"`
 	Next    eventstore.Position  `json:"p"`
-	After   eventstore.MessageID `json:"a,omitempty"` // the event at Next is judged up to this message
+	After   eventstore.MessageID `json:"a,omitempty"` // within the event at Next, the last message already checked
 }
 
 // lastPosition leaves room for the distances that are added to the positions of a cursor.
 const lastPosition = 1 << 62
 
 func (c *reconcileCursor) String() string {
-	text, _ := json.Marshal(c) // it has only numbers and texts
+	text, _ := json.Marshal(c) // cannot fail: it has only numbers and strings
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 

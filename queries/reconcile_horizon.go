@@ -10,10 +10,10 @@ import (
 	"leat/eventstore"
 )
 
-// horizon is the end of what a reconciliation knows.
+// horizon is the point in the log up to which a reconciliation evaluates events.
 //
-// The events up to Judged are settled, but a transaction among them may have drawn later positions too. Those are at most
-// Seen. So a message whose effect lies between the two is still under way, even if its ack is judged.
+// The events up to Judged are settled, but their transactions may also have later positions, up to Seen. So a message
+// whose effect lies between the two counts as still in progress, even if its ack is before Judged.
 type horizon struct {
 	Judged eventstore.Position `json:"j"`
 	Seen   eventstore.Position `json:"s"`
@@ -21,14 +21,14 @@ type horizon struct {
 	Behind string              `json:"b,omitempty"`
 }
 
-// What keeps a horizon from the end of the log.
+// The reasons why a horizon may stop short of the end of the log.
 const (
 	behindTransaction = "transaction"
 	behindProjection  = "projection"
 )
 
-// unindexedEvents bounds the events after the position of the projection causes that a reconciliation searches itself. Tests
-// use less.
+// unindexedEvents is the maximum number of events that a reconciliation scans itself when the "causes" projection lags.
+// Tests lower it.
 var unindexedEvents = 100_000
 
 const causesIndexSQL = `-- queries.causesIndex
@@ -69,7 +69,7 @@ func (q *Queries) liveHorizon(ctx context.Context) (h horizon, err error) {
 	return h, err
 }
 
-// limitToIndex moves a horizon back if the projection causes is too far behind it.
+// limitToIndex moves a horizon back if the "causes" projection lags too far behind it.
 func (q *Queries) limitToIndex(ctx context.Context, h *horizon) error {
 	var indexed eventstore.Position
 	if err := q.pool.QueryRow(ctx, causesIndexSQL).Scan(nil, &indexed); err != nil {

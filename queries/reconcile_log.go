@@ -16,7 +16,7 @@ import (
 type logPart struct {
 	reach
 	late        []eventstore.ChannelID // the channels that have entries in events_late; nil: any
-	republishes bool                   // it may have some
+	republishes bool                   // the part may contain republish events
 }
 
 const logPartsSQL = `-- queries.logParts
@@ -39,8 +39,8 @@ type liveEffectLog struct {
 	judged     eventstore.Position
 	parts      []logPart
 	generation int
-	indexed    eventstore.Position                             // leat.message_causes has the effects up to here,
-	recent     map[eventstore.MessageID][]eventstore.MessageID // and this the later ones, by cause
+	indexed    eventstore.Position                             // leat.message_causes covers the effects up to here
+	recent     map[eventstore.MessageID][]eventstore.MessageID // the effects after that position, by cause
 	channels   map[eventstore.ChannelID]*channelLife
 }
 
@@ -138,7 +138,7 @@ from leat.events e`
 
 const arrivalsSQL = `-- queries.arrivals` + arrivalColumns + `
 where e.position between $1 and $2
-  and e.channel_id + 0 = any ($3::integer[]) -- no index of channels has published messages
+  and e.channel_id + 0 = any ($3::integer[]) -- + 0 avoids the indexes on channel_id, none of which covers published messages
   and e.kind in ('message.published', 'message.copied')
 order by e.position`
 
@@ -180,7 +180,7 @@ func (l *liveEffectLog) arrivals(ctx context.Context, channels []string, r reach
 
 func (l *liveEffectLog) arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) (err error) {
 	parts := l.parts
-	if positions[0] < l.low { // origins of copies
+	if positions[0] < l.low { // origins of copies may precede the range
 		if parts, err = l.q.logParts(ctx, reach{positions[0], positions[len(positions)-1]}); err != nil {
 			return err
 		}
@@ -241,10 +241,11 @@ from (
     limit $4
 ) m`
 
-// denseClaims is how many entries of the index cost as much as descending it for one message.
+// denseClaims is the number of index entries whose scan costs as much as one index lookup.
 const denseClaims = 8
 
-// indexedClaims first tries to read the range of the messages, which is faster unless most of it is about other messages.
+// indexedClaims looks up the messages' effects in leat.message_causes. It first tries a range scan, which is faster
+// unless most of the range concerns other messages.
 func (l *liveEffectLog) indexedClaims(ctx context.Context, ids []eventstore.MessageID, limit int) (claims []claim, err error) {
 	var causes, effects idList
 	read := func(sql string, args ...any) error {

@@ -15,7 +15,7 @@ const waiting State = "waiting"
 // listedEffects is how many effects of a message are kept.
 const listedEffects = 10
 
-// nearPositions is near as a number.
+// nearPositions is the numeric value of the SQL constant named near.
 const nearPositions = 16384
 
 // effectNode is a message of the source, or one on the way to the target. After effectWalk.sumUp, its last four fields also
@@ -27,17 +27,17 @@ type effectNode struct {
 	changed   eventstore.Position // the event that has set the state
 	end       eventstore.Position // after it, only a republish can name the message
 	lost      bool                // a full queue has evicted it
-	died      bool                // it has left its queue as a dead letter, and nobody has asked for that
+	died      bool                // it left its queue as a dead letter, without a user's action
 	byHand    bool                // a user has redriven or corrected it
 	unsettled bool                // it has a child beyond the horizon
 
 	cut     bool       // not all descendants were followed
-	effects []effectOf // the first ones, in order
-	open    excuse     // of those that are under way
-	stopped excuse     // of the others
+	effects []effectOf // the first effects, in order
+	open    excuse     // the best excuse among descendants that are still in progress
+	stopped excuse     // the best excuse among descendants that have stopped
 }
 
-// effectOf is a message of the target.
+// effectOf is an effect that was found in the target channel.
 type effectOf struct {
 	id eventstore.MessageID
 	at int64 // Unix microseconds
@@ -111,7 +111,8 @@ func (n *effectNode) apply(c *change, judged eventstore.Position) {
 	}
 }
 
-// An excuse is a reason why a message has had no effect, and is not missing one. That of the highest rank counts.
+// An excuse is a legitimate reason why a message has no effect, so that it is not reported as missing. The highest rank
+// wins.
 type excuse struct {
 	rank    excuseRank
 	channel string
@@ -137,7 +138,7 @@ func stronger(a, b excuse) excuse {
 	return b
 }
 
-// ownRank is the excuse of the message itself. One that a consumer has acked or discarded has none, nor one that was evicted.
+// ownRank ranks the message's own excuse for having no effect. A message that was acked, discarded or evicted has none.
 func (n *effectNode) ownRank() excuseRank {
 	switch {
 	case n.state == Deleted, n.state == Purged && !n.lost && !n.died:
@@ -153,7 +154,7 @@ func (n *effectNode) ownRank() excuseRank {
 	}
 }
 
-// finish sets the excuses of the message itself, after its last change. If its channel is hidden, they tell nothing of it.
+// finish sets the message's own excuses, after its last change. They reveal nothing about a hidden channel.
 func (n *effectNode) finish(hidden bool) {
 	if n.channel.deleted && (n.state == waiting || n.state == Dead || n.state == Streamed) {
 		n.state = Deleted
@@ -165,7 +166,7 @@ func (n *effectNode) finish(hidden bool) {
 		return excuse{rank, n.channel.name}
 	}
 	switch rank := n.ownRank(); {
-	case n.unsettled: // no deadline ends this excuse
+	case n.unsettled: // this excuse applies even after the deadline
 		n.stopped = here(underWay)
 	case rank == underWay:
 		n.open = here(rank)
@@ -189,11 +190,11 @@ func (n *effectNode) addEffect(e effectOf) {
 	}
 }
 
-// excuse returns the excuse of a message of the source. Once it is overdue, being under way is none.
+// excuse returns why a source message may lack an effect. Once it is overdue, still being in progress no longer counts.
 func (n *effectNode) excuse(overdue bool) excuse {
 	switch rank := n.ownRank(); {
 	case rank != noExcuse && rank != underWay && n.state != Redriven && !n.unsettled:
-		return excuse{rank, n.channel.name} // its own end says more than a copy that waits somewhere
+		return excuse{rank, n.channel.name} // the message's own outcome is more informative than a copy that is still waiting
 	case overdue:
 		return n.stopped
 	default:

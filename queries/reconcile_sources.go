@@ -17,7 +17,7 @@ type effectLog interface {
 	arrivals(ctx context.Context, channels []string, r reach, content bool, visit func(*Event)) (last eventstore.Position, err error)
 	// arrivalsAt visits such events at some positions, which are in order.
 	arrivalsAt(ctx context.Context, positions []eventstore.Position, content bool, visit func(*Event)) error
-	// causes returns up to limit of the claims about some messages, which are in order.
+	// causes returns up to limit cause-effect pairs whose cause is one of the sorted ids.
 	causes(ctx context.Context, ids []eventstore.MessageID, limit int) ([]claim, error)
 	// changes visits the events that end, revive or copy some messages of a channel, in any order, and perhaps twice. The
 	// messages are in order. It may leave out what follows the end of a message, except for republishes.
@@ -46,10 +46,10 @@ type channelLife struct {
 
 // arrival is a message as it came to its channel.
 type arrival struct {
-	id, parent  eventstore.MessageID // parent: what it copies or corrects; otherwise 0
+	id, parent  eventstore.MessageID // parent is the message that it copies or corrects, or 0
 	position    eventstore.Position
 	at          int64  // Unix microseconds
-	channelName string // by which an archive knows the channel
+	channelName string // archives identify channels by name
 	channelID   eventstore.ChannelID
 	inStream    bool
 	unknown     bool // the filter needs the headers of its origin, which has left the log
@@ -58,7 +58,7 @@ type arrival struct {
 // eachArrival visits the messages that an event brings into its channel, with their origins and routing keys.
 func eachArrival(e *Event, visit func(m arrival, origin eventstore.Position, key string)) {
 	m := arrival{position: e.Position, at: e.At.UnixMicro(), channelName: e.Channel, channelID: e.ChannelID, inStream: e.Offset != nil}
-	if e.Kind == eventstore.MessagePublished && len(e.Data) == 0 && e.RoutingKey == nil { // most events; this allocates nothing
+	if e.Kind == eventstore.MessagePublished && len(e.Data) == 0 && e.RoutingKey == nil { // allocation-free fast path for most events
 		m.id = eventstore.MessageID(e.Position)
 		visit(m, e.Position, "")
 		return
@@ -135,7 +135,7 @@ func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last 
 		if r.selects == nil && len(r.nearby) < 2*reconcileMessages {
 			channels = append(channels, r.Target)
 		}
-		copies := map[eventstore.Position][]filteredCopy{} // by their origins
+		copies := map[eventstore.Position][]filteredCopy{} // keyed by the position of their origin
 		t := r.tierAt(last + 1)
 		last, err = t.arrivals(ctx, channels, reach{last + 1, min(t.high, c.To)}, r.selects != nil, func(e *Event) {
 			switch {
@@ -156,8 +156,8 @@ func (r *reconciler) readSources(ctx context.Context) (messages []arrival, last 
 	return messages, last, nil
 }
 
-// appendEffect appends the message of an event if its causes count. A correction repeats those of its dead letter, but is no
-// second effect: only that message leads to it.
+// appendEffect appends an event's message if it counts as an effect of its causes. A correction does not: it repeats
+// the causes of its dead letter, and is reached only through that message.
 func appendEffect(list []arrival, e *Event) []arrival {
 	if e.Kind == eventstore.MessagePublished {
 		eachArrival(e, func(m arrival, _ eventstore.Position, _ string) {

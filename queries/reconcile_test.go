@@ -17,10 +17,10 @@ import (
 	"leat/queries"
 )
 
-// books is a database in which orders become invoices.
+// books is a test database for an accounting scenario, in which orders cause invoices.
 type books struct {
 	bench
-	receipts map[eventstore.MessageID]string // of the messages in flight
+	receipts map[eventstore.MessageID]string // receipts of the messages in flight
 }
 
 func (b books) do(sql string, args ...any) {
@@ -232,7 +232,7 @@ var orderStories = []struct {
 
 func storyRounds() int { return dbtest.Rounds(1, 2) }
 
-// The steps share one database, and the bounds that some of them lower.
+// The steps form one test, because they share a database and some of them lower global limits.
 func TestReconcile(t *testing.T) {
 	t.Parallel()
 	b := books{setupOn(t, dbtest.NewYoung(t)), map[eventstore.MessageID]string{}}

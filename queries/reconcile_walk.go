@@ -8,20 +8,20 @@ import (
 	"leat/eventstore"
 )
 
-// Bounds of a walk.
+// Limits of an effectWalk.
 const (
-	walkBatch = 1 << 15 // messages of the source with which it begins
-	walkDepth = 1000    // generations
+	walkBatch = 1 << 15 // source messages per walk
+	walkDepth = 1000    // maximum number of generations
 )
 
-// walkSize bounds the messages of a walk, and the edges between them. Tests use less.
+// walkSize limits the messages and edges in one walk. Tests lower it.
 var walkSize = 100_000
 
-// effectWalk follows a batch of messages to the target, a generation at a time, through their copies, corrections and effects.
-// It does not go on from a message of the target.
+// effectWalk follows a batch of messages to the target, one generation at a time, through their copies, corrections and
+// effects. It stops at messages in the target channel.
 type effectWalk struct {
 	*reconciler
-	sources []effectNode                         // of the batch, in its order
+	sources []effectNode                         // the batch's source messages, in order
 	nodes   map[eventstore.MessageID]*effectNode // all but the messages of the target
 	edges   []effectEdge
 	next    []*effectNode // the next generation
@@ -105,7 +105,7 @@ func (w *effectWalk) readChanges(ctx context.Context, generation []*effectNode) 
 	return slices.DeleteFunc(made, func(p eventstore.Position) bool { return p > w.cursor.Judged }), nil
 }
 
-// eachNamed visits those of some messages, which are in order, that an event of their channel names.
+// eachNamed visits the nodes that an event of their channel refers to. nodes must be sorted.
 func eachNamed(e *Event, nodes []*effectNode, visit func(*effectNode)) {
 	between := func(first, last eventstore.MessageID) {
 		i, _ := slices.BinarySearchFunc(nodes, first, func(n *effectNode, id eventstore.MessageID) int { return cmp.Compare(n.id, id) })
@@ -161,7 +161,8 @@ func (w *effectWalk) addEffects(ctx context.Context, generation []*effectNode) e
 	return err
 }
 
-// linkClaims adds some effects to their causes, and returns the claims of other effects. Both lists are in the order of the effects.
+// linkClaims attaches the given effects to their causes, and returns the unmatched cause-effect pairs. Both lists are
+// sorted by effect.
 func (w *effectWalk) linkClaims(ctx context.Context, claims []claim, effects []arrival) (others []claim, err error) {
 	others = claims[:0]
 	for _, c := range claims {
@@ -177,7 +178,7 @@ func (w *effectWalk) linkClaims(ctx context.Context, claims []claim, effects []a
 	return others, nil
 }
 
-// readClaims returns the claims about a generation that are to be judged, in the order of their effects.
+// readClaims returns the cause-effect pairs to evaluate for a generation of messages, sorted by effect.
 func (w *effectWalk) readClaims(ctx context.Context, generation []*effectNode) (claims []claim, err error) {
 	ids := make([]eventstore.MessageID, len(generation))
 	for i, n := range generation {

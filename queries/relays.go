@@ -15,7 +15,7 @@ const RelayLagMax = 10_000
 // Relay publishes the rows of a table to a channel.
 type Relay struct {
 	Name       string
-	Table      string // with its schema, quoted if necessary
+	Table      string // schema-qualified, and quoted if necessary
 	Channel    string
 	Key        string // metadata whose value becomes the routing key; "" if there is none
 	Remove     bool
@@ -23,7 +23,7 @@ type Relay struct {
 	Moved      int64
 	MovedAt    *time.Time // nil: no row was moved yet
 	Lag        int64      // number of waiting rows, at most RelayLagMax
-	RestoredAt *time.Time // when the relay had to find its position anew; nil: never
+	RestoredAt *time.Time // when the relay last had to reset its position; nil: never
 	Failure    string     // why the relay has stopped; "" while it works
 	FailedAt   *time.Time
 	DeclaredAt time.Time

@@ -7,7 +7,7 @@ import (
 	"leat/eventstore"
 )
 
-// ReadFrom lets a replica answer the questions that need only the log. Call it before the first question.
+// ReadFrom sends queries that need only the log to a read replica. Call it before the first query.
 func (q *Queries) ReadFrom(r *eventstore.Replica) {
 	q.replica, q.standby = r, New(r.Pool())
 	q.standby.replica = r
@@ -16,9 +16,9 @@ func (q *Queries) ReadFrom(r *eventstore.Replica) {
 // atStandby reports whether the queries read the replica, whose queue views lag behind.
 func (q *Queries) atStandby() bool { return q.replica != nil && q.standby == nil }
 
-// fromLog lets the replica answer a question that needs only the log. If it is away or behind, or fails, the
-// primary answers. The question may name only positions that were known before, because the replica has
-// all events up to them.
+// fromLog runs a query that needs only the log on the replica. It falls back to the primary if the replica is down,
+// lags or fails. The query may refer only to positions known before the call, because only those are sure to be
+// replicated.
 func (q *Queries) fromLog(ctx context.Context, ask func(*Queries) error) error {
 	if q.standby != nil && q.replica.Ready() && q.replica.Reach(ctx) == nil {
 		if err := ask(q.standby); !q.standby.failed(ctx, err) {
@@ -28,7 +28,7 @@ func (q *Queries) fromLog(ctx context.Context, ask func(*Queries) error) error {
 	return ask(q)
 }
 
-// failed reports whether an error is a failure of the replica, and not an answer.
+// failed reports whether an error is a failure of the replica, as opposed to a regular result such as not_found.
 func (q *Queries) failed(ctx context.Context, err error) bool {
 	refusal, ok := errors.AsType[*eventstore.Error](err)
 	if !q.atStandby() || err == nil || ctx.Err() != nil || (ok && refusal.Cause == nil) {

@@ -8,7 +8,7 @@ import (
 	"leat/eventstore"
 )
 
-// The first restore that may have taken back the event before a position.
+// Finds the first restore that may have undone the event before a position.
 const restoreAcrossSQL = `-- queries.restoreAcross
 select coalesce(min(e.position), 0)
 from leat_core.log_notes('log.restored', $1::bigint - 1) e

@@ -30,7 +30,7 @@ func (q *Queries) revisionsOf(ctx context.Context, events []catalogEvent) ([]spe
 			if err = cmp.Or(err, bad); err != nil {
 				return nil, fmt.Errorf("event %d: %w", e.Position, err)
 			}
-			delete(from, "newPassword") // it belongs to one event, not to the user
+			delete(from, "newPassword") // this flag describes one event, not the user's state
 			if r.Name = name; r.Action != spec.ActionDelete {
 				r.Settings = from.Until(to)
 			}
@@ -71,7 +71,7 @@ order by s.n`
 func (q *Queries) channelStates(ctx context.Context, events []catalogEvent) ([]Channel, error) {
 	var states []string
 	for _, e := range events {
-		if e.hasChannelState() { // only a FIFO queue is read with the defaults of circuits
+		if e.hasChannelState() { // a missing state defaults to FIFO, because other modes read circuit settings as zero
 			states = append(states, cmp.Or(string(e.before.data), `{"mode": "fifo"}`), string(e.after.data))
 		}
 	}

@@ -19,7 +19,7 @@ import (
 // RevisionsFilter selects changes of the catalog. A zero field does not restrict the selection.
 type RevisionsFilter struct {
 	Channel string   // every channel that had this name, with its links, relays, mirrors and schedules
-	Kinds   []string // of spec.Revision
+	Kinds   []string // values of spec.Revision.Kind
 	Actor   string   // a user or client; a user includes its clients
 	Until   *Moment
 	Cursor  string // from an earlier page
@@ -116,7 +116,7 @@ type catalogEvent struct {
 type objectState struct {
 	channel string
 	data    json.RawMessage // nil: there is no such state, or it is unknown
-	ttl     time.Duration   // of a schedule
+	ttl     time.Duration   // a schedule's message TTL
 }
 
 // Revisions returns who changed what in the catalog, newest first, as far back as the log reaches.

@@ -10,7 +10,8 @@ import (
 	"leat/eventstore"
 )
 
-// A chain runs away if it grows by so many effects in this time. A job that schedules its own next run is slower.
+// A chain of causes counts as a runaway loop if it grows by this many effects within this time. A job that schedules
+// its own next run is slower.
 const (
 	runawaySteps = 100
 	runawayTime  = 5 * time.Minute
@@ -19,9 +20,9 @@ const (
 // Runaway is the end of a chain of messages, each caused by the one before, that grows too fast.
 type Runaway struct {
 	Last     eventstore.MessageID
-	Steps    int           // that were examined
-	Took     time.Duration // for these steps
-	Channels []string      // through which they went, by name
+	Steps    int           // number of steps examined
+	Took     time.Duration // time that these steps took
+	Channels []string      // names of the channels that the chain passed through
 }
 
 const latestEffectsSQL = `-- queries.latestEffects
@@ -33,8 +34,8 @@ where f.generation = ` + causesGenerationSQL + `
 order by f.last_at desc
 limit 100`
 
-// Runaway returns a chain that runs away, or nil. It examines the last effect between each pair of channels, if that is
-// at most ten minutes old.
+// Runaway returns a chain of causes that grows too fast, or nil. It examines the last effect between each pair of
+// channels, if that is at most ten minutes old.
 func (q *Queries) Runaway(ctx context.Context) (chain *Runaway, err error) {
 	latest, err := planned(ctx, q.pool, pgx.RowTo[eventstore.MessageID], latestEffectsSQL)
 	for ; len(latest) > 0 && chain == nil && err == nil; latest = latest[1:] {

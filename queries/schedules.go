@@ -22,11 +22,11 @@ type Schedule struct {
 	Headers     json.RawMessage
 	Priority    int
 	TTL         time.Duration // 0: the messages do not expire
-	Actor       string        // of the messages
+	Actor       string        // the actor recorded for the schedule's messages
 	DeclaredAt  time.Time
 	NextAt      time.Time            // when the schedule is due next
-	DueAt       *time.Time           // of the last message; nil: there was none
-	MessageID   eventstore.MessageID // of the last message; 0: there was none
+	DueAt       *time.Time           // when the last message was due; nil if there was none
+	MessageID   eventstore.MessageID // ID of the last published message; 0: none yet
 	Failure     string               // why the message that is due could not be published; "" if it was
 	FailedAt    *time.Time
 }

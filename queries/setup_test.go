@@ -24,11 +24,11 @@ func TestMain(m *testing.M) {
 	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
 }
 
-// patience bounds the wait for an expected event.
+// How long a test waits for an expected event.
 const patience = time.Minute
 
-// bench has queries on a database, and a broker that fills it. The broker does not run, so
-// leases and delays end only when a query looks.
+// bench has queries on a database, and a broker that fills it. The broker runs no background tasks, so nothing sweeps
+// expired leases or delays.
 type bench struct {
 	t      testing.TB
 	pool   *pgxpool.Pool

@@ -7,17 +7,17 @@ import (
 	"leat/eventstore"
 )
 
-// source looks up events for the queries about messages: Message, History, Lineage, Flow and Find. The queries decide what the
-// events mean, so they give the same answers over each source.
+// source looks up events for the queries about messages: Message, History, Lineage, Flow and Find. The queries
+// interpret the events, so they return the same results for every source.
 type source interface {
 	// ancestry returns a message, the message that it was copied from, and so on. It ends at the origin, or after the
 	// given number of steps. It returns nothing if the message does not exist.
 	ancestry(ctx context.Context, id eventstore.MessageID, steps int) ([]beginning, error)
-	// beginnings returns those of some messages that exist, in any order.
+	// beginnings returns how each message entered its channel, in any order, omitting unknown messages.
 	beginnings(ctx context.Context, ids []eventstore.MessageID) ([]beginning, error)
 	// effectIndex returns a way to find the effects of messages, for one query. Unless complete, it may miss some.
 	effectIndex(ctx context.Context) (find effectFinder, complete bool, err error)
-	// notFound returns the error for a message without a beginning.
+	// notFound returns the error for a message that the source does not have.
 	notFound(ctx context.Context, id eventstore.MessageID) error
 	// history returns the first events of a message after a position.
 	history(ctx context.Context, b *beginning, after cursor, limit int) ([]Event, error)

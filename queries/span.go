@@ -13,8 +13,8 @@ import (
 // How many events a page of a filtered log reads at most. If they come from disk, this
 // takes a tenth of a second.
 const (
-	windowEvents  = 50_000 // of the log
-	windowBatches = 10_000 // of the batch events of a channel
+	windowEvents  = 50_000 // when scanning the whole log
+	windowBatches = 10_000 // when scanning a channel's batch events
 )
 
 const endsSQL = `-- queries.ends
@@ -71,7 +71,7 @@ func (q *Queries) span(ctx context.Context, f *EventsFilter, after eventstore.Po
 		if err != nil {
 			return reach{}, 0, err
 		}
-		if end <= high { // no older events can follow
+		if end <= high { // the range ends within the settled part of the log
 			high, to = end-1, end-1
 		}
 	}
@@ -81,8 +81,8 @@ func (q *Queries) span(ctx context.Context, f *EventsFilter, after eventstore.Po
 const firstSinceSQL = `-- queries.firstSince
 select leat_core.position_at($1, $2, $3)`
 
-// firstSince returns the first position in low..end-1 from which on events may be at or
-// after the given time. It answers end if all events are older.
+// firstSince returns the first position in [low, end) from which events may be at or after the given time. It returns
+// end if all events are older.
 func (q *Queries) firstSince(ctx context.Context, at time.Time, low, end eventstore.Position) (first eventstore.Position, err error) {
 	err = q.pool.QueryRow(ctx, firstSinceSQL, at, low, end).Scan(&first)
 	return first, err

@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	// MaxStatisticsSpan bounds the time between From and To.
+	// MaxStatisticsSpan is the maximum time between From and To.
 	MaxStatisticsSpan     = 31 * 24 * time.Hour
 	defaultStatisticsSpan = time.Hour
-	// MaxStatisticsSteps bounds the intervals of a channel in one answer.
+	// MaxStatisticsSteps is the maximum number of intervals per channel in one result.
 	MaxStatisticsSteps = 2000
 )
 
@@ -32,7 +32,7 @@ type Counts struct {
 	Published, Copied, Delivered, Acked, Retried, LeaseExpired, Released, DeadLettered, Recovered, Expired, Purged, Discarded int64
 }
 
-// Latencies are times of messages. The percentiles are accurate to 1 %.
+// Latencies summarizes message latencies. The percentiles are accurate to 1 %.
 type Latencies struct {
 	Count              int64
 	P50, P90, P99, Max time.Duration
@@ -45,11 +45,11 @@ type Statistics struct {
 	Counts
 	Waiting       int64     // messages that a queue had at the end of the interval, without dead letters
 	Dead          int64     // dead letters that it had then
-	FirstDelivery Latencies // since the publish, or since the message was due
+	FirstDelivery Latencies // latency from the publish or due time to the first delivery
 	Ack           Latencies
 }
 
-// The numbers of messages at the end of a minute are those of now, without what changed since.
+// The message counts at the end of a minute are the current counts minus all later changes.
 const statisticsSQL = `-- queries.Statistics
 select *
 from (
@@ -85,7 +85,7 @@ const minutesSQL = `
       and ($1::integer is null or m.channel_id = $1)
       and m.minute >= $2`
 
-// The minutes after the selected time are one more interval, which is not shown.
+// The minutes after the selected period form one extra interval, which is not returned.
 const totalStatisticsSQL = `-- queries.totalStatistics
 with intervals as (
     select case when m.minute < $3 then date_bin($4::interval, m.minute, $2) else $3 end as begin,
@@ -198,7 +198,7 @@ func (f *StatisticsFilter) round() error {
 type summary struct {
 	filter     StatisticsFilter
 	list       []Statistics
-	first, ack *ddsketch.DDSketch // of the last interval in list
+	first, ack *ddsketch.DDSketch // latency sketches of the last interval in list
 }
 
 func (s *summary) read(rows pgx.Rows) error {

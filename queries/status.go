@@ -13,7 +13,7 @@ import (
 type Status struct {
 	ServerVersion   string
 	Database        string
-	StartedAt       time.Time           // of the server
+	StartedAt       time.Time           // when the database server started
 	Now             time.Time           // by the server's clock
 	LastPosition    eventstore.Position // last value of the sequence
 	SettledPosition eventstore.Position
@@ -22,8 +22,8 @@ type Status struct {
 	Checkpoint      eventstore.Position // position from which a rebuild would start; 0 if there is none
 	CheckpointAt    *time.Time          // nil if there is none
 	ViewsAlive      bool
-	Rebuild         Progress           // of a running rebuild, while the views are lost
-	Backfills       []Backfill         // those that are behind
+	Rebuild         Progress           // progress of a running rebuild of the views
+	Backfills       []Backfill         // backfills that have not caught up
 	OpenCircuits    int64              // routing keys whose circuit is not closed
 	Paused          []string           // queues, and replication points as stream/point
 	FullQueues      int64              // queues that use at least 90 % of their limit
@@ -38,7 +38,7 @@ type Status struct {
 
 // Restored says when the broker last noticed that the database was restored.
 type Restored struct {
-	Position eventstore.Position // of the log.restored event
+	Position eventstore.Position // position of the log.restored event
 	At       time.Time
 }
 
@@ -71,7 +71,7 @@ select current_setting('server_version'),
        coalesce(k.position, 0),
        k.at,
        exists (select from leat.views_alive),
-       case when r.is_called then r.last_value else 0 end, -- of a rebuild: events read, of about so many
+       case when r.is_called then r.last_value else 0 end, -- rebuild progress: events read, and the estimated total
        s.last_value - coalesce(k.position, 0),
        (select coalesce(sum(cardinality(u.ids)), 0) from leat.unplaced u),
        (select count(*) from leat.circuits k where k.state <> 'closed'),

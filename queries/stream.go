@@ -15,7 +15,7 @@ import (
 // StreamFilter selects messages of a stream.
 type StreamFilter struct {
 	Start   eventstore.Start
-	Pattern eventstore.Pattern // of routing keys
+	Pattern eventstore.Pattern // routing key pattern
 	Limit   int                // 1 to MaxLimit; 0 is DefaultLimit
 }
 

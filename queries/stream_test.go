@@ -132,7 +132,7 @@ func TestStreamMessagesRefused(t *testing.T) {
 	require.Equal(t, eventstore.InvalidField, code(err))
 }
 
-// The size of the payloads bounds a page.
+// A page is limited by the total size of its payloads.
 func TestStreamMessagesBytes(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -13,14 +13,15 @@ import (
 	"leat/eventstore/archive"
 )
 
-// ContinueInto lets the queries about messages read from an archive what retention has dropped. Call it before the first
-// question.
+// ContinueInto makes queries about messages fall back to an archive for events that retention has dropped. Call it
+// before the first query.
 func (q *Queries) ContinueInto(r *archive.Reader) { q.archive = r }
 
-// errArchived ends the attempt to answer from the database alone.
+// errArchived aborts the attempt to run a query on the database alone.
 var errArchived = eventstore.NewError(eventstore.EventsGone, "The events are in the archive.")
 
-// fromHistory lets ask look up events in the source of its argument. A replica may answer. ask may run more than once.
+// fromHistory runs ask on the log and, if necessary, the archive. It may use a replica, and may call ask more than
+// once.
 func (q *Queries) fromHistory(ctx context.Context, ask func(*Queries) error) error {
 	return q.fromTiers(ctx, q.fromLog, ask)
 }
@@ -30,7 +31,7 @@ func (q *Queries) fromPrimary(ctx context.Context, ask func(*Queries) error) err
 	return q.fromTiers(ctx, func(_ context.Context, ask func(*Queries) error) error { return ask(q) }, ask)
 }
 
-// fromTiers first tries without the archive. So questions about recent messages never wait for it.
+// fromTiers first tries without the archive, so that queries about recent messages never wait for it.
 func (q *Queries) fromTiers(ctx context.Context, fromDatabase func(context.Context, func(*Queries) error) error, ask func(*Queries) error) error {
 	if q.archive == nil {
 		return fromDatabase(ctx, ask)
@@ -52,7 +53,7 @@ func (q *Queries) fromTiers(ctx context.Context, fromDatabase func(context.Conte
 		return err
 	}
 	return q.atBorder(ctx, func(t *twoTiers) error {
-		var reached eventstore.Position // before the manifest is read, which therefore has to have it
+		var reached eventstore.Position // read before the manifest, so that the manifest must cover it
 		if err := q.pool.QueryRow(ctx, archivedToSQL).Scan(&reached); err != nil {
 			return err
 		}
@@ -101,7 +102,7 @@ func (t *twoTiers) with(ctx context.Context, s *archive.Snapshot, reached events
 	switch {
 	case s.Last < end && reached >= end:
 		return nil, errArchiveCut(s.Last, reached)
-	case s.Last < end: // it is new, or retention had overtaken it
+	case s.Last < end: // the archive is new, or retention has overtaken it
 		return t.liveLog, nil
 	case reached < end:
 		if err := rest.checkSame(ctx, s); err != nil {
@@ -113,12 +114,13 @@ func (t *twoTiers) with(ctx context.Context, s *archive.Snapshot, reached events
 	return t, err
 }
 
-// twoTiers is the source of a broker with an archive. It asks the database for what that has completely.
+// twoTiers is the source of a broker with an archive. It reads a message from the database if all its events are there,
+// and otherwise from the archive.
 type twoTiers struct {
 	liveLog
 	border eventstore.Position // where the log begins
 	old    *archivedLog        // nil in the attempt without the archive
-	beyond bool                // that attempt has needed the archive
+	beyond bool                // the attempt without the archive found that it needs the archive
 }
 
 // need returns an error if the archive is not at hand.
@@ -339,7 +341,8 @@ where e.position between $1 and $2
 order by e.position desc
 limit $6`
 
-// orphansIn returns the last batches of copies that findSQL misses in a piece, and from where on these are all.
+// orphansIn returns the last batches of copies in a piece whose origins have left the log, which findSQL misses, and
+// the position from which that list is complete.
 func (t *twoTiers) orphansIn(ctx context.Context, f *FindFilter, p piece) (orphans []Event, low eventstore.Position, err error) {
 	if p.indexed && f.DedupID != "" { // the key index has lost the dedup id with the origin
 		p.indexed = false

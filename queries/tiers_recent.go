@@ -16,7 +16,7 @@ import (
 type recentLog struct {
 	live   liveLog
 	border eventstore.Position
-	erased []eventstore.MessageID // in order; the archive may still have their content
+	erased []eventstore.MessageID // sorted IDs of erased messages, whose content may still be in the archive
 }
 
 // checkSame refuses the archive of another log, in which the same ids stand for other messages. It compares the first event that
@@ -45,7 +45,7 @@ func (r *recentLog) erases(id eventstore.MessageID) bool {
 	return found
 }
 
-// checkErased keeps a message back until the archive has erased it.
+// checkErased withholds a message that the log has erased, until the archive has erased it too.
 func (r *recentLog) checkErased(b *beginning) error {
 	if !r.erases(b.Origin) {
 		return nil
@@ -80,7 +80,7 @@ where c.name = $1
 order by c.epoch desc, c.id desc
 limit 1`
 
-// place adds the present state of its channel to a beginning, if the catalog has the channel.
+// place fills in the current state of a message's channel, if the catalog has the channel.
 func (r *recentLog) place(ctx context.Context, b *beginning) (known bool, err error) {
 	if err := r.checkErased(b); err != nil && b.archived {
 		return false, err

@@ -11,7 +11,7 @@ import (
 	"leat/eventstore"
 )
 
-// edgesPerChannel bounds the edges of a topology, in proportion to its limit.
+// edgesPerChannel limits a topology's edges, as a multiple of its channel limit.
 const edgesPerChannel = 4
 
 // TopologyFilter selects the channels from which a topology spreads, upstream and downstream.
@@ -19,7 +19,7 @@ type TopologyFilter struct {
 	Channels []eventstore.ChannelID // all others are left out; nil selects all
 	Search   string                 // part of the name, in any case; "" selects all
 	Around   string                 // a whole name; "" selects all
-	Limit    int                    // of channels: 1 to MaxLimit; 0 is DefaultLimit
+	Limit    int                    // maximum channels: 1 to MaxLimit; 0 is DefaultLimit
 }
 
 // Edge stands for all links from one channel to another, or for the forwarding of dead letters.
@@ -28,7 +28,7 @@ type Edge struct {
 	Links          int64  // 0: the edge carries dead letters
 	Match          string // type of the first link's match
 	Pattern        *string
-	Enabled        bool // whether any link is
+	Enabled        bool // at least one of the links is enabled
 	SourceID       eventstore.ChannelID
 	TargetID       eventstore.ChannelID
 }
@@ -104,7 +104,7 @@ func (q *Queries) Topology(ctx context.Context, f TopologyFilter) (Topology, err
 	return topology, err
 }
 
-// distance is how many bytes of a name a search leaves open.
+// distance ranks a match: it is the number of bytes of the name that the search text does not cover.
 func distance(name, search string) int {
 	if search == "" {
 		return 0
@@ -159,8 +159,8 @@ func (s *selection) add(n *node) bool {
 	return true
 }
 
-// spread walks breadth first, and reports whether it got to the end. It takes only some seeds at a time, so that they
-// leave room for their neighbours.
+// spread walks the graph breadth first, and reports whether it finished. It starts from only a few seed channels at a
+// time, so that the limit leaves room for their neighbours.
 func (s *selection) spread(seeds []*node) bool {
 	type step struct {
 		*node

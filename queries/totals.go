@@ -12,7 +12,7 @@ import (
 // Totals count the messages of a channel since its declaration, or since the upgrade to release 1.4.0. They are part of the
 // projection statistics, but the retention of the log does not lower them.
 type Totals struct {
-	Published    int64 // with copies
+	Published    int64 // including copies
 	Delivered    int64
 	Acked        int64
 	Expired      int64
@@ -29,7 +29,7 @@ from leat.channel_totals t
 where t.generation = (select p.generation from leat.projections p where p.name = 'statistics' and p.state = 'live')
   and t.channel_id between coalesce($1::integer, 0) and coalesce($1, 2147483647)`
 
-// Totals returns those of a channel, or of all for "". Channels without messages are left out.
+// Totals returns the counters of one channel, or of all channels for "". Channels without messages are omitted.
 func (q *Queries) Totals(ctx context.Context, channel string) (map[eventstore.ChannelID]Totals, error) {
 	id, err := q.linked(ctx, channel)
 	if err != nil {

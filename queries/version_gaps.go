@@ -19,7 +19,7 @@ func (p *KeyPage) explainGaps(f KeyFilter, trimmed int64, spent [][]int64) {
 			known = slices.Insert(known, 0, domain.KeyGap{From: 1, To: highest, Cause: domain.GapErasure})
 		}
 		if (version == 0 || version == highest) && p.First == highest+1 {
-			p.First = 1 // the key has begun anew, and its history is whole
+			p.First = 1 // the key has started over, and its new history is complete
 		}
 	}
 	p.Gaps = p.gaps(f, known)

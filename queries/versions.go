@@ -25,7 +25,7 @@ type KeyFilter struct {
 
 // KeyPage is a page of a key in a versioned stream, from one snapshot.
 type KeyPage struct {
-	Version  int64 // of the key; 0 if it is new
+	Version  int64 // the key's current version; 0 if it is new
 	First    int64 // the lowest version that retention has not removed
 	Messages []*eventstore.StreamMessage
 	Next     int64 // From of the next page; 0 on the last one
@@ -53,8 +53,8 @@ const keyRowSQL = `
            coalesce(sum(coalesce(octet_length(c.payload), 0) + pg_column_size(c.headers))
                over (page rows between unbounded preceding and 1 preceding), 0) as before`
 
-// Erased messages leave gaps among the versions. The erasure of a key's last message moves the tombstone there, so in a
-// stream that retention has trimmed, a key with any tombstone may have lost its beginning to retention.
+// Erased messages leave gaps in the versions. Erasing a key's last message moves its tombstone there. So in a trimmed
+// stream, any tombstone may mean that retention has removed the key's first messages.
 const keySQL = `-- queries.Key
 with ends as materialized (
     select s.id,

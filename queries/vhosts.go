@@ -13,7 +13,7 @@ import (
 type VHost struct {
 	spec.VHostSpec
 	Name     string
-	Revision eventstore.Position // of its latest change
+	Revision eventstore.Position // position of its latest change
 }
 
 const vhostsSQL = `-- queries.vhosts

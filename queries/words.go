@@ -9,8 +9,8 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// words are what people type into a search field, in lower case. A message has them if each is in one of its
-// texts. A number is found as a whole: 4711 is in order-4711, and not in 47110.
+// words holds the lower-case terms of a full-text search. A message matches if every term occurs in one of its fields.
+// Numbers match only as a whole: 4711 matches order-4711, but not 47110.
 type words []string
 
 func wordsOf(text string) words { return strings.Fields(strings.ToLower(text)) }
@@ -35,8 +35,8 @@ func (w words) in(texts ...[]byte) bool {
 	return true
 }
 
-// rarePart returns a part of the words that few messages have: a number, or else the longest one. It is in ASCII,
-// which PostgreSQL can compare quickly. It is "" if the words have none.
+// rarePart returns the most selective part of the search terms: a number, or else the longest part. It is ASCII, which
+// PostgreSQL compares quickly, or "" if there is no such part.
 func (w words) rarePart() string {
 	number := w.longest(func(c rune) bool { return c >= utf8.RuneSelf || unicode.IsLetter(c) })
 	if len(number) > 2 {
@@ -45,7 +45,7 @@ func (w words) rarePart() string {
 	return w.longest(func(c rune) bool { return c >= utf8.RuneSelf })
 }
 
-// longest returns the longest part of the words between the characters that end a part.
+// longest splits the words at the characters for which ends is true, and returns the longest part.
 func (w words) longest(ends func(rune) bool) (longest string) {
 	for _, word := range w {
 		for _, part := range strings.FieldsFunc(word, ends) {
@@ -85,7 +85,7 @@ func unescaped(text []byte) []byte {
 	return text
 }
 
-// An excerpt has so many bytes before the word, and in all.
+// The bytes of context before the match in an excerpt, and the excerpt's total length.
 const (
 	excerptBefore = 60
 	excerptBytes  = 200
@@ -108,7 +108,7 @@ func (w words) excerpt(texts ...[]byte) string {
 	return cutText(texts[0], 0)
 }
 
-// cutText returns the text from a byte on, in one line. Bytes that are no text have no excerpt.
+// cutText returns an excerpt of the text from a byte offset, on a single line. Binary data has no excerpt.
 func cutText(text []byte, from int) string {
 	from = min(max(from, 0), len(text))
 	end := min(from+excerptBytes, len(text))

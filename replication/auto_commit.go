@@ -10,7 +10,8 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// waitersEvery is how often a broker with unstored progress looks for waiters at other brokers and in SQL.
+// waitersEvery is how often a broker with unflushed auto-commits checks whether a client of another broker, or a SQL
+// caller, is waiting for a point.
 const waitersEvery = 25 * time.Millisecond
 
 // autoCommit makes the subscriber's acks count as commits. Run stores them once a second, and when the subscription ends.
@@ -19,8 +20,8 @@ func (s *Subscription) autoCommit() {
 	s.member.progressed()
 }
 
-// handledUpTo returns the offset to which acks allow the cursor of a partition to move. Once all messages are acked, that
-// includes those that the subscriber did not get. It needs the mutex.
+// handledUpTo returns the offset to which acks allow a partition's cursor to advance. Once all deliveries are acked,
+// that includes messages that were skipped for this subscriber. The caller holds mu.
 func (s *Subscription) handledUpTo(sh *share) eventstore.Offset {
 	read := max(sh.from, s.next)
 	if max(sh.acked, sh.committed) >= sh.sent {
@@ -29,7 +30,7 @@ func (s *Subscription) handledUpTo(sh *share) eventstore.Offset {
 	return min(sh.acked, read)
 }
 
-// progressed notes that the member may have something to store.
+// progressed signals that the member may have auto-commits to flush.
 func (m *membership) progressed() {
 	if m != nil && m.auto.Load() {
 		signal(m.points.progress)
@@ -43,8 +44,8 @@ join leat.point_cursors o on o.channel_id = c.id
 where c.name = $1 and c.deleted_at is null and o.name = $2 and (o.owner).broker <> $3
 limit 1`
 
-// Flush stores the automatic commits of a point's readers at this broker, and asks other brokers to do so soon. Whoever waits
-// for a point calls it before each look. After a failure, the commits are stored within a second as usual.
+// Flush stores the automatic commits of a point's readers on this broker, and asks other brokers to do so soon. Callers
+// that wait for a point call it before each poll. After a failure, the commits are stored within a second as usual.
 func (p *Points) Flush(ctx context.Context, stream, point string) {
 	if alone := p.flushOwn(ctx, stream, point); alone {
 		return
@@ -124,7 +125,7 @@ func (c *committer) store(ctx context.Context, batch []*commit) (stored []*commi
 	}
 }
 
-// stored notes a commit before the next look shows it, so that it is not repeated.
+// stored applies a commit to the member's state ahead of the next poll, so that it is not repeated.
 func (m *membership) stored(c *commit) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -137,8 +138,8 @@ func (m *membership) stored(c *commit) {
 const waitsSQL = `-- replication.waits
 select case when w.is_called then w.last_value else 0 end from leat.point_waits w`
 
-// serveWaiters stores all automatic commits whenever somebody waits elsewhere. It polls, because a waiter in SQL cannot notify
-// before its transaction ends. It rests once Run has stored the last progress.
+// serveWaiters flushes all auto-commits whenever a client of another broker, or a SQL caller, waits for a point. It
+// polls, because a SQL caller cannot notify before its transaction ends. It idles once Run has stored all progress.
 func (p *Points) serveWaiters(ctx context.Context) {
 	var seen int64
 	for {

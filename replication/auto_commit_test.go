@@ -12,7 +12,7 @@ import (
 	"leat/replication"
 )
 
-// Nothing runs once a second here, so only the test's steps store the acks.
+// The periodic flush does not run here, so only the test's own steps store the acks.
 func TestAutomaticCommits(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

@@ -30,7 +30,7 @@ func (b *backlog) ack(offset eventstore.Offset) bool {
 	}
 	b.runs = b.runs[done:]
 	if len(b.runs) == 0 {
-		b.runs = nil // frees the memory of a peak
+		b.runs = nil // release the memory after a burst
 	} else if r := &b.runs[0]; r.first <= offset {
 		b.count -= int(offset - r.first + 1)
 		r.first = offset + 1

@@ -12,10 +12,9 @@ import (
 // keptFor is how long a free partition is reserved for members that have few partitions.
 const keptFor = 2 * tendEvery
 
-// wants returns the partitions that a member of a group takes, or requests from their
-// owners, so that all members have equally many. Only a member that asks gets partitions,
-// because another member may be dead. Of the members with the most, the newest lease moves,
-// so that a member that has stood in for a slow one keeps the partitions that it had before.
+// wants returns the partitions that a group member should take, or request from their owners, to balance the group.
+// Members claim partitions for themselves, because any other member may be dead. The newest lease of the most loaded
+// members moves first, so that a member that stood in for a slow one keeps its original partitions.
 func wants(member eventstore.Position, cursors []cursorState) (wanted []cursorState) {
 	cursors = slices.Clone(cursors)
 	held := map[eventstore.Position]int{member: 0}
@@ -29,7 +28,7 @@ func wants(member eventstore.Position, cursors []cursorState) (wanted []cursorSt
 	}
 	share := (len(cursors) + len(held) - 1) / len(held)
 	if slices.Max(slices.Collect(maps.Values(held))) == 1 {
-		share = 1 // Free partitions are for members that have none. The cursors do not show such members.
+		share = 1 // leave free partitions to members without any, who do not appear in the cursors
 	}
 	for i, c := range cursors {
 		if c.reader() == 0 && (held[member] < share || c.Left < -keptFor) {
@@ -79,9 +78,8 @@ set owner = case when h.free then h.me else c.owner end,
 from held h
 where c.channel_id = $1 and c.name = $2 and c.partition = h.partition`
 
-// take gives a member the wanted partitions that are free. For the other partitions, the
-// member becomes the successor: it takes them after their owners have stopped reading. A
-// partition that has changed since the look stays as it is.
+// take gives a member the wanted partitions that are free. For the others it becomes the successor, and takes them once
+// their owners have stopped reading. A partition that has changed since the last poll is left alone.
 func (p *Points) take(ctx context.Context, m *membership, wanted []cursorState) error {
 	partitions, leases := make([]int16, len(wanted)), make([]int64, len(wanted))
 	for i, c := range wanted {
@@ -89,7 +87,7 @@ func (p *Points) take(ctx context.Context, m *membership, wanted []cursorState) 
 	}
 	tag, err := p.pool.Exec(ctx, takeCursorsSQL, m.channel, m.point, partitions, leases, m.member, p.broker, m.joined, leaseTime)
 	if tag.RowsAffected() > 0 {
-		p.poke() // the next look shows the result
+		p.poke() // the next poll picks up the result
 	}
 	return eventstore.FromPg(err)
 }
@@ -123,7 +121,7 @@ func (p *Points) release(ctx context.Context, members, leaving []*membership) er
 		channels   []int32
 		points     []string
 		joins      []int64
-		partitions []*int16 // nil: all
+		partitions []*int16 // a nil entry means all partitions
 	)
 	add := func(m *membership, partition *int16) {
 		channels, points = append(channels, int32(m.channel)), append(points, m.point)

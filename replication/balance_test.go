@@ -6,7 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A member that asks late for a free partition gets it from the member that has stood in, which keeps its own.
+// A member that asks late for a free partition gets it back from the member that stood in, which keeps its original
+// partitions.
 func TestLateMemberGetsTheNewestLease(t *testing.T) {
 	t.Parallel()
 	const standIn, other, late = 1, 2, 3

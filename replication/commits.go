@@ -18,15 +18,15 @@ const (
 	everyPartition = -1
 	// nothing is the offset of a commit that only renews a lease.
 	nothing eventstore.Offset = -1
-	// flushRows bounds the number of commits in one transaction.
+	// flushRows is the maximum number of commits per transaction.
 	flushRows = 10_000
-	// flushWithin bounds one attempt.
+	// flushWithin is the timeout of one flush attempt.
 	flushWithin = 10 * time.Second
-	gatherFor   = 10 * time.Millisecond // after a flush for several callers, so that fewer flushes slow publishers down
-	gatherFirst = 2 * time.Millisecond  // when the next commit comes after that pause: the other callers follow soon
-	flushAgain  = 20 * time.Millisecond // after a failure; doubles up to flushRarely
+	gatherFor   = 10 * time.Millisecond // pause after a flush with several callers, because frequent flushes slow publishers down
+	gatherFirst = 2 * time.Millisecond  // batching delay for a commit that arrives after that pause
+	flushAgain  = 20 * time.Millisecond // initial backoff after a failed flush; doubles up to flushRarely
 	flushRarely = time.Second
-	busyAgain   = 5 * time.Millisecond // while another transaction has locked the cursor; doubles up to busyRarely
+	busyAgain   = 5 * time.Millisecond // initial backoff while another transaction locks the cursor; doubles up to busyRarely
 	busyRarely  = 200 * time.Millisecond
 )
 
@@ -53,17 +53,17 @@ type commit struct {
 	point     string
 	partition int
 	last      eventstore.Offset   // the last processed offset
-	epoch     eventstore.Position // 0: any epoch
-	lease     eventstore.Position // 0: a commit by an operator
+	epoch     eventstore.Position // expected epoch of the stream; 0: any
+	lease     eventstore.Position // the reader's lease; 0 for an operator's commit
 	actor     string
 
-	generation eventstore.Position // of the point when the message was delivered; 0: any
+	generation eventstore.Position // the point's generation when the message was delivered; 0: any
 	reader     eventstore.Position // the subscription that got the message; 0: any
 	floor      eventstore.Offset   // the commit counts only if the cursor has reached this offset
 
 	done  chan struct{}
 	err   error
-	pause time.Duration // before the next attempt
+	pause time.Duration // backoff before the next attempt
 	left  chan struct{} // closed when the caller no longer waits
 }
 
@@ -196,8 +196,8 @@ func (c *committer) flushEach(batch []*commit, err error) (again []*commit) {
 	return again
 }
 
-// flush commits a batch in one transaction and answers the callers. Commits whose cursors
-// are locked by other transactions return to the queue later.
+// flush commits a batch in one transaction and returns the results to the callers. Commits whose cursors are locked by
+// other transactions are requeued.
 func (c *committer) flush(batch []*commit) error {
 	ctx, cancel := context.WithTimeout(context.Background(), flushWithin)
 	defer cancel()

@@ -21,14 +21,14 @@ func partitionsOf(leases []eventstore.Lease) []int {
 	return partitions
 }
 
-// Listener receives the wake-ups of one database. It counts as a broker while it runs.
+// Listener receives the notifications of one database. It counts as a broker while it runs.
 //
 // Deprecated: Use eventstore.Notifier.
 type Listener struct {
-	URL        string // of PostgreSQL itself, not of a transaction pooler
+	URL        string // a direct connection to PostgreSQL, not through a transaction pooler
 	Logger     *slog.Logger
-	Wake       func(channels ...eventstore.ChannelID) // no channels means any channel
-	ProveEvery time.Duration                          // between two checks of the connection; at most, and by default, 5 s
+	Wake       func(channels ...eventstore.ChannelID) // a call without channels wakes all of them
+	ProveEvery time.Duration                          // interval of connection health checks; maximum and default: 5 s
 }
 
 // Run listens until ctx ends.

@@ -20,7 +20,7 @@ type decoder interface {
 
 // receiver takes the messages that a decoder has read.
 type receiver interface {
-	// Within reports whether a transaction has begun and has more rows.
+	// Within tells the receiver whether the decoder is inside a transaction, so that more rows will follow.
 	Within(transaction bool)
 	Wants(channel eventstore.ChannelID, end eventstore.Offset) bool
 	Message(channel eventstore.ChannelID, message *eventstore.StreamMessage)
@@ -57,7 +57,7 @@ type row struct {
 	payload     []byte
 	version     int64
 	causes      []eventstore.MessageID
-	origin      eventstore.MessageID // 0 means the message itself
+	origin      eventstore.MessageID // the original of a copy; 0 if the message is its own origin
 	copies      int                  // number of copies in a row of copies; -1 for a message
 }
 

@@ -32,12 +32,12 @@ func (c *collector) Batch(_ eventstore.ChannelID, _ eventstore.Offset, n int) {
 
 // recorded has messages from PostgreSQL 15: a relation with three columns, and rows.
 var recorded = []string{
-	"52000040006c656174006576656e747300640003" + // relation, leat, events
+	"52000040006c656174006576656e747300640003" + // Relation message for leat.events
 		"006368616e6e656c5f69640000000017ffffffff" + "0073747265616d5f6f66667365740000000014ffffffff" + "007061796c6f61640000000011ffffffff",
 	"49000040004e0003" + "620000000400000007" + "62000000080000000000000005" + "62000000026869",
 	"49000040004e0003" + "740000000137" + "740000000135" + "74000000065c7836383639",
 	"49000040004e0003" + "740000000137" + "6e" + "6e",
-	"4d010000000001020304" + "6c65617400" + "00000003312c32", // incomplete
+	"4d010000000001020304" + "6c65617400" + "00000003312c32", // a truncated message
 	"4d01000000000102030405" + "6c65617400" + "00000003312c32",
 	"42000000000152ec18000304" + "7ddb5ffbb6000002d7", "43",
 }
@@ -60,7 +60,7 @@ func FuzzPgOutput(f *testing.F) {
 		if len(data) > 0 && data[0] == 'R' {
 			insert, err := hex.DecodeString(recorded[1])
 			require.NoError(t, err)
-			_ = p.decode(insert, &c) // an error is valid, too
+			_ = p.decode(insert, &c) // errors are acceptable here, panics are not
 		}
 	}))
 }

@@ -15,14 +15,14 @@ import (
 
 const (
 	pageBytes = 4 << 20
-	leastPage = 64 << 10 // the size that a subscription's page may always have
+	leastPage = 64 << 10 // minimum page size in bytes, even under memory pressure
 )
 
 // fetched is the result of reading a page.
 type fetched struct {
 	page       streamlog.Page
-	cursor     streamlog.Cursor // after the page
-	generation int              // of the tail, before the read
+	cursor     streamlog.Cursor // where the next page starts
+	generation int              // the hub's generation before the read
 	err        error
 }
 
@@ -66,8 +66,7 @@ func (s *Subscription) turnPage() error {
 	return nil
 }
 
-// release subtracts the bytes of a page that the subscription no longer holds. It needs the
-// mutex.
+// release subtracts the bytes of a page that the subscription no longer holds. The caller holds mu.
 func (s *Subscription) release(bytes int) {
 	if !s.over {
 		s.held -= bytes
@@ -82,7 +81,7 @@ func (h *Hub) pageLimit() int {
 	return max(leastPage, min(left, pageBytes))
 }
 
-// fetch reads a page. It tries again until the database answers and shows the rows.
+// fetch reads a page. It retries until the database responds and the rows are visible.
 func (s *Subscription) fetch(ctx context.Context, c streamlog.Cursor, below eventstore.Offset) {
 	defer s.hub.reads.end()
 	var pause time.Duration

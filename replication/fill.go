@@ -10,9 +10,8 @@ import (
 )
 
 const (
-	// watchEvery is how often the hub asks the table about the streams that have
-	// subscriptions: whether they still exist, which messages they keep, and where they
-	// end.
+	// watchEvery is how often the hub polls the database for its subscribed streams: whether they still exist, and
+	// their first and end offsets.
 	watchEvery = time.Second
 )
 
@@ -23,7 +22,7 @@ var (
 	retryBackoff = supervise.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
 )
 
-// Poke reports that channels have new messages. A hub with a tail does not need it.
+// Poke reports that channels have new messages. A hub with a WAL tail does not need it.
 func (h *Hub) Poke(channels ...eventstore.ChannelID) {
 	h.mu.Lock()
 	some := false
@@ -61,8 +60,7 @@ func signal(c chan struct{}) {
 	}
 }
 
-// watch looks at the table every second (or as often as the notifier demands), and after
-// each poke.
+// watch polls the streams' state every second (or at the notifier's interval), and after each Poke.
 func (h *Hub) watch(ctx context.Context) error {
 	for last := time.Now(); ; {
 		every := watchEvery
@@ -83,7 +81,7 @@ func (h *Hub) watch(ctx context.Context) error {
 		err := h.look(asking, h.due(all, all && every == watchEvery && !h.scan.Due(asking, h.config.Pool, h.ringCount())))
 		cancel()
 		if err != nil && ctx.Err() == nil {
-			h.config.Logger.Debug("look where streams end", "error", err) // the next look tries again
+			h.config.Logger.Debug("look where streams end", "error", err) // the next poll retries
 		}
 	}
 }
@@ -94,7 +92,8 @@ func (h *Hub) ringCount() int {
 	return len(h.rings)
 }
 
-// due returns the streams to look at now. If the log is still, all leaves out those that have agreed with the table.
+// due returns the streams to poll now. If the log has not advanced, a full poll skips the streams whose ring buffers
+// already matched the database.
 func (h *Hub) due(all, still bool) (channels []int32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -114,7 +113,7 @@ func (h *Hub) due(all, still bool) (channels []int32) {
 	return channels
 }
 
-// look asks the table about streams, and updates their rings.
+// look queries the state of streams, and updates their ring buffers.
 func (h *Hub) look(ctx context.Context, channels []int32) error {
 	if len(channels) == 0 {
 		return nil
@@ -142,7 +141,7 @@ func (h *Hub) look(ctx context.Context, channels []int32) error {
 		if r == nil {
 			continue
 		}
-		s, m := byChannel[r.channel], marks[i] // a stream that was declared after the backup has no state
+		s, m := byChannel[r.channel], marks[i] // zero state if a restore has removed the stream
 		if r.outlived(s) {
 			if err := h.restored(ctx, r); err != nil {
 				return err
@@ -166,8 +165,8 @@ func (h *Hub) look(ctx context.Context, channels []int32) error {
 	return nil
 }
 
-// Erasures run one after the other, and so does the indexing of streams. So the events of each kind commit in order.
-// Closed partitions are not searched: the results move when one is closed, as if it had such events.
+// Erasures are serialized, as is the indexing of streams, so the events of each kind commit in order. Closed partitions
+// are not searched. Instead, closing one advances the results as if it contained such events.
 const erasedSQL = `-- replication.erased
 select (select greatest(max(e.position), $1, leat_core.active_from() - 1) from leat_core.active_events() e
         where e.kind = 'message.erased' and leat_core.is_rare(e.kind, e.data) and e.position > $1),
@@ -191,11 +190,11 @@ func (h *Hub) forgetErased(ctx context.Context) error {
 	return nil
 }
 
-// lookWithin bounds a look, because a connection may be dead without an error.
+// lookWithin is the timeout of a poll, because a connection can die silently.
 const lookWithin = 5 * time.Second
 
-// newGeneration begins a generation after a failure of the database. The next answer may come from
-// another server, or from an older copy.
+// newGeneration makes all ring buffers revalidate after a database failure. The next response may come from another
+// server, or from an older copy.
 func (h *Hub) newGeneration() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -239,10 +238,10 @@ func (h *Hub) sync(ctx context.Context, r *ring, name string) error {
 	return nil
 }
 
-// tell updates a ring with the answer of the table in a generation. While a tail is live,
-// the hub uses the table's end only once, for the commits before the tail. After that, a
-// later end shows a fault of the tail, if it stays for two looks. The ring is synced only
-// if the table has the mark.
+// tell updates a ring buffer with the stream state that was queried in a generation. While the WAL tail is live, the
+// queried end is used only once, for the commits before the tail started. After that, a ring that lags for two polls
+// indicates a faulty tail, and is extended too. The ring counts as synced only if the log still has its last delivered
+// row.
 func (h *Hub) tell(r *ring, s streamState, m mark, generation int, live bool) {
 	if err := s.gone(); err != nil {
 		r.fail(err)
@@ -265,7 +264,7 @@ func (h *Hub) tell(r *ring, s streamState, m mark, generation int, live bool) {
 	}
 }
 
-// schedule gives a ring to the fillers, which fill its empty slots.
+// schedule queues a ring buffer for the workers that load its missing messages.
 func (h *Hub) schedule(r *ring) {
 	h.mu.Lock()
 	if !r.queued {
@@ -276,7 +275,7 @@ func (h *Hub) schedule(r *ring) {
 	signal(h.fills)
 }
 
-// fillRings fills one ring after another.
+// fillRings is a worker that loads the missing messages of queued ring buffers.
 func (h *Hub) fillRings(ctx context.Context) error {
 	for {
 		select {
@@ -304,7 +303,7 @@ func (h *Hub) take() *ring {
 	r := h.queue[0]
 	h.queue = h.queue[1:]
 	if len(h.queue) > 0 {
-		signal(h.fills) // for another filler
+		signal(h.fills) // wake another worker
 	}
 	return r
 }
@@ -354,5 +353,5 @@ func (h *Hub) fill(ctx context.Context, r *ring) (pause time.Duration) {
 	return r.backoff
 }
 
-// readWithin bounds the read of a page.
+// readWithin is the timeout for reading a page.
 const readWithin = 30 * time.Second

@@ -12,13 +12,13 @@ import (
 )
 
 const (
-	tendEvery   = time.Second           // how late a member learns of changes in other brokers
-	tendGap     = 20 * time.Millisecond // the least time between two looks
+	tendEvery   = time.Second           // polling interval for changes made by other brokers
+	tendGap     = 20 * time.Millisecond // minimum interval between polls
 	leaseTime   = 10 * time.Second      // how long a member keeps a partition after it has renewed its lease
-	renewBelow  = 7 * time.Second       // what is left of a lease when it is renewed
+	renewBelow  = 7 * time.Second       // a lease is renewed when less than this remains
 	leaseMargin = 4 * time.Second       // a member stops reading this long before the end of its lease
-	tendWithin  = 5 * time.Second       // one round of Run
-	leaveWithin = 2 * time.Second       // the last round
+	tendWithin  = 5 * time.Second       // timeout of one round of Run
+	leaveWithin = 2 * time.Second       // timeout of the final round at shutdown
 	fnvOffset   = 14695981039346656037  // FNV-1a, 64 bits
 	fnvPrime    = 1099511628211         //
 )
@@ -102,9 +102,8 @@ func (p *Points) readers() (members, leaving []*membership) {
 	return members, leaving
 }
 
-// tend renews leases, gives up partitions that other members wait for, and looks which
-// member has which partition. With move, it also moves the cursors of partitions without
-// messages.
+// tend renews leases, releases the partitions that other members wait for, and reloads the partition assignment. With
+// move, it also advances the cursors of partitions without messages.
 func (p *Points) tend(ctx context.Context, move bool) error {
 	tending, cancel := context.WithTimeout(ctx, tendWithin)
 	defer cancel()
@@ -122,7 +121,7 @@ func (p *Points) tend(ctx context.Context, move bool) error {
 	return errors.Join(err, p.look(tending, members, leaving))
 }
 
-// renew renews the leases that are too short for the heartbeat, and moves cursors.
+// renew renews the leases that are too close to expiry for the shared heartbeat, and advances cursors.
 func (p *Points) renew(ctx context.Context, members, leaving []*membership, move bool) error {
 	var due []*commit
 	for _, m := range members {
@@ -137,7 +136,7 @@ func (p *Points) renew(ctx context.Context, members, leaving []*membership, move
 		return nil
 	}
 	p.scan.Reset()
-	_, err := p.commits.store(ctx, due) // the next look shows the result
+	_, err := p.commits.store(ctx, due) // the next poll picks up the result
 	if err == nil || temporary(err) {
 		return err
 	}
@@ -174,15 +173,15 @@ order by a.n, o.partition`
 type cursorState struct {
 	Item       int                 // index of the requested point
 	Gone       bool                // the stream was deleted
-	Generation eventstore.Position // of the point; 0 if the point does not exist
+	Generation eventstore.Position // the point's generation; 0 if the point does not exist
 	Paused     string              // why the point is paused
 	Pattern    string              // the key pattern of its readers
 	Partition  int
 	Next       eventstore.Offset
 	Lease      eventstore.Position
 	Left       time.Duration       // remaining time of the lease
-	Idle       bool                // the lease follows the heartbeat of its broker
-	Owner      eventstore.Position // the number of the owner; 0 without an owner
+	Idle       bool                // the broker's heartbeat keeps the lease alive
+	Owner      eventstore.Position // the owner's member number; 0 without an owner
 	Member     string              // the name of the owner
 	Successor  eventstore.Position // the number of the member that waits for the partition
 }
@@ -226,7 +225,7 @@ func (p *Points) look(ctx context.Context, members, leaving []*membership) error
 		if wanted := m.see(asked, cursors[items[point{m.channel, m.point}]]); len(wanted) > 0 {
 			err = errors.Join(err, p.take(ctx, m, wanted))
 		} else if m.over() {
-			m.leave() // the heartbeat must not keep its leases
+			m.leave() // or the broker's heartbeat would keep the ended member's leases alive
 		}
 	}
 	return err

@@ -21,7 +21,7 @@ import (
 // partition.
 type life struct {
 	name      string
-	committed []eventstore.Offset // of each partition, before this subscription began
+	committed []eventstore.Offset // committed offset of each partition before this subscription began
 	delivered [][]eventstore.Offset
 }
 
@@ -137,9 +137,8 @@ func lastIndex(list []eventstore.Offset, offset eventstore.Offset) int {
 	return -1
 }
 
-// G7: three members with two brokers join, leave and crash. At any time, only one member
-// has a key, and it gets the messages in order. No message is lost, and no committed
-// message comes again.
+// G7: three members with two brokers join, leave and crash. At any time, only one member has a key, and it gets the
+// messages in order. No message is lost, and no committed message is redelivered.
 func TestG7GroupOverBrokers(t *testing.T) {
 	t.Parallel()
 	const partitions, keys = 8, 500

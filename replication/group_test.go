@@ -230,7 +230,7 @@ func TestG7GroupHandOver(t *testing.T) {
 // other partitions are valid.
 func TestG7GroupCommitAfterLoss(t *testing.T) {
 	t.Parallel()
-	l := newLab(t) // the member's broker does not tell it
+	l := newLab(t) // Points.Run is not running, so the member never learns of the loss
 	l.publish(10)
 	m := l.join(eventstore.SubscribeRequest{Partitions: 2, Start: earliest, Member: "a"})
 	hand := func(to string) {
@@ -252,8 +252,8 @@ func TestG7GroupCommitAfterLoss(t *testing.T) {
 	require.Equal(t, []eventstore.Offset{7, 8}, l.positions("p"))
 }
 
-// If a broker does not renew the leases of a member, the member may have lost them. So it
-// delivers nothing until the broker has looked again.
+// If a broker does not renew a member's leases, the member may have lost them. So it delivers nothing until the broker
+// has polled again.
 func TestG7GroupSilence(t *testing.T) {
 	t.Parallel()
 	l := newLab(t) // this broker renews nothing
@@ -267,8 +267,7 @@ func TestG7GroupSilence(t *testing.T) {
 	run(t, l.Run)
 	require.Eventually(t, m.IsAlive, patience, 10*time.Millisecond)
 
-	// A failed look, and a database that does not know the reader, because it has an
-	// earlier state.
+	// A poll fails, and the database then has an earlier state that does not know the reader.
 	exec := func(sql string) {
 		_, err := l.pool.Exec(ctx, sql)
 		require.NoError(t, err)
@@ -381,7 +380,7 @@ type span struct{ from, to eventstore.Offset }
 
 // group has the messages that members have processed and committed.
 type group struct {
-	offsets [][]eventstore.Offset // by partition
+	offsets [][]eventstore.Offset // message offsets, by partition
 
 	mu     sync.Mutex
 	ranges [][]span
@@ -513,10 +512,9 @@ func TestF28MembersComeBackAfterCrash_System(t *testing.T) {
 	refused(t, eventstore.PointTaken, ends(t, alone))
 }
 
-// F28: after a crash, the database may have a commit without an answer, or lack a commit
-// with an answer. Readers continue from their positions, and get no message twice. If the
-// database does not know a reader any more, a reader without a group has to connect again,
-// and a member of a group gets new leases.
+// F28: after a crash, the database may have an unconfirmed commit, or lack a confirmed one. Readers continue from their
+// positions, and get no message twice. If the database no longer knows a reader, a reader without a group has to
+// reconnect, and a group member gets new leases.
 func TestF28MembersComeBackInTheMiddle(t *testing.T) {
 	t.Parallel()
 	for _, next := range []eventstore.Offset{13, 2, 20, 50} {

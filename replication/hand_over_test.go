@@ -103,9 +103,9 @@ func pause(ctx context.Context, n int) {
 	}
 }
 
-// G7, F26: every subscriber gets every offset once and in order. Transactions commit and
-// roll back, and the tail loses, repeats or delays messages. The rings are very small, and
-// some subscribers are slow or connect again and again.
+// G7, F26: every subscriber gets every offset once and in order, while transactions commit and roll back, and the tail
+// loses, repeats or delays messages. The ring buffers are very small, and some subscribers are slow or keep
+// reconnecting.
 func TestG7HandOverIsExact(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

@@ -26,11 +26,11 @@ insert into leat.lease_heartbeats (broker, since, until)
 values ($1, $2, clock_timestamp() + $3::interval)
 on conflict (broker) do update set since = excluded.since, until = excluded.until`
 
-// beat renews all idle leases of this broker with one write, if any lease is due. Those that no commit has
-// renewed lately become idle first.
+// beat writes this broker's heartbeat, which renews all its idle leases at once, if any lease is due. Leases that no
+// recent commit has renewed are first marked as idle.
 //
-// A lease with less than leaseMargin left does not count: another member may be taking it, and only a
-// renewal that locks its cursor can tell.
+// It skips a lease with less than leaseMargin left: another member may be taking it, which only a renewal that locks
+// the cursor can detect.
 func (p *Points) beat(ctx context.Context, members []*membership) error {
 	var (
 		due        bool

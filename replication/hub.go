@@ -16,26 +16,25 @@ import (
 	"leat/eventstore/quiet"
 )
 
-// HubConfig configures a hub. A bound of 0 means its default.
+// HubConfig configures a hub. A limit of 0 means its default.
 type HubConfig struct {
 	Pool   *pgxpool.Pool
 	Logger *slog.Logger
 	// Points are the replication points. Without them, the hub refuses requests that name a
 	// point.
 	Points *Points
-	// Notifier reports new messages, which the hub needs while it has no tail. Default:
-	// only the tail reports them.
+	// Notifier reports new messages while the hub has no WAL tail. Default: only the tail reports them.
 	Notifier *eventstore.Notifier
 
-	// RingMessages and RingBytes bound the ring of a stream, which holds the newest
-	// messages. Default: 8,192 messages, 8 MiB.
+	// RingMessages and RingBytes limit a stream's ring buffer, which holds its newest messages. Default: 8,192
+	// messages, 8 MiB.
 	RingMessages int
 	RingBytes    int
-	// RingsBytes bounds all rings together. Above it, the ring without news for longest
-	// shrinks first. Default: 64 MiB.
+	// RingsBytes limits the total size of all ring buffers. Above it, the least recently written shrinks first.
+	// Default: 64 MiB.
 	RingsBytes int
-	// PagesBytes bounds the pages that all subscriptions hold. Each subscription may always
-	// hold 64 KiB. Default: 64 MiB.
+	// PagesBytes limits the total size of the pages that subscriptions have read from the log table. Each subscription
+	// may always hold 64 KiB. Default: 64 MiB.
 	PagesBytes int
 	// Readers is the number of subscriptions that read the table at a time. Default: 4.
 	Readers int
@@ -61,14 +60,13 @@ const fillers = 2
 // stagedBytes is the size of the staged messages at which the hub flushes by itself.
 const stagedBytes = 1 << 20
 
-// Hub distributes the messages of streams to all subscriptions of the broker. It is the
-// Sink of a tail, from which it takes each committed message once. Without a tail, it asks
-// the table every second, and after each Poke.
+// Hub fans out the messages of streams to all subscriptions of the broker. It is the Sink of a WAL tail, from which it
+// takes each committed message once. Without a tail, it polls the log table every second, and after each Poke.
 type Hub struct {
 	config  HubConfig
-	readers chan struct{} // a token for each subscription that reads the table
-	rounds  chan struct{} // tells Run to look at the table
-	fills   chan struct{} // tells a filler that there is work
+	readers chan struct{} // semaphore for subscriptions that read the log table
+	rounds  chan struct{} // triggers a poll of the database
+	fills   chan struct{} // wakes a worker that loads missing messages into rings
 	reads   reads
 	derive  func() (context.Context, context.CancelFunc) // returns a context that ends with the hub
 	halt    context.CancelFunc
@@ -79,21 +77,21 @@ type Hub struct {
 
 	mu         sync.Mutex
 	rings      map[eventstore.ChannelID]*ring
-	ends       map[eventstore.ChannelID]eventstore.Offset // of streams without subscriptions, as the tail announced them
-	generation int                                        // how often the tail began or ended
+	ends       map[eventstore.ChannelID]eventstore.Offset // end offsets of unsubscribed streams, as seen in the WAL
+	generation int                                        // incremented when the tail starts or stops, or a poll fails
 	live       bool
 	poked      map[eventstore.ChannelID]bool
 	pokedAll   bool
-	queue      []*ring // rings that wait for a filler
+	queue      []*ring // rings that wait for their missing messages to be loaded
 	stopped    bool
 
-	erased  eventstore.Position // the last message.erased event that look has seen; only watch uses it
-	indexed eventstore.Position // the same for stream.indexed
-	scan    quiet.Scan          // of all streams; only watch uses it
+	erased  eventstore.Position // last message.erased event seen; only watch uses it
+	indexed eventstore.Position // last stream.indexed event seen; only watch uses it
+	scan    quiet.Scan          // decides when to poll all streams; only watch uses it
 
 	// Only the tail's goroutine uses these fields.
 	dirty   []*ring
-	staged  int // bytes
+	staged  int // size of the staged messages in bytes
 	flushes int64
 }
 
@@ -150,7 +148,7 @@ func shuttingDown() *eventstore.Error {
 	return eventstore.NewError(eventstore.ShuttingDown, "The broker is stopping.")
 }
 
-// allRings needs the mutex.
+// allRings returns all ring buffers. The caller holds mu.
 func (h *Hub) allRings() []*ring {
 	rings := make([]*ring, 0, len(h.rings))
 	for _, r := range h.rings {
@@ -165,8 +163,8 @@ func (h *Hub) Live() { h.turn(true) }
 // Interrupted implements Sink.
 func (h *Hub) Interrupted() { h.turn(false) }
 
-// turn begins a generation. In each generation, the hub asks the table again where the
-// streams end.
+// turn starts a new generation when the WAL tail starts or stops. In each generation, the hub queries the end offsets
+// of its streams again.
 func (h *Hub) turn(live bool) {
 	h.mu.Lock()
 	h.live = live
@@ -183,7 +181,7 @@ func (h *Hub) Wants(channel eventstore.ChannelID, end eventstore.Offset) bool {
 	return h.heard(channel, end) != nil
 }
 
-// maxEnds bounds the number of streams without subscriptions whose ends the hub remembers.
+// maxEnds limits the number of unsubscribed streams whose end offsets the hub remembers.
 const maxEnds = 10_000
 
 // heard returns the ring of a stream. For a stream without subscriptions, it remembers the
@@ -194,7 +192,7 @@ func (h *Hub) heard(channel eventstore.ChannelID, end eventstore.Offset) *ring {
 	r := h.rings[channel]
 	if r == nil {
 		if len(h.ends) >= maxEnds {
-			clear(h.ends) // a new subscription learns the end within a second
+			clear(h.ends) // safe: a new subscription gets the end offset from the next poll
 		}
 		h.ends[channel] = max(h.ends[channel], end)
 	}
@@ -221,7 +219,7 @@ func (h *Hub) Batch(channel eventstore.ChannelID, first eventstore.Offset, n int
 		return
 	}
 	h.markDirty(r)
-	h.unstage(r) // keeps the order
+	h.unstage(r) // staged messages must enter the ring first
 	r.apply(func() {
 		r.extend(first)
 		r.extend(first + eventstore.Offset(n))
@@ -245,7 +243,7 @@ func (h *Hub) unstage(r *ring) {
 	r.apply(func() {
 		last := r.staged[len(r.staged)-1]
 		if r.synced < generation {
-			r.extend(last.Offset + 1) // the filler reads the content after the ring has been compared with the table
+			r.extend(last.Offset + 1) // only reserve slots, to be loaded once the ring is verified against the table
 		} else {
 			r.put(r.staged)
 			r.note(markOf(last), generation)
@@ -277,8 +275,7 @@ func (h *Hub) Flush() {
 	h.shrink()
 }
 
-// shrink trims the rings without news for longest, until all rings together are within
-// their bound.
+// shrink trims the least recently written ring buffers until their total size is within the limit.
 func (h *Hub) shrink() {
 	if h.ringsBytes.Load() <= int64(h.config.RingsBytes) {
 		return
@@ -340,7 +337,7 @@ func (h *Hub) detach(r *ring) {
 	if r.subscribers > 0 {
 		return
 	}
-	if h.rings[r.channel] == r { // forget may have made place for another ring
+	if h.rings[r.channel] == r { // after forget, a new ring may have replaced this one
 		delete(h.rings, r.channel)
 	}
 	r.apply(func() {

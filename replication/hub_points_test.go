@@ -62,8 +62,8 @@ func TestF33ResumesBehindCommit(t *testing.T) {
 	requireCode(t, sub.Commit(ctx, none, *s.at(9)), eventstore.PointTaken, nil)
 }
 
-// While a point is paused, its readers get no messages. They can commit, and go on when it is resumed, even if
-// another broker does that.
+// While a point is paused, its readers get no messages but can commit. They continue when it is resumed, even through
+// another broker.
 func TestPausedPoint(t *testing.T) {
 	t.Parallel()
 	for _, partitions := range []int{1, 4} {
@@ -96,8 +96,7 @@ func TestPausedPoint(t *testing.T) {
 	}
 }
 
-// A message that was processed on an earlier connection, and is committed on this one, does
-// not come again.
+// A message that was processed on an earlier connection, and is committed on this one, is not redelivered.
 func TestCommitAheadOfDelivery(t *testing.T) {
 	t.Parallel()
 	hub, s := pointsHub(t)
@@ -264,8 +263,7 @@ func (g *crowd) consume(ctx context.Context, hub *replication.Hub, i int) error 
 	return nil
 }
 
-// G7: members of a group join and leave. Together they get every message, and no committed
-// message comes again.
+// G7: members of a group join and leave. Together they get every message, and no committed message is redelivered.
 func TestG7GroupSharesStream(t *testing.T) {
 	t.Parallel()
 	hub, s := pointsHub(t)
@@ -342,7 +340,7 @@ func TestGroupPassesOthersWhenItLeaves(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	hub := startHub(t, replication.HubConfig{Pool: l.pool, Points: l.Points})
-	_, err := l.pool.Exec(ctx, `select leat.publish_batch('s', '{1,1,1}'::text[], '{a,b,c}')`) // in the partitions 0, 1 and 2
+	_, err := l.pool.Exec(ctx, `select leat.publish_batch('s', '{1,1,1}'::text[], '{a,b,c}')`) // the keys hash to partitions 0, 1 and 2
 	require.NoError(t, err)
 	sub, err := hub.Subscribe(ctx, eventstore.SubscribeRequest{Stream: "s", Point: "p", Partitions: 4, Start: from(0)})
 	require.NoError(t, err)

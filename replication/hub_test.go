@@ -11,7 +11,7 @@ import (
 	"leat/replication"
 )
 
-// Without a tail, the hub asks the table when it is poked, and every second.
+// Without a WAL tail, the hub polls the log table after each Poke, and every second.
 func TestHubWithoutTail(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)

@@ -7,7 +7,7 @@ import (
 	"leat/eventstore"
 )
 
-// A request for a partition draws no position, and neither does a renewal. So this looks at the cursors, too.
+// Partition requests and lease renewals do not advance the log position, so this query checks the cursors too.
 const stillIdleSQL = `-- replication.stillIdle
 select h.until - clock_timestamp()
 from leat.lease_heartbeats h
@@ -17,12 +17,12 @@ where h.broker = $1 and h.since <= $2 and $5 = (
     join leat.point_cursors c on c.channel_id = a.channel and c.name = a.point
     where (c.owner).broker = $1 and c.leased_until = 'infinity' and c.successor is null)`
 
-// idlePoints are points whose partitions all have idle leases of this broker.
+// idlePoints are points whose partition leases are all kept alive by this broker's heartbeat.
 type idlePoints struct {
 	channels   []int32
 	names      []string
 	partitions int
-	since      eventstore.Position // the number of the oldest member
+	since      eventstore.Position // member number of the oldest member
 }
 
 // idlePointsOf returns the points of the members, if all of them are idle.
@@ -54,8 +54,9 @@ func idlePointsOf(members []*membership) (idle idlePoints, all bool) {
 	return idle, all && leases == idle.partitions
 }
 
-// stillIdle reports whether a look would find nothing new but the heartbeat, and then extends the leases to its end.
-// Points with members at other brokers always need a look, because these members may have died.
+// stillIdle reports whether a full poll can be skipped because only the heartbeat has changed, and if so extends the
+// leases to the heartbeat's expiry. Points with members on other brokers always need a full poll, because those members
+// may have died.
 func (p *Points) stillIdle(ctx context.Context, members []*membership) bool {
 	idle, all := idlePointsOf(members)
 	if !all {
@@ -69,7 +70,7 @@ func (p *Points) stillIdle(ctx context.Context, members []*membership) bool {
 	asked := time.Now()
 	err := p.pool.QueryRow(ctx, stillIdleSQL, p.broker, int64(idle.since), idle.channels, idle.names, idle.partitions).Scan(&left)
 	if err != nil {
-		return false // there is a change, or the look will report the error
+		return false // something changed, or the full poll will report the error
 	}
 	for _, m := range members {
 		m.mu.Lock()

@@ -8,17 +8,16 @@ import (
 	"leat/eventstore"
 )
 
-// missing is a range of messages that the tail has announced and the table does not show.
-// After each commit, this is normal for a moment. It lasts if the database has lost
-// committed messages: after the promotion of a standby, or after a crash with fsync off.
+// missing is a range of messages that were seen in the WAL but are not visible in the log table. That is normal for a
+// moment after each commit. It persists if the database has lost committed messages: after the promotion of a standby,
+// or a crash with fsync off.
 type missing struct {
 	end   eventstore.Offset // the end that the table should reach
 	since time.Time
 }
 
-// lacks compares the end of the table with the ring. It reports whether the table has
-// lacked an announced message for longer than patience. Newer messages do not count,
-// because the table of a busy stream is always a little behind.
+// lacks reports whether a message seen in the WAL has been missing from the log table for longer than the timeout.
+// Newer messages do not count, because the table of a busy stream always lags a little.
 func (r *ring) lacks(end eventstore.Offset, now time.Time, patience time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -26,7 +25,7 @@ func (r *ring) lacks(end eventstore.Offset, now time.Time, patience time.Duratio
 	case r.err != nil || end >= r.end:
 		r.missing = missing{}
 		return false
-	case end >= r.missing.end: // the first look, or the table has reached the earlier end
+	case end >= r.missing.end: // the first poll, or the table has caught up
 		r.missing = missing{r.end, now}
 		return false
 	default:
@@ -49,9 +48,9 @@ select exists (
       and l.granted
 )`
 
-// settle ends a ring whose messages are lost, unless a running publish explains why they are missing.
-// New subscriptions then read the table. A publish becomes visible before it releases its
-// locks, so settle asks for the end again after the locks.
+// settle fails a ring buffer whose messages are lost, unless a running publish explains why they are missing. New
+// subscriptions then read the log table. A publish becomes visible before it releases its locks, so the end offset is
+// queried again after checking the locks.
 func (h *Hub) settle(ctx context.Context, r *ring, s streamState) error {
 	var publishing bool
 	if err := h.config.Pool.QueryRow(ctx, publishingSQL, r.channel).Scan(&publishing); err != nil || publishing {

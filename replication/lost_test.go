@@ -11,9 +11,8 @@ import (
 	"leat/replication"
 )
 
-// F28: a restarted server or a promoted standby may lack messages that the tail has
-// announced. The subscriptions end with the present end of the stream. New subscriptions
-// get the messages that exist.
+// F28: a restarted server or a promoted standby may lack messages that the tail has announced. The subscriptions end
+// with the current end of the stream. New subscriptions get the messages that exist.
 func TestF28LostCommits(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
@@ -36,7 +35,7 @@ func TestF28LostCommits(t *testing.T) {
 	}
 	requireCode(t, ended(t, window), eventstore.OffsetAhead, &eventstore.StreamPosition{Epoch: s.epoch, Offset: 5})
 	again := read(t, s.subscribe(hub, eventstore.SubscribeRequest{Start: from(10)}))
-	waits.Close() // it belongs to the earlier ring
+	waits.Close() // closing a subscription of the old ring must not affect the new one
 	_, err := hub.Subscribe(ctx, eventstore.SubscribeRequest{Stream: "s", Start: from(15)})
 	requireCode(t, err, eventstore.OffsetAhead, &eventstore.StreamPosition{Epoch: s.epoch, Offset: 10})
 	s.append(3)
@@ -81,7 +80,7 @@ func TestNothingLostYet(t *testing.T) {
 	}
 	require.NoError(t, tx.Commit(ctx))
 
-	// The table of a busy stream is a little behind at each look.
+	// The table of a busy stream lags a little at each poll.
 	for began := time.Now(); time.Since(began) < 4*time.Second; {
 		s.tell(hub, s.next, 1)
 		s.append(1)

@@ -9,14 +9,13 @@ import (
 	"leat/eventstore/streamlog"
 )
 
-// mark is a row of the log of which subscribers have received a message. If the log has
-// this row, it has all earlier rows, too. An older copy of the database or a promoted
-// standby lacks the newest rows. It then gives the same offsets to other messages. Their
-// positions may be equal, too, but their times differ.
+// mark identifies a log row from which subscribers have received a message, in order to detect lost commits. If the log
+// has this row, it has all earlier rows too. An older copy of the database or a promoted standby lacks the newest rows,
+// and reuses their offsets for other messages. Even the positions may be equal, but the timestamps differ.
 type mark struct {
 	tip      eventstore.Offset   // the message's offset
 	row      eventstore.Offset   // the offset of the row's first message
-	position eventstore.Position // of the row; 0: subscribers have received nothing yet
+	position eventstore.Position // the row's log position; 0 if subscribers have received nothing yet
 	at       time.Time
 }
 
@@ -43,8 +42,8 @@ func markOfPage(p streamlog.Page) mark {
 	return markOf(last)
 }
 
-// note keeps a mark if it is newer than the present one. The present mark stays until the
-// hub has found it in the log of this generation. note needs the mutex.
+// note records a newer last delivered row. The current mark is kept until the hub has verified it against the log in
+// this generation. The caller holds mu.
 func (r *ring) note(m mark, generation int) {
 	if m.position != 0 && r.synced >= generation && (r.mark.position == 0 || m.tip > r.mark.tip) {
 		r.mark = m
@@ -57,8 +56,8 @@ func (r *ring) marked() mark {
 	return r.mark
 }
 
-// lacks reports whether the log has another row in the place of the mark. A commit that is
-// not visible yet does not count.
+// lacks reports whether the last delivered row has been replaced by another in the log. A commit that is not visible
+// yet does not count.
 func (s *streamState) lacks(m mark) bool {
 	return m.position != 0 && !s.deleted && !s.same && m.tip >= s.first && m.tip < s.end
 }

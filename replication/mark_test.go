@@ -68,14 +68,14 @@ func TestF28ReplacedCommits(t *testing.T) {
 	}
 }
 
-// F28: the same without a tail, and without a visible interruption.
+// F28: replaced commits are also detected without a WAL tail, and without a visible interruption.
 func TestF28ReplacedCommitsUnnoticed(t *testing.T) {
 	t.Parallel()
 	hub, s := hubOn(t)
 	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
 	s.append(12)
 	r.until(12)
-	s.lose(5, write, 7) // the same number
+	s.lose(5, write, 7) // replace them with equally many messages
 	requireCode(t, ended(t, r.sub), eventstore.OffsetAhead, s.at(5))
 }
 

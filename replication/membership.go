@@ -13,8 +13,7 @@ import (
 	"leat/eventstore/spec"
 )
 
-// membership is a subscription's part in a point. It has leases of partitions until it ends
-// or leaves.
+// membership is a subscription's membership in a replication point. It holds partition leases until it ends or leaves.
 type membership struct {
 	points *Points
 
@@ -28,12 +27,12 @@ type membership struct {
 	partitions int
 	// resumed reports whether the point existed before.
 	resumed    bool
-	first, end eventstore.Offset   // of the stream at the join
-	generation eventstore.Position // of the point
+	first, end eventstore.Offset   // the stream's offset range at the time of joining
+	generation eventstore.Position // the point's generation, which a reset changes
 	joined     eventstore.Position // the member's number; a later member has a greater number
 
-	filter  filter // of the point in this generation
-	pattern string // of the subscription, as in leat.points
+	filter  filter // the point's filter in this generation
+	pattern string // the subscription's key pattern, as stored in leat.points
 
 	handover bool        // the subscriber says when it has finished with a lost partition
 	auto     atomic.Bool // the subscriber's acks count as commits
@@ -43,7 +42,7 @@ type membership struct {
 	mu     sync.Mutex
 	err    error
 	left   bool
-	wants  bool          // at the last look, it wanted more partitions
+	wants  bool          // the member wanted more partitions at the last poll
 	paused string        // why the point is paused
 	leases map[int]lease // by partition
 	reads  map[int]lease // the leases with which the subscription reads
@@ -58,7 +57,7 @@ type lease struct {
 	id     eventstore.Position
 	next   eventstore.Offset // the next offset to read
 	until  time.Time
-	idle   bool // it follows the heartbeat of this broker
+	idle   bool // this broker's heartbeat keeps it alive
 	wanted bool // another member waits for the partition, so this member must stop reading it
 }
 
@@ -98,7 +97,7 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 	if err != nil {
 		return nil, err
 	}
-	p.flushOwn(ctx, r.Stream, r.Point) // or the new member would get what an earlier one has acked
+	p.flushOwn(ctx, r.Stream, r.Point) // otherwise acked messages would be redelivered to the new member
 	args := append([]any{r.Stream, r.Point, r.Partitions}, append(at, r.Actor, r.Member, p.broker, leaseTime, keyPattern(r.Pattern), r.Reader.Subscription)...)
 	j, err := queryStruct[joinedPoint](ctx, p.pool, joinPointSQL, args...)
 	if err != nil {
@@ -120,7 +119,7 @@ func (p *Points) join(ctx context.Context, r eventstore.SubscribeRequest) (*memb
 		return nil, err
 	}
 	select {
-	case <-m.changes: // the first news is not a change
+	case <-m.changes: // the initial assignment is not a change
 	default:
 	}
 	p.members[m] = struct{}{}
@@ -221,8 +220,8 @@ func (m *membership) pausedFor() string {
 	return m.paused
 }
 
-// unanswered notes that the database did not answer. The next answer may come from another
-// database with an older state. So the member stops delivering until the next look.
+// unanswered records that the database did not respond. The next response may come from another database with an older
+// state, so the member stops delivering until the next successful poll.
 func (m *membership) unanswered() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -240,7 +239,8 @@ func (m *membership) due(move bool) (commits []*commit) {
 	for partition, l := range m.leases {
 		renewal := m.commitOf(partition, l.id, nothing)
 		if move && m.passed != nil {
-			// The subscriber may have committed on another connection. If no look will follow, the database decides.
+			// The subscriber may have committed on another connection. A member that has left gets no further poll to
+			// show that, so the database checks the floor instead.
 			if from, to := m.passed(partition, l.id); from <= l.next || m.left {
 				renewal.floor, renewal.last, renewal.epoch = from, to-1, m.epoch
 			}
@@ -297,7 +297,7 @@ func (m *membership) over() bool {
 	return m.err != nil
 }
 
-// tell signals the subscription to call held again. It needs the mutex.
+// tell signals the subscription to call held again. The caller holds mu.
 func (m *membership) tell() {
 	select {
 	case m.changes <- struct{}{}:

@@ -89,8 +89,8 @@ func TestTakeoverRace(t *testing.T) {
 	group.Wait()
 }
 
-// A reset moves a point to any position. Its reader gets an error and has to connect again.
-// It cannot undo the reset with a commit.
+// A reset moves a point to any position. Its reader gets an error and has to reconnect. It cannot undo the reset with a
+// commit.
 func TestResetEndsReaders(t *testing.T) {
 	t.Parallel()
 	l := newLab(t).running(t)

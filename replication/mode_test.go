@@ -38,7 +38,7 @@ func on(t *testing.T, settings map[string]string) (*pgxpool.Pool, string) {
 	return pool, server.URL()
 }
 
-// The tail has no slot while the broker does not need the log.
+// The tail has no replication slot while the broker does not need the WAL.
 func TestTailRests(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)
@@ -114,7 +114,7 @@ func TestTailRights(t *testing.T) {
 	require.NoError(t, err)
 	parsed.User = url.User(role)
 	tl := startTail(t, pool, parsed.String(), often)
-	tl.reason(t, "replication") // each version says it with other words
+	tl.reason(t, "replication") // the wording differs between PostgreSQL versions
 	exec(t, pool, `alter role `+role+` replication`)
 	tl.reason(t, "permission denied for schema leat")
 	exec(t, pool, `grant leat_broker to `+role)

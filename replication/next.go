@@ -61,7 +61,7 @@ func (s *Subscription) Next(ctx context.Context, idle time.Duration) (eventstore
 type awaited struct {
 	over    bool            // Next has a result and does not wait
 	skipped bool            // there were messages, but none matched
-	again   <-chan struct{} // beside the channels that Next always waits for
+	again   <-chan struct{} // an additional channel to wait on
 }
 
 // atOnce is a closed channel: the next step follows immediately.
@@ -173,7 +173,7 @@ func (s *Subscription) more(room int) ([]*eventstore.StreamMessage, awaited, err
 		return nil, awaited{}, err
 	case next < at.first:
 		return nil, awaited{}, offsetGone(s.stream.name, next, s.at(at.first))
-	case at.closed && next >= at.final && s.member == nil: // the reader of a point still has to commit
+	case at.closed && next >= at.final && s.member == nil: // with a point, stay open for the last commit
 		return nil, awaited{}, streamClosed(s.stream.name, s.at(next))
 	}
 	if len(messages) == 0 && next < at.base {
@@ -218,8 +218,8 @@ func (s *Subscription) at(n eventstore.Offset) eventstore.StreamPosition {
 	return eventstore.StreamPosition{Epoch: s.stream.epoch, Offset: n}
 }
 
-// deliver moves the subscription behind the messages, and returns the messages that the
-// subscriber gets. For a member of a group, it also returns the lease of each message.
+// deliver advances the subscription past the messages, and returns those that the subscriber gets. For a group member,
+// it also returns the lease of each message.
 func (s *Subscription) deliver(messages []*eventstore.StreamMessage) ([]*eventstore.StreamMessage, []eventstore.Lease) {
 	last := messages[len(messages)-1]
 	if s.cursor.Next <= last.Offset { // the messages came from the ring
@@ -242,7 +242,7 @@ func (s *Subscription) deliver(messages []*eventstore.StreamMessage) ([]*eventst
 		}
 		sh.delivered = m.Offset + 1
 		if s.request.Pattern != "" && !s.pattern.Match(m.RoutingKey) {
-			return true // the subscriber may commit this message together with later ones
+			return true // filtered out by the key pattern; a later commit covers it
 		}
 		sh.sent = m.Offset + 1
 		if s.request.Window > 0 {

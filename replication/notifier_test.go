@@ -106,7 +106,7 @@ func TestF04NotifierKilled(t *testing.T) {
 		b.heard.all(t)
 		notify(t, pool, "7")
 		heard := b.heard.next(t)
-		for slices.Equal(heard, []eventstore.ChannelID{1 << 30}) { // reaches repeats its notification, and the last one may come late
+		for slices.Equal(heard, []eventstore.ChannelID{1 << 30}) { // listener.reaches notifies repeatedly, so skip late duplicates
 			heard = b.heard.next(t)
 		}
 		require.Equal(t, []eventstore.ChannelID{7}, heard)
@@ -301,8 +301,8 @@ func TestBrokersEnterThemselves(t *testing.T) {
 	brokers("")
 }
 
-// SQL callers do not wait for each other. If there are many, the brokers look at the tables
-// often, and the callers do not notify them.
+// SQL callers do not block each other. If there are many, they stop sending notifications, and the brokers poll
+// frequently instead.
 func TestManySQLCallers(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)
@@ -313,7 +313,7 @@ func TestManySQLCallers(t *testing.T) {
 		_, err := pool.Exec(ctx, `select leat.publish('q', 'x')`)
 		return err
 	}
-	for range 2 { // this ends by itself
+	for range 2 { // the frequent polling ends by itself
 		require.Eventually(t, func() bool {
 			exec(t, pool, `do $$ begin for i in 1..50 loop perform pg_notify('leat', i::text); end loop; end $$`)
 			return ask[bool](t, pool, `select looks from leat.brokers`)
@@ -356,8 +356,8 @@ func TestF04BrokersWakeEachOther(t *testing.T) {
 	})
 }
 
-// wakesAt publishes while a poll waits. Polls look by themselves after a second, and most
-// woken polls get an answer long before.
+// wakesAt publishes while a poll waits. Polls recheck by themselves after a second, so most notified polls must return
+// well before that.
 func (n *node) wakesAt(t *testing.T, publish func() error) {
 	t.Helper()
 	var woken int
@@ -372,7 +372,7 @@ func (n *node) wakesAt(t *testing.T, publish func() error) {
 			}
 			got <- time.Now()
 		}()
-		_, err := n.Poll(ctx, commands.PollRequest{Queue: "q", Max: 1}) // enough time for the poll to wait
+		_, err := n.Poll(ctx, commands.PollRequest{Queue: "q", Max: 1}) // this round trip gives the other poll time to start waiting
 		require.NoError(t, err)
 		began := time.Now()
 		require.NoError(t, publish())

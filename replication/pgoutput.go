@@ -50,7 +50,7 @@ var columnNames = map[string]column{
 	"payload":       columnPayload,
 }
 
-// These bounds protect the memory against invalid data.
+// These limits keep invalid data from causing huge allocations.
 const (
 	maxRelations = 100
 	maxColumns   = 1600 // PostgreSQL's own limit
@@ -123,9 +123,8 @@ func (p *pgoutput) relation(in *reader) error {
 	return nil
 }
 
-// missingColumn returns a column that an operator has removed from the publication, or "".
-// The session then ends, and the next session makes the publication again. Otherwise, rows
-// without this column would look like rows of queues.
+// missingColumn returns a column that an operator has removed from the publication, or "". The session then ends, and
+// the next session recreates the publication. Otherwise, rows without this column would look like rows of queues.
 func missingColumn(found []column) string {
 	if found == nil {
 		return ""
@@ -290,7 +289,7 @@ func (s *scanner) integer(v value) int64 {
 	return n
 }
 
-// epoch is the start of PostgreSQL's time in microseconds.
+// epoch is PostgreSQL's timestamp epoch, from which binary timestamps count microseconds.
 var epoch = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 
 func (s *scanner) time(v value) time.Time {

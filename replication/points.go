@@ -34,11 +34,11 @@ type Points struct {
 	logger  *slog.Logger
 	broker  string
 	commits committer
-	scan    quiet.Scan // of the cursors; only tend uses it
+	scan    quiet.Scan // decides when to poll the cursors; only tend uses it
 
 	mu       sync.Mutex
 	members  map[*membership]struct{}
-	leaving  map[*membership][]*commit // with their last commits
+	leaving  map[*membership][]*commit // departed members, with their final commits
 	wake     chan struct{}
 	progress chan struct{} // a member may have automatic commits to store
 }
@@ -157,8 +157,8 @@ func (p *Points) CommitAs(
 const resetPointSQL = `-- replication.resetPoint
 select leat_core.reset_point($1, $2, $3, $4, $5, nullif($6::bigint, 0), nullif($7, ''))`
 
-// Reset moves a point to any position, back or ahead. Subscriptions to the point end with
-// point_moved. They continue at the new position when their consumers connect again.
+// Reset moves a point to any position, back or ahead. Subscriptions to the point end with point_moved. They continue at
+// the new position when their consumers reconnect.
 func (p *Points) Reset(ctx context.Context, actor, stream, point string, start eventstore.Start) error {
 	if err := checkPoint(actor, stream, point); err != nil {
 		return err

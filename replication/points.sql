@@ -101,7 +101,7 @@ begin
         join leat.points t on t.channel_id = a.channel and t.name = a.point
         join generate_series(0, t.partitions - 1) p (partition) on a.partition in (p.partition, -1)
     ) a
-    cross join lateral ( -- the newest version comes first: a held snapshot keeps old ones
+    cross join lateral ( -- newest row version first, because a long snapshot keeps old ones
         select c.ctid as place
         from leat.point_cursors c
         where c.channel_id = a.channel and c.name = a.point and c.partition = a.partition
@@ -116,7 +116,7 @@ begin
         select a.n, a.channel, a.point, a.partition, a.last, a.epoch, a.lease, a.actor, a.generation, a.floor, a.reader
         from unnest(channels, points, partitions, lasts, epochs, leases, actors, generations, floors, readers) with ordinality
             a (channel, point, partition, last, epoch, lease, actor, generation, floor, reader, n)
-    ), streams as materialized ( -- a call of leat_core.epoch_of would cost more
+    ), streams as materialized ( -- leat_core.epoch_of is inlined here, because a call is slower
         select c.id,
                coalesce((select max(k.epoch) from leat.epochs k where k.channel_id = c.id), c.epoch) as epoch,
                coalesce((
@@ -208,7 +208,7 @@ begin
     if not found then
         raise exception 'Stream % has no point %.', stream, point using errcode = 'LE033';
     end if;
-    -- With these locks, a commit comes before the event, or after this transaction.
+    -- These locks order every commit either before the reset event or after this transaction.
     perform from leat.point_cursors c where c.channel_id = place.channel_id and c.name = point order by c.partition for update;
     moved := leat_core.append('point.reset', place.channel_id, actor, null, jsonb_build_object('point', point, 'next', place.next_offset,
         'skipsFrom', least(place.next_offset, (

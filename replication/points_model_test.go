@@ -17,8 +17,9 @@ import (
 	"leat/replication"
 )
 
-// G7: whatever readers and operators do, a point passes no matching message unless a reader has handled it in that
-// generation of the point, or the log has the decision to pass it. The test drives the brokers' rounds itself.
+// G7: whatever readers and operators do, a point never skips a matching message unless a reader has handled it in that
+// generation of the point, or the log records the decision to skip it. The test drives the brokers' periodic work
+// itself.
 func TestG7PointModel(t *testing.T) {
 	t.Parallel()
 	seeds, steps := 2, 250
@@ -63,7 +64,7 @@ type pointModel struct {
 	random     *rand.Rand
 	point      string
 	partitions int
-	readers    []*modelReader // also those that have ended: they go on with the messages that they have
+	readers    []*modelReader // includes ended readers, which keep processing their buffered messages
 	handled    map[delivery]bool
 }
 
@@ -79,7 +80,7 @@ type modelMessage struct {
 
 type modelReader struct {
 	name  string
-	sub   *replication.Subscription // nil: it reads with SQL
+	sub   *replication.Subscription // nil for a reader that uses SQL
 	inbox []modelMessage
 	done  []modelMessage // handled, and perhaps not committed
 }
@@ -112,7 +113,7 @@ func (m *pointModel) must(sql string, args ...any) {
 	require.NoError(m.t, err)
 }
 
-// accepted reports whether a call has succeeded. It may be refused, but only for a reason of its point.
+// accepted reports whether a call succeeded. Only errors about the point's state are acceptable.
 func (m *pointModel) accepted(err error) bool {
 	m.t.Helper()
 	if e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err)); ok {
@@ -144,7 +145,7 @@ func (m *pointModel) operate() {
 	cursors := m.positions(m.point)
 	next := cursors[m.random.IntN(len(cursors))]
 	switch m.random.IntN(6) {
-	case 0: // back to a message that a reader is working on, so that only the generation tells its commit from a valid one
+	case 0: // reset to an in-progress message, so that only the generation marks its commit as stale
 		if r := m.readers[len(m.readers)-1]; len(r.inbox) > 0 {
 			require.NoError(m.t, m.Reset(ctx, "operator", "s", m.point, from(r.inbox[0].offset)))
 			m.transact(r, 0)
@@ -250,7 +251,7 @@ func (m *pointModel) fail(r *modelReader) {
 	err := m.pool.QueryRow(ctx, `select outcome from leat_core.count_failure('s', $1, $2, 'bad', $3, $4, $5, nullif($6::bigint, 0))`,
 		m.point, one.offset, r.name, one.generation, one.lease.Partition, one.lease.Generation).Scan(&outcome)
 	if !m.accepted(err) || outcome == "parked" {
-		r.done, r.inbox = append(r.done, one), r.inbox[1:] // it goes on, although nobody has handled the message
+		r.done, r.inbox = append(r.done, one), r.inbox[1:] // the reader moves on, although the message was not handled
 	}
 }
 

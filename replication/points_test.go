@@ -107,7 +107,7 @@ func TestPointsRefuse(t *testing.T) {
 	for name, c := range map[string]struct {
 		err    error
 		code   eventstore.Code
-		resume eventstore.Offset // -1 means none
+		resume eventstore.Offset // expected resume offset; -1 means none
 	}{
 		"no stream":       {declare("none", "x", 0, latest), eventstore.ChannelNotFound, -1},
 		"bad stream":      {declare("\x00", "x", 0, latest), eventstore.ChannelNotFound, -1},

@@ -54,8 +54,8 @@ type publicationState struct {
 	version string // "": there is no publication
 }
 
-// publish makes sure that the publication is right, and returns its version. It makes the
-// publication again if an operator has dropped or altered it.
+// publish makes sure that the publication is right, and returns its version. It recreates the publication if an
+// operator has dropped or altered it.
 func (s *session) publish(ctx context.Context) (version string, err error) {
 	was, err := s.publication(ctx)
 	if err != nil || was.fault == "" {
@@ -75,7 +75,7 @@ func (s *session) publish(ctx context.Context) (version string, err error) {
 	return now.version, err
 }
 
-// publication asks on the replication connection, before the replication starts.
+// publication checks the publication over the replication connection, before replication starts.
 func (s *session) publication(ctx context.Context) (state publicationState, err error) {
 	results, err := s.conn.Exec(ctx, publicationStateSQL).ReadAll()
 	if err != nil {
@@ -122,7 +122,7 @@ func (s *session) watch(ctx context.Context, end context.CancelCauseFunc) {
 			end(err)
 			return
 		case err != nil:
-			s.tail.cfg.Logger.Debug("look at the publication", "error", err) // the next look tries again
+			s.tail.cfg.Logger.Debug("look at the publication", "error", err) // the next poll retries
 		case now.version != s.published || now.fault != "":
 			end(now.altered())
 			return

@@ -1,7 +1,6 @@
--- Makes the publication for streams again, unless another broker has done so since this one has seen
--- the publication with the oid seen; '' stands for no publication. The lock timeout is short, because
--- other brokers do this at the same time, and the table may be locked. Only the owner of the log may
--- publish it, so the function has the owner's rights.
+-- Recreates the publication for streams, unless another broker already has. seen is the oid that this broker saw, or ''
+-- for no publication. The lock timeout is short, because other brokers do this at the same time, and the table may be
+-- locked. Only the owner of the log may publish it, so the function runs with the owner's rights.
 create function leat_core.make_publication(seen text) returns void
 language plpgsql security definer set search_path = '' set lock_timeout = '5s' as $$
 begin

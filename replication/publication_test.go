@@ -51,9 +51,8 @@ func whole(t *testing.T, pool *pgxpool.Pool) bool {
 		left join pg_publication_tables t on t.pubname = p.pubname`)
 }
 
-// F32: an operator alters the publication while a tail is running. The tail notices each
-// change within seconds, logs it, and makes the publication again. Subscribers miss no
-// message.
+// F32: an operator alters the publication while a tail is running. The tail notices each change within seconds, logs
+// it, and recreates the publication. Subscribers miss no message.
 func TestF32PublicationAltered(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ name, harm, told string }{

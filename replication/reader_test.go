@@ -37,11 +37,11 @@ func TestReader(t *testing.T) {
 	for _, test := range []struct {
 		span  int64
 		bytes int
-		pages int // the least number of pages
+		pages int // minimum number of pages expected
 	}{{8 << 20, 4 << 20, 4}, {100, 4 << 20, 4}, {1, 4 << 20, 4}, {8 << 20, 2000, 20}, {50, 1, 0}} {
 		for _, from := range []eventstore.Offset{0, 99, 100, 110, s.next - 160, s.next - 1, s.next} {
 			if test.bytes == 1 && s.next-from > 200 {
-				continue // a page for each message
+				continue // too slow with one page per message
 			}
 			messages, pages, err := replication.ReadPages(ctx, s.pool, s.channel, from, s.next, test.span, test.bytes)
 			require.NoError(t, err)

@@ -15,28 +15,28 @@ import (
 type ring struct {
 	channel eventstore.ChannelID
 	name    string
-	epoch   eventstore.Position // of its messages and subscriptions
+	epoch   eventstore.Position // stream epoch of the ring's messages and subscriptions
 	limits  ringLimits
 	total   *atomic.Int64 // bytes of all rings of the hub
 	ended   chan struct{} // closed when err is set
 
 	mu       sync.RWMutex
-	slots    []*eventstore.StreamMessage // their number is a power of two; offset o has slot o modulo this number
+	slots    []*eventstore.StreamMessage // the length is a power of two; offset o is at index o % len(slots)
 	base     eventstore.Offset
 	ready    eventstore.Offset
 	end      eventstore.Offset
 	bytes    int
 	anchored bool              // the ring knows an offset, so base, ready and end are valid
-	synced   int               // the generation in which the table last gave the stream's end
+	synced   int               // hub generation in which the stream's end was last queried
 	first    eventstore.Offset // the stream's first offset, as far as known
 	closed   bool              // the stream takes no messages after final
 	final    eventstore.Offset
 	err      *eventstore.Error // why the ring ended
 	wake     chan struct{}     // closed when there are more messages; nil while no subscription waits
 	used     int64             // the hub's count of flushes when the ring last got messages
-	late     bool              // at the last look, the ring ended before the stream
+	late     bool              // at the last poll, the ring lagged behind the stream
 	missing  missing
-	mark     mark // the newest row that subscriptions got, or will get, a message of
+	mark     mark // newest log row with a message that was, or will be, delivered
 
 	// Only the tail's goroutine uses these fields. staged has the messages since the last
 	// flush.
@@ -45,13 +45,13 @@ type ring struct {
 
 	// The hub's mutex protects these fields.
 	subscribers int
-	queued      bool // the ring waits for a filler, or a filler has it
+	queued      bool // the ring's missing messages are being loaded, or are queued for that
 
-	backoff time.Duration // of the filler that has the ring
+	backoff time.Duration // retry delay of the worker that fills the ring
 
 	// Only Hub.watch uses these fields.
-	agreed   bool // at the last look, the table had the ring's end and mark
-	agreedIn int  // the generation of that look
+	agreed   bool // at the last poll, the ring's end and mark matched the database
+	agreedIn int  // hub generation of that poll
 }
 
 type ringLimits struct{ messages, bytes int }
@@ -209,7 +209,7 @@ func (r *ring) hole() (from, to eventstore.Offset, before *eventstore.StreamMess
 
 // span describes which messages a ring has.
 type span struct {
-	base, end eventstore.Offset // end: of the known commits
+	base, end eventstore.Offset // end is the offset after the last known commit
 	first     eventstore.Offset // the stream's first offset
 	closed    bool              // there will be no messages from final on
 	final     eventstore.Offset

@@ -15,14 +15,14 @@ func newRing(limits ringLimits) *ring {
 	return &ring{limits: limits, total: new(atomic.Int64), ended: make(chan struct{})}
 }
 
-// G7: a ring gets messages in any order, with gaps and repetitions. It returns only
-// contiguous offsets, keeps its bounds, and knows its missing messages.
+// G7: a ring gets messages in any order, with gaps and duplicates. It returns only contiguous offsets, stays within its
+// limits, and tracks its missing messages.
 func TestG7RingIsContiguous(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		limits := ringLimits{messages: rapid.IntRange(1, 40).Draw(t, "messages"), bytes: rapid.IntRange(500, 20_000).Draw(t, "bytes")}
 		r := newRing(limits)
-		end := eventstore.Offset(0) // that the ring knows
+		end := eventstore.Offset(0) // end offset known to the ring
 		anchored := false
 		offset := func(name string) eventstore.Offset {
 			return eventstore.Offset(rapid.IntRange(max(0, int(end)-50), int(end)+30).Draw(t, name))

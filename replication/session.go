@@ -26,9 +26,9 @@ const (
 	// flushAfter is the number of messages after which the session flushes, although the
 	// socket has more.
 	flushAfter = 500
-	// writeWithin bounds the write of a status update, which fits into any socket buffer.
+	// writeWithin is the timeout for writing a status update, which fits into any socket buffer.
 	writeWithin = 10 * time.Second
-	// closeWithin bounds the orderly end of the connection.
+	// closeWithin is the timeout for closing the connection gracefully.
 	closeWithin = time.Second
 )
 
@@ -42,9 +42,9 @@ type session struct {
 	// publication.
 	published string
 
-	wire      io.Reader    // the connection below the buffer
+	wire      io.Reader    // the raw, unbuffered connection
 	ended     func() error // returns why the session has to stop; nil before the replication starts
-	due       time.Time    // of the next status update
+	due       time.Time    // when the next status update is due
 	wanted    time.Time    // when Wanted was last true
 	heard     time.Time    // when the server last sent data
 	received  pglogrepl.LSN
@@ -150,8 +150,8 @@ func (s *session) stream(ctx context.Context) error {
 // take handles one message of the replication protocol.
 func (s *session) take(data []byte) error {
 	const (
-		walHeader       = 1 + 8 + 8 + 8 // start, end, time
-		keepaliveLength = 1 + 8 + 8 + 1 // end, time, reply requested
+		walHeader       = 1 + 8 + 8 + 8 // type, start LSN, end LSN, time
+		keepaliveLength = 1 + 8 + 8 + 1 // type, end LSN, time, reply requested
 	)
 	switch {
 	case len(data) >= walHeader && data[0] == pglogrepl.XLogDataByteID:
@@ -171,8 +171,7 @@ func (s *session) take(data []byte) error {
 	}
 }
 
-// confirm notes how far the session has received the log. It does not wait for subscribers,
-// because they can read the table.
+// confirm records the received LSN. It does not wait for subscribers, because they can fall back to the log table.
 func (s *session) confirm(lsn uint64) {
 	if s.received < pglogrepl.LSN(lsn) {
 		s.received = pglogrepl.LSN(lsn)
@@ -180,7 +179,7 @@ func (s *session) confirm(lsn uint64) {
 	}
 }
 
-// report tells the server which log the session has received.
+// report sends a standby status update with the received LSN.
 func (s *session) report(ask bool) error {
 	s.due = time.Now().Add(s.tail.cfg.StatusEvery)
 	_ = s.conn.Conn().SetWriteDeadline(time.Now().Add(writeWithin)) // a write on a closed connection returns the same error

@@ -13,7 +13,7 @@ import (
 	"leat/eventstore"
 )
 
-// patience bounds the wait for an expected event.
+// patience is the timeout for an expected event.
 const patience = time.Minute
 
 var (

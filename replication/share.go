@@ -18,11 +18,11 @@ type share struct {
 	lease eventstore.Position
 	// from is the next offset to read. Earlier messages were delivered or committed.
 	from      eventstore.Offset
-	delivered eventstore.Offset // after the last delivered message of the partition
-	sent      eventstore.Offset // the same, without the messages that the key pattern omits
-	acked     eventstore.Offset // after the last ack
-	committed eventstore.Offset // after the last commit
-	backlog   backlog           // messages that take up the window
+	delivered eventstore.Offset // offset after the partition's last delivered message
+	sent      eventstore.Offset // like delivered, without messages that the key pattern filters out
+	acked     eventstore.Offset // offset after the last ack
+	committed eventstore.Offset // offset after the last commit
+	backlog   backlog           // unacked messages, which count against the flow-control window
 }
 
 // join makes the subscription a member of its point.
@@ -56,7 +56,7 @@ func (s *Subscription) join(ctx context.Context) error {
 	return nil
 }
 
-// changes returns a channel that receives when the membership has news.
+// changes returns a channel that is signaled when the membership changes.
 func (s *Subscription) changes() <-chan struct{} {
 	if s.member == nil {
 		return nil
@@ -94,8 +94,7 @@ func (s *Subscription) reassign() (changed bool, err error) {
 	return changed, nil
 }
 
-// least returns the lowest offset at which one of the partitions continues. It needs the
-// mutex.
+// least returns the lowest offset at which one of the partitions continues. The caller holds mu.
 func (s *Subscription) least() eventstore.Offset {
 	least := eventstore.Offset(math.MaxInt64)
 	for _, sh := range s.shares {
@@ -184,7 +183,7 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 	s.mu.Lock()
 	sh.backlog.ack(last.Offset)
 	sh.committed = max(sh.committed, last.Offset+1)
-	sh.from = max(sh.from, last.Offset+1) // the consumer may have processed these messages before it connected again
+	sh.from = max(sh.from, last.Offset+1) // the consumer may have processed these messages before it reconnected
 	if len(s.shares) > 0 {
 		s.next = max(s.next, s.least())
 	}
@@ -193,8 +192,8 @@ func (s *Subscription) Commit(ctx context.Context, by eventstore.Lease, last eve
 	return nil
 }
 
-// commit tries again while the database refuses an offset as ahead, although the ring knows
-// that this message is committed. The table will show it soon.
+// commit retries on offset_ahead if the ring buffer shows that the message is committed, because it will soon be
+// visible in the log table.
 func (s *Subscription) commit(ctx context.Context, partition int, by eventstore.Position, last eventstore.StreamPosition) error {
 	for {
 		err := s.member.commit(ctx, partition, by, last)
@@ -211,9 +210,9 @@ func (s *Subscription) commit(ctx context.Context, partition int, by eventstore.
 	}
 }
 
-// passed returns the offsets that the subscription has read since the last message of a partition. These messages belong
-// to other partitions, or do not match the point's filter. So once the cursor has reached from, it may move on without a commit.
-// With automatic commits, the range also has the acked messages.
+// passed returns the range of offsets that the subscription has skipped since a partition's last message, because they
+// belong to other partitions or do not match the point's filter. Once the cursor reaches the start of the range, it may
+// advance over it without a commit. With automatic commits, the range also includes the acked messages.
 func (s *Subscription) passed(partition int, by eventstore.Position) (from, to eventstore.Offset) {
 	if generation, _ := s.hub.now(); !s.ring.isSynced(generation) || s.ring.over() != nil {
 		return 0, 0 // the log may have other messages at these offsets

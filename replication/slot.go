@@ -14,7 +14,7 @@ import (
 const (
 	// lookEvery is how often the session checks which transaction the slot waits for.
 	lookEvery = time.Second
-	// slotWithin bounds the wait for a slot if no transaction is the reason.
+	// slotWithin is the timeout for creating a slot, unless it is waiting for a transaction.
 	slotWithin = 30 * time.Second
 )
 

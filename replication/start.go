@@ -10,8 +10,8 @@ import (
 	"leat/eventstore"
 )
 
-// aheadTries and aheadPause are for a subscriber that returns with a message's offset
-// before the table shows the message.
+// aheadTries and aheadPause control the retries for a subscriber that resumes from a message that is not yet visible in
+// the log table.
 const (
 	aheadTries = 5
 	aheadPause = 50 * time.Millisecond
@@ -45,7 +45,7 @@ func (h *Hub) findStart(
 	return found, next, err
 }
 
-// tryAhead tries again for a moment while the database refuses an offset as ahead.
+// tryAhead retries briefly while the database returns offset_ahead.
 func tryAhead(ctx context.Context, try func() error) (err error) {
 	for range aheadTries {
 		err = eventstore.FromPg(try())

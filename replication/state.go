@@ -14,7 +14,7 @@ type Mode string
 // The modes of a broker.
 const (
 	ModeWAL    Mode = "wal"    // from the write-ahead log
-	ModeNotify Mode = "notify" // from eventstore.Notifier, and from a look at the table every second
+	ModeNotify Mode = "notify" // from eventstore.Notifier, and by polling every second
 )
 
 // State describes a tail.
@@ -24,7 +24,7 @@ type State struct {
 	Decoder    string
 	Reason     string        // why the tail does not read the write-ahead log now; "" if it does
 	Slot       string        // "" without a slot
-	Received   pglogrepl.LSN // the log that the tail has received and confirmed; 0 before the first slot
+	Received   pglogrepl.LSN // last LSN received and confirmed; 0 before the first slot
 	Reconnects int           // how often the tail has lost a working slot
 }
 
@@ -59,7 +59,7 @@ func (t *Tail) missing(reason string) (news bool) {
 	return true
 }
 
-// turn changes the state. Without a slot, there is a reason.
+// turn updates the state. If slot is empty, reason says why.
 func (t *Tail) turn(slot, reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -73,7 +73,7 @@ func (t *Tail) turn(slot, reason string) {
 	t.state.Slot, t.state.Reason = slot, reason
 }
 
-// State returns the present state of the tail.
+// State returns the current state of the tail.
 func (t *Tail) State() State {
 	t.mu.Lock()
 	defer t.mu.Unlock()

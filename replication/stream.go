@@ -20,8 +20,8 @@ type streamState struct {
 	first     eventstore.Offset
 	end       eventstore.Offset
 	successor eventstore.Position // the epoch of the stream that now has the name, or 0
-	resume    eventstore.Offset   // the first offset of this stream
-	same      bool                // the table has the requested mark
+	resume    eventstore.Offset   // first offset of the successor stream
+	same      bool                // the log still has the last delivered row (the mark)
 	closed    bool                // there will be no messages after end
 }
 
@@ -91,7 +91,7 @@ left join lateral (
 left join leat.channels n on n.name = c.name and n.deleted_at is null and n.kind = 'stream' and c.deleted_at is not null
 left join leat.streams ns on ns.channel_id = n.id`
 
-// streamStates asks for streams by their ids, and whether the table has their marks.
+// streamStates queries streams by id, and checks whether the log still has their last delivered rows.
 func streamStates(ctx context.Context, pool *pgxpool.Pool, channels []int32, marks []mark) ([]streamState, error) {
 	var positions, rowsAt []*int64
 	var times []*time.Time
@@ -112,7 +112,7 @@ func streamStates(ctx context.Context, pool *pgxpool.Pool, channels []int32, mar
 	})
 }
 
-// streamByID asks for one stream and its mark.
+// streamByID is streamStates for a single stream.
 func streamByID(ctx context.Context, pool *pgxpool.Pool, name string, channel eventstore.ChannelID, of mark) (s streamState, err error) {
 	states, err := streamStates(ctx, pool, []int32{int32(channel)}, []mark{of})
 	switch {

@@ -9,7 +9,7 @@ import (
 	"leat/eventstore/streamlog"
 )
 
-// batchMessages and batchBytes bound a batch. A single message may be larger.
+// batchMessages and batchBytes are the size limits of a batch. A single message may be larger.
 const (
 	batchMessages = 500
 	batchBytes    = 512 << 10
@@ -32,7 +32,7 @@ type Subscription struct {
 	pattern    eventstore.Pattern
 	subscribed eventstore.Subscribed
 	start      func(c streamlog.Cursor, below eventstore.Offset) // starts the read of a page
-	cancel     context.CancelFunc                                // ends this read
+	cancel     context.CancelFunc                                // cancels the running page read
 	closed     chan struct{}
 	acked      chan struct{} // tells Next that the window has room
 	arrived    chan struct{} // tells Next that a page has arrived
@@ -40,18 +40,18 @@ type Subscription struct {
 	// Only Next uses these fields.
 	cursor  streamlog.Cursor // the next read of the table begins here
 	page    []*eventstore.StreamMessage
-	size    int // of the page in bytes, as the hub counts it
+	size    int // size of the current page in bytes, as charged to the hub
 	reading bool
-	changed bool   // the membership has news
-	paused  string // what the subscriber knows of the point's pause
+	changed bool   // the membership has changed
+	paused  string // the pause reason last reported to the subscriber
 	err     error  // why the subscription ended
 
 	mu     sync.Mutex
 	next   eventstore.Offset // the subscription has delivered or skipped all messages before it
 	shares map[int]*share    // by partition
-	result *fetched          // of the running read
-	held   int               // bytes of pages
-	over   bool              // closed
+	result *fetched          // result of the page read in progress
+	held   int               // bytes of all pages that this subscription has charged to the hub
+	over   bool              // Close was called
 }
 
 // Subscribe begins a subscription. If the request is not valid, the error is an
@@ -152,7 +152,7 @@ func (s *Subscription) attach(ctx context.Context) (err error) {
 	}
 	otherEpoch := s.ring.epoch != s.stream.epoch
 	if otherEpoch {
-		s.hub.newGeneration() // sync finds out which of the two is out of date
+		s.hub.newGeneration() // sync determines whether the ring or the subscription is stale
 	}
 	if err = s.hub.sync(ctx, s.ring, s.stream.name); err == nil && !otherEpoch {
 		return nil
@@ -160,7 +160,7 @@ func (s *Subscription) attach(ctx context.Context) (err error) {
 	forgotten := s.hub.ringOf(s.stream.channel) != s.ring
 	s.hub.detach(s.ring)
 	switch {
-	case forgotten && (isAhead(err) || otherEpoch): // the loss concerns earlier subscriptions
+	case forgotten && (isAhead(err) || otherEpoch): // the lost messages only affect earlier subscriptions
 		return s.attach(ctx)
 	case err == nil || errors.Is(err, errRestored):
 		return resubscribe(s.stream.name)

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	connectWithin = 10 * time.Second // a connection may be dead without an error
+	connectWithin = 10 * time.Second // connect timeout, because a connection can hang without an error
 	reconnectMin  = 100 * time.Millisecond
 	reconnectMax  = 5 * time.Second
 )
@@ -43,14 +43,14 @@ type TailConfig struct {
 	// Logger gets changes of the mode and interruptions. Default: slog.Default().
 	Logger *slog.Logger
 
-	// StatusEvery is how often the tail tells the server which log it has received. After a
-	// silence of this time, the tail asks the server for an answer. Default: 10 s.
+	// StatusEvery is the interval of standby status updates. If the server has been silent this long, the update
+	// requests a reply. Default: 10 s.
 	StatusEvery time.Duration
 	// Silence is how long the server may be silent before the tail closes the connection.
 	// Default: 30 s.
 	Silence time.Duration
-	// WatchEvery is how often the tail checks whether an operator has altered the publication, or
-	// lets commits wait for a standby. Default: 2 s.
+	// WatchEvery is how often the tail checks whether an operator has altered the publication or enabled synchronous
+	// replication. Default: 2 s.
 	WatchEvery time.Duration
 	// Linger is how long the tail still reads after Wanted has become false. Default: 1
 	// min.
@@ -104,8 +104,8 @@ func NewTail(cfg TailConfig) *Tail {
 	return t
 }
 
-// Run reads until ctx ends, and connects again after each failure. It returns an error only
-// if the configuration is not valid.
+// Run reads until ctx ends, and reconnects after each failure. It returns an error only if the configuration is not
+// valid.
 func (t *Tail) Run(ctx context.Context) error {
 	config, err := pgsession.Parse(t.cfg.URL)
 	if err != nil {
@@ -143,7 +143,7 @@ func (t *Tail) read(ctx context.Context, s *session) error {
 	switch {
 	case ctx.Err() != nil:
 	case errors.Is(err, errUnwanted):
-		s.close() // close the slot before the state says that the tail rests
+		s.close() // close the slot before reporting the tail as idle
 		t.rest()
 		return nil
 	default:

@@ -15,7 +15,7 @@ import (
 	"leat/replication"
 )
 
-// F29: the tail notices a dead connection, because the server does not answer.
+// F29: the tail detects a dead connection, because the server does not respond.
 func TestF29TailSilenced(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
@@ -24,7 +24,7 @@ func TestF29TailSilenced(t *testing.T) {
 		c.StatusEvery, c.Silence = 100*time.Millisecond, 2*time.Second
 	})
 	tl.live(t, 1)
-	// An idle connection is not dead: the server answers a request.
+	// An idle connection is not dead: the server replies to a status request.
 	alive := tl.State().Received
 	exec(t, pool, `create table public.unrelated as select generate_series(1, 100000) n`)
 	require.Eventually(t, func() bool { return tl.State().Received > alive }, patience, 5*time.Millisecond)
@@ -38,8 +38,7 @@ func TestF29TailSilenced(t *testing.T) {
 	require.Len(t, tl.sink.next(t, 1), 1)
 }
 
-// F29: the tail also confirms log that has no messages for it. So the server keeps no old
-// log for an idle broker.
+// F29: the tail also confirms WAL that has no messages for it, so the server retains no old WAL for an idle broker.
 func TestF29IdleSlotFollows_System(t *testing.T) {
 	t.Parallel()
 	pool, address := on(t, map[string]string{"fsync": "off"})
@@ -80,7 +79,7 @@ func TestF32SlotInvalidated_System(t *testing.T) {
 	}, patience, time.Microsecond)
 }
 
-// F28: the tail connects again after each way to stop PostgreSQL.
+// F28: the tail reconnects after each way to stop PostgreSQL.
 func TestF28TailAfterRestart_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})
@@ -105,7 +104,7 @@ type counter struct {
 
 	live atomic.Bool
 	n    atomic.Int64
-	bad  atomic.Int64 // offsets that are not the next one
+	bad  atomic.Int64 // number of out-of-order offsets
 }
 
 func (c *counter) Live() { c.live.Store(true) }

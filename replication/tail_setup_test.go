@@ -32,7 +32,7 @@ type sink struct {
 	unflushed []taken
 	flushed   []taken
 	flushes   []int         // number of messages in each flush
-	hold      chan struct{} // if not nil, the next messages wait for it
+	hold      chan struct{} // if not nil, the sink blocks on this channel before the next messages
 }
 
 func (s *sink) Live() {

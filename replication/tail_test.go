@@ -145,7 +145,7 @@ func TestF32TailComesBack(t *testing.T) {
 	})
 }
 
-// F32: the tail makes the publication again after an operator has dropped or altered it.
+// F32: the tail recreates the publication after an operator has dropped or altered it.
 func TestF32PublicationDropped(t *testing.T) {
 	t.Parallel()
 	pool, address := dbtest.NewURL(t)

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// wantedEvery is how often a resting tail checks whether the broker needs it.
+// wantedEvery is how often an idle WAL tail checks whether the broker needs it.
 const wantedEvery = 200 * time.Millisecond
 
 var errUnwanted = errors.New("no client of this broker reads a stream")

@@ -52,7 +52,7 @@ func requestWith(secret commands.Secret) *http.Request {
 	return r
 }
 
-// When a token was used last is written at the latest when the broker stops. The clock of the database may differ.
+// A token's last-used time is stored at shutdown at the latest, even if the database's clock differs.
 func TestLastUse(t *testing.T) {
 	t.Parallel()
 	pool, guard, secret := setup(t)
@@ -61,7 +61,7 @@ func TestLastUse(t *testing.T) {
 		create function late.clock_timestamp() returns timestamptz language sql as $$ select pg_catalog.clock_timestamp() - interval '10 min' $$;
 		do $$ begin execute format('alter database %I set search_path = late, pg_catalog', current_database()); end $$`)
 	require.NoError(t, err)
-	pool.Reset() // new connections have the setting
+	pool.Reset() // only new connections get the changed search_path
 	require.NoError(t, guard.Refresh(t.Context()))
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
@@ -89,7 +89,7 @@ func TestLostChange(t *testing.T) {
 		require.NoError(t, guard.Refresh(t.Context()))
 	}
 	broker := commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)})
-	exec(`insert into leat.passwords select name, 'hash' from leat.users`) // so that the token is not the last way in
+	exec(`insert into leat.passwords select name, 'hash' from leat.users`) // so that the token is not the only credential
 	exec(`create table before as select version from leat.access`)
 	_, err := broker.CreateUser(t.Context(), "test", commands.UserSpec{Name: "lost"})
 	require.NoError(t, err)
@@ -102,7 +102,7 @@ func TestLostChange(t *testing.T) {
 	require.ErrorContains(t, err, "revoked")
 }
 
-// Refused requests that wait for the log are written before the broker ends.
+// Pending access.denied events are flushed at shutdown.
 func TestLastDenials(t *testing.T) {
 	t.Parallel()
 	pool, guard, _ := setup(t)
@@ -119,7 +119,7 @@ func TestLastDenials(t *testing.T) {
 	}
 }
 
-// A broker that other machines can reach is closed even without users.
+// A broker that other machines can reach requires credentials even without users.
 func TestClosedWithoutUsers(t *testing.T) {
 	t.Parallel()
 	guard := access.New(access.Config{Closed: true})
@@ -129,8 +129,8 @@ func TestClosedWithoutUsers(t *testing.T) {
 	require.True(t, access.New(access.Config{}).Open())
 }
 
-// While the database hangs, known tokens work. What the broker does not know is no wrong token, and the answers do not
-// tell which users exist.
+// While the database hangs, cached tokens work. Unknown tokens are not reported as invalid, and the responses do not
+// reveal which users exist.
 func TestDatabaseHangs(t *testing.T) {
 	t.Parallel()
 	pool, guard, secret := setup(t)
@@ -173,7 +173,7 @@ func TestCertificates(t *testing.T) {
 	require.Eventually(t, func() bool { return guard.Check(id, access.Read, "") != nil }, time.Minute, 10*time.Millisecond)
 }
 
-// A secret shows its text only when it is asked to.
+// A secret is redacted unless its text is requested explicitly.
 func TestSecretIsNotPrinted(t *testing.T) {
 	t.Parallel()
 	secret := commands.NewSecret()

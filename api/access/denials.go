@@ -11,9 +11,9 @@ import (
 	"leat/eventstore"
 )
 
-// Denied describes a refused request. None of the fields may have a secret. Note fills in those after Channel.
+// Denied describes a denied request. No field may contain a secret. Note fills in the fields after Channel.
 type Denied struct {
-	Route   string          `json:"route"` // without names and ids
+	Route   string          `json:"route"` // route pattern, without names and ids
 	Channel string          `json:"channel,omitempty"`
 	Code    eventstore.Code `json:"code"`
 	User    string          `json:"user,omitempty"`
@@ -21,9 +21,9 @@ type Denied struct {
 	Remote  string          `json:"remote,omitempty"` // address of the client
 }
 
-// Note appends an access.denied event soon, if err says that credentials or rights are missing. An address
-// gets 5 events, and then one in 10 seconds. All addresses together get one in a second. So an attacker
-// cannot fill the log.
+// Note asynchronously appends an access.denied event if err is an authentication or authorization error. Events are
+// rate-limited so that an attacker cannot fill the log: a burst of 5 and then one every 10 seconds per address, and one
+// per second overall.
 func (g *Guard) Note(r *http.Request, err error, id Identity, actor string, d Denied) {
 	refusal, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || refusal.Code != api.Unauthenticated && refusal.Code != api.Forbidden && refusal.Code != api.TooManyAttempts {
@@ -33,21 +33,21 @@ func (g *Guard) Note(r *http.Request, err error, id Identity, actor string, d De
 		return
 	}
 	d.Code, d.User, d.Token, d.Remote = refusal.Code, id.User, id.login, r.RemoteAddr
-	if !eventstore.IsLabel(d.Channel) { // a path can have any text
+	if !eventstore.IsLabel(d.Channel) { // the name comes from the URL path, so it may be invalid
 		d.Channel = ""
 	}
 	data, err := json.Marshal(d)
 	if err != nil {
-		return // impossible for texts
+		return // marshaling strings cannot fail
 	}
 	select {
 	case g.denials <- commands.Denial{Actor: actor, Data: data}:
-	default: // the database is away, and the log of the broker has the refusals
+	default: // the database is unavailable; the broker's own log still records the denial
 	}
 }
 
-// noteDenials appends the events of refused requests, so that the requests do not wait. When ctx ends, it first
-// appends those that are left.
+// noteDenials appends access.denied events in the background, so that requests do not block. When ctx ends, it flushes
+// the remaining events.
 func (g *Guard) noteDenials(ctx context.Context) {
 	for {
 		var batch []commands.Denial

@@ -5,13 +5,13 @@
 //
 //   - A request costs no SQL and no argon2: the guard has all users and tokens in memory
 //     (BenchmarkIdentify). Only the first request with a password, and a ticket, cost more.
-//   - A change at any broker counts at all brokers within a second (TestTwoBrokers). Connections that are
+//   - A change at any broker applies at all brokers within a second (TestTwoBrokers). Connections that are
 //     not allowed any more end within the same time (TestConnectionsEnd).
 //   - Secrets are in no log, event, error or status (TestSecretsStaySecret).
 //   - Wrong passwords are limited for each address and each user, but one attacker cannot lock a user out
 //     (TestWrongPasswords).
 //   - A token of the issuer authenticates only its owner, and only at this broker
-//     (TestWrongTokensOfIssuer). The issuer may be away (TestIssuerIsAway).
+//     (TestWrongTokensOfIssuer). An issuer outage is tolerated (TestIssuerIsAway).
 //
 // # How it works
 //
@@ -19,20 +19,20 @@
 //	request -> Identify -> Identity -> Check(right, channel)
 //	connection -> Hold: a context that ends when Check would fail
 //
-// A token is leat_<id>_<secret>. The id finds the token, and the digests of the secrets are compared in
-// constant time. A session of a person is the same in a cookie. A ticket is used once, and then stands for
-// the token or session that asked for it.
+// A token is leat_<id>_<secret>. The id finds the token, and the digests of the secrets are compared in constant time.
+// A browser session has the same form, and is stored in a cookie. A ticket is used once, and then stands for the token
+// or session that asked for it.
 //
-// Other tokens are JWTs of an OIDC issuer. Its people are no users: they have the rights of the users that have one of
-// their claims. The guard remembers which tokens are valid, because checking one takes 0.5 ms.
+// Other tokens are JWTs of an OIDC issuer. Their subjects are not users of Leat: they get the rights of all users that
+// their claims map to. The guard caches verified tokens, because verifying one takes 0.5 ms.
 //
-// While the database is away, the guard decides by what it knew last. To an unknown token it answers that the
-// database is away (TestDatabaseHangs).
+// While the database is unavailable, the guard uses its last snapshot. For an unknown token it reports the outage, not
+// invalid credentials (TestDatabaseHangs).
 //
 // # What it does not do
 //
-// It knows no routes: package httpapi says which right each needs, and for which channel. Users and tokens
-// are changed by package commands.
+// It knows no routes: package httpapi says which right each needs, and for which channel. Users and tokens are changed
+// by package commands.
 //
 // # Single sign-on
 //
@@ -44,8 +44,9 @@
 //
 // /v1/session/oidc?next=/page logs in through the issuer and sets a session cookie (404 without an issuer). The session
 // lasts an hour, or until its claims grant nothing. New claims and account locks take effect at the next login. DELETE
-// /v1/session logs out of Leat only. A login whose groups scope is rejected is retried without it; --oidc-scopes sets the
-// scopes.
+// /v1/session logs out of Leat only. A login whose groups scope is rejected is retried without it; --oidc-scopes sets
+// the scopes.
 //
-// Reading order: rights.go, guard.go, visibility.go, identify.go, hold.go, issuer.go, log_in.go, denials.go, limiter.go.
+// Reading order: rights.go, guard.go, visibility.go, identify.go, hold.go, issuer.go, log_in.go, denials.go,
+// limiter.go.
 package access

@@ -1,13 +1,13 @@
 package access
 
-// ParseAuthorization is parseAuthorization.
+// ParseAuthorization exports parseAuthorization.
 func ParseAuthorization(values ...string) (user, secret string, err error) {
 	c, err := parseAuthorization(values)
 	return c.user, c.secret, err
 }
 
-// NewLimiter makes a limiter, and returns its take.
+// NewLimiter exports newLimiter.
 var NewLimiter = newLimiter
 
-// Take is take.
+// Take reports whether the limiter allows an action for the key.
 func (l *limiter) Take(key string) bool { return l.take(key) == 0 }

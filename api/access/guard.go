@@ -21,45 +21,45 @@ import (
 )
 
 const (
-	lookEvery   = 500 * time.Millisecond // how often a broker looks for changes of other brokers
-	lookAtLeast = 100 * time.Millisecond // between two looks for unknown tokens
+	lookEvery   = 500 * time.Millisecond // interval of polling for changes made by other brokers
+	lookAtLeast = 100 * time.Millisecond // minimum interval between refreshes caused by unknown tokens
 	lookWithin  = 2 * time.Second
-	noteEvery   = time.Minute // how often a broker writes when tokens were used
+	noteEvery   = time.Minute // interval of storing the last-used times of tokens
 )
 
-// Config has the parts of a Guard.
+// Config holds the dependencies and settings of a Guard.
 type Config struct {
 	Commands *commands.Broker
 	Queries  *queries.Queries
 	Logger   *slog.Logger
 	// Closed says that requests need credentials even if there are no users.
 	Closed bool
-	Issuer Issuer // of tokens of others; default: none
+	Issuer Issuer // external OIDC issuer; default: none
 }
 
-// Guard knows all users and tokens. Make it with New.
+// Guard authenticates and authorizes requests from an in-memory copy of all users and tokens. Create it with New.
 type Guard struct {
 	config Config
 	state  atomic.Pointer[state]
 	began  time.Time
-	clock  atomic.Int64 // the time of the database at began, in nanoseconds
+	clock  atomic.Int64 // the database's clock at the instant g.began, in Unix nanoseconds
 
-	looking sync.Mutex // held while the state is read; protects the next two fields
-	looked  time.Time  // when the last look began
-	failed  error      // of the last look
+	looking sync.Mutex // held during a refresh; protects the next two fields
+	looked  time.Time  // start of the last refresh
+	failed  error      // error of the last refresh
 	task    supervise.Task
 
-	issuer     *issuer // nil: none
+	issuer     *issuer // nil unless OIDC is configured
 	passwords  passwords
 	denials    chan commands.Denial
-	denied     *limiter // by address
-	deniedEver *limiter // all together
+	denied     *limiter // limits access.denied events per address
+	deniedEver *limiter // limits access.denied events overall
 
 	mu    sync.Mutex
 	holds map[*hold]struct{}
 }
 
-// state is what the database had at one time. It never changes.
+// state is an immutable snapshot of the users and tokens in the database.
 type state struct {
 	version string
 	users   map[string]*user
@@ -71,10 +71,10 @@ type state struct {
 // login is a token or a session.
 type login struct {
 	queries.Token
-	used *atomic.Int64 // when it was last used at this broker, in seconds; states share it
+	used *atomic.Int64 // last use at this broker, in Unix seconds; shared between snapshots
 }
 
-// New returns a guard. Without Refresh it knows no users, and allows everything unless it is closed.
+// New returns a guard. Until the first Refresh it knows no users, and allows everything unless Config.Closed is set.
 func New(config Config) *Guard {
 	if config.Logger == nil {
 		config.Logger = slog.Default()
@@ -105,7 +105,8 @@ func (g *Guard) Refresh(ctx context.Context) error {
 	return g.refresh(ctx)
 }
 
-// refresh is Refresh for callers that hold looking. While the database is away, the guard keeps what it knows.
+// refresh is Refresh for callers that hold g.looking. While the database is unavailable, the guard keeps its last
+// snapshot.
 func (g *Guard) refresh(ctx context.Context) error {
 	g.looked = time.Now()
 	err := g.read(ctx)
@@ -158,8 +159,8 @@ func (g *Guard) read(ctx context.Context) error {
 	return nil
 }
 
-// lookAgain refreshes now, or soon, because another broker may have made a user or a token a moment ago. After an
-// error, the guard cannot tell whether a token is wrong.
+// lookAgain does a rate-limited refresh, because another broker may have just created a user or token. If it fails, the
+// guard cannot tell whether an unknown token is invalid.
 func (g *Guard) lookAgain(ctx context.Context) error {
 	asked := time.Now()
 	g.looking.Lock()
@@ -167,13 +168,13 @@ func (g *Guard) lookAgain(ctx context.Context) error {
 	if g.looked.After(asked) {
 		return g.failed
 	}
-	<-time.After(lookAtLeast - time.Since(g.looked))                           // so that wrong tokens cost the database little
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookWithin) // others wait for the answer, too
+	<-time.After(lookAtLeast - time.Since(g.looked))                           // limits the database load from invalid tokens
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookWithin) // not cancelled with this request: others share the refresh
 	defer cancel()
 	return g.refresh(ctx)
 }
 
-// Run follows the changes of all brokers until ctx ends.
+// Run polls for changes to users and tokens, made by any broker, until ctx ends.
 func (g *Guard) Run(ctx context.Context) error {
 	var parts errgroup.Group
 	parts.Go(func() error { g.watch(ctx); return nil })
@@ -195,7 +196,7 @@ func (g *Guard) watch(ctx context.Context) {
 		case <-look.C:
 		}
 		bounded, cancel := context.WithTimeout(ctx, lookWithin)
-		_ = g.Refresh(bounded) // it logs the error
+		_ = g.Refresh(bounded) // Refresh logs the error
 		cancel()
 		if now := g.now(); now.Sub(noted) >= noteEvery {
 			g.noteUse(ctx, noted)
@@ -216,7 +217,7 @@ func (g *Guard) expire(ctx context.Context) {
 	}
 }
 
-// noteUse writes which tokens were used since a time.
+// noteUse stores the last-used time of the tokens that were used since the given time.
 func (g *Guard) noteUse(ctx context.Context, since time.Time) {
 	var used []string
 	for id, l := range g.state.Load().logins {
@@ -236,11 +237,11 @@ func (g *Guard) noteUse(ctx context.Context, since time.Time) {
 
 // Identity is an authenticated user. The zero value stands for a client of a broker without users.
 type Identity struct {
-	User     string    // or the owner of the issuer's token
-	claims   []string  // of this person, if users had them when the person came; nil for a user
+	User     string    // user name, or the subject of an OIDC token
+	claims   []string  // OIDC claims that mapped to users at login; nil for a local user
 	login    string    // id of the token or session; "" for other credentials
 	password string    // hash of the password; "" for other credentials
-	ends     time.Time // of the certificate, or of the token of the issuer; zero for other credentials
+	ends     time.Time // expiry of the certificate or OIDC token; zero for other credentials
 }
 
 // Login returns the id of the token or session, or "" for other credentials.
@@ -268,13 +269,13 @@ func (g *Guard) Check(id Identity, need Right, channel string) error {
 	}
 }
 
-// Scope returns a text that all identities with the same rights have in common.
+// Scope returns a cache key that is equal for identities with the same rights.
 func (g *Guard) Scope(id Identity) string {
 	if g.Open() {
 		return "open"
 	}
 	u := g.state.Load().user(id)
-	if u == nil { // deleted a moment ago
+	if u == nil { // the user was just deleted
 		return id.User
 	}
 	return fmt.Sprintf("%s %q", u.Role, u.Permissions)
@@ -302,7 +303,7 @@ func unauthenticated(format string, args ...any) error {
 	return eventstore.NewError(api.Unauthenticated, format, args...)
 }
 
-// errExpired is the cause of errors about credentials that were valid, and that new ones can replace.
+// errExpired marks errors about expired credentials, which the client can renew.
 var errExpired = errors.New("expired")
 
 func expired(format string, args ...any) error {
@@ -313,7 +314,8 @@ func expired(format string, args ...any) error {
 
 var errNone = unauthenticated("The broker needs credentials: send Authorization: Bearer with a token, or Basic with a name and a password.")
 
-// user returns the user of an identity, or nil. A person has the rights of all users with one of its claims.
+// user returns the user of an identity, or nil. An OIDC identity has the combined rights of all users that its claims
+// map to.
 func (s *state) user(id Identity) *user {
 	if id.claims == nil {
 		return s.users[id.User]

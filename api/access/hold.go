@@ -24,7 +24,7 @@ func (g *Guard) Hold(parent context.Context, id Identity, need Right, channel st
 	g.mu.Lock()
 	g.holds[h] = struct{}{}
 	g.mu.Unlock()
-	if err := g.lost(h); err != nil { // the right may have gone since the last check
+	if err := g.lost(h); err != nil { // the right may have been revoked since the last check
 		end(err)
 	}
 	return ctx, func() {
@@ -35,7 +35,8 @@ func (g *Guard) Hold(parent context.Context, id Identity, need Right, channel st
 	}
 }
 
-// lost returns an error if the hold must end. If its credentials have expired, the client can connect again with new ones.
+// lost returns an error if the connection is no longer authorized. If its credentials have only expired, the client can
+// reconnect with new ones.
 func (g *Guard) lost(h *hold) error {
 	err := g.Check(h.id, h.need, h.channel)
 	if errors.Is(err, errExpired) {
@@ -44,7 +45,7 @@ func (g *Guard) lost(h *hold) error {
 	return err
 }
 
-// endHolds ends everything that is not allowed any more.
+// endHolds cancels the connections and long requests that are no longer authorized.
 func (g *Guard) endHolds() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -74,7 +74,7 @@ func (g *Guard) byCertificate(c *x509.Certificate) (Identity, error) {
 // credentials are a user with a password, or a token without a user.
 type credentials struct{ user, secret string }
 
-// maxAuthorization is the greatest length of the header. A token with 200 groups is that long.
+// maxAuthorization is the maximum length of the Authorization header. It fits a token with 200 groups.
 const maxAuthorization = 16 << 10
 
 // parseAuthorization reads the header Authorization. Its errors do not contain the header.
@@ -131,7 +131,7 @@ func (g *Guard) bySecret(ctx context.Context, text string) (Identity, error) {
 	return identity, nil
 }
 
-// byIssuer finds the person to whom a token of the issuer belongs.
+// byIssuer authenticates a token from the OIDC issuer.
 func (g *Guard) byIssuer(ctx context.Context, token string) (Identity, error) {
 	who, err := g.issuer.owner(ctx, token)
 	if err != nil {
@@ -140,7 +140,7 @@ func (g *Guard) byIssuer(ctx context.Context, token string) (Identity, error) {
 	return g.state.Load().admit(who)
 }
 
-// admit returns the identity of a person. Users of the broker must have one of its claims.
+// admit returns the identity of an OIDC subject. At least one of its claims must map to a user of the broker.
 func (s *state) admit(who person) (Identity, error) {
 	identity := Identity{User: who.name, claims: []string{}, ends: who.ends}
 	for _, claim := range who.claims {
@@ -151,7 +151,7 @@ func (s *state) admit(who person) (Identity, error) {
 	if len(identity.claims) > 0 {
 		return identity, nil
 	}
-	near := []string{} // claims of the same name
+	near := []string{} // near misses: claims with a mapped name but another value
 	for _, claim := range who.claims {
 		name, _, _ := strings.Cut(claim, "=")
 		for known := range s.claims {
@@ -165,7 +165,7 @@ func (s *state) admit(who person) (Identity, error) {
 		"No user of the broker has a claim of %s. Of the claims that users have, the token has only: %.300s.", who.name, cmp.Or(strings.Join(near, ", "), "none"))
 }
 
-// byTicket uses a ticket up.
+// byTicket redeems a single-use ticket.
 func (g *Guard) byTicket(ctx context.Context, text string) (Identity, error) {
 	_, digest, ok := commands.ParseSecret(text)
 	if !ok {
@@ -193,19 +193,19 @@ func (g *Guard) byTicket(ctx context.Context, text string) (Identity, error) {
 
 const rememberFor = 5 * time.Minute
 
-// passwords remembers right passwords for some minutes, because checking one takes 30 ms.
+// passwords caches verified passwords for a few minutes, because verifying one takes 30 ms.
 type passwords struct {
-	key       []byte // makes the keys of known useless elsewhere
+	key       []byte // secret that makes the cache keys useless outside this process
 	checks    singleflight.Group
 	byAddress *limiter
 	byUser    *limiter
 
 	mu    sync.Mutex
-	known map[[sha256.Size]byte]time.Time // until when
+	known map[[sha256.Size]byte]time.Time // expiry of each cache entry
 }
 
-// newPasswords allows an address 10 wrong passwords, and then one in 6 seconds. A user may get more than that, so
-// that a single attacker cannot lock the user out.
+// newPasswords allows each address a burst of 10 wrong passwords, then one every 6 seconds. The limit per user is
+// higher, so that a single attacker cannot lock the user out.
 func newPasswords() passwords {
 	return passwords{
 		key: []byte(rand.Text()), byAddress: newLimiter(10, 6*time.Second), byUser: newLimiter(100, time.Second),
@@ -213,7 +213,7 @@ func newPasswords() passwords {
 	}
 }
 
-// keyOf names a password for a user. It changes with the user's stored hash.
+// keyOf returns the cache key of a user's password. The key changes with the user's stored hash.
 func (p *passwords) keyOf(name, hash, password string) (key [sha256.Size]byte) {
 	mac := hmac.New(sha256.New, p.key)
 	for _, part := range []string{name, hash, password} {
@@ -241,7 +241,7 @@ func (p *passwords) remember(key [sha256.Size]byte, name, address string) {
 
 var errWrongPassword = unauthenticated("The name or the password is wrong.")
 
-// byPassword checks a password. The answer and its time are the same for a user that does not exist.
+// byPassword verifies a password. An unknown user gets the same result and timing as a wrong password.
 func (g *Guard) byPassword(ctx context.Context, name, password, address string) (Identity, error) {
 	id := g.named(name)
 	if key := g.passwords.keyOf(name, id.password, password); !g.passwords.knows(key) {
@@ -270,7 +270,7 @@ func (g *Guard) checkPassword(ctx context.Context, name, password, address strin
 	if err := p.take(name, address); err != nil {
 		return g.named(name), err
 	}
-	looked := g.lookAgain(ctx) // also for known users, so that the time does not tell them from others
+	looked := g.lookAgain(ctx) // for known users too, so that timing does not reveal who exists
 	id := g.named(name)
 	if !commands.CheckPassword(id.password, password) {
 		return id, cmp.Or(looked, errWrongPassword)
@@ -279,7 +279,7 @@ func (g *Guard) checkPassword(ctx context.Context, name, password, address strin
 	return id, nil
 }
 
-// take counts a password as wrong. remember takes that back.
+// take charges a login attempt to the rate limits in advance. remember refunds it if the password is correct.
 func (p *passwords) take(name, address string) error {
 	wait := p.byAddress.take(address)
 	if wait == 0 {

@@ -22,26 +22,26 @@ import (
 	"leat/eventstore"
 )
 
-// Issuer is an OIDC issuer, which knows people and programs that are no users of the broker.
+// Issuer configures an OIDC issuer, which authenticates people and services that have no account at the broker.
 type Issuer struct {
 	URL        string // as in its tokens; "": there is none
-	Client     string // id of the broker at the issuer, which is the audience of its tokens
-	SecretFile string // file with the secret of this client; default: it has none
-	Name       string // claims that name people in the log, separated by commas; default, and for tokens without them: sub
-	Scopes     string // that browsers request besides openid, separated by commas or spaces; default: profile, email and groups, if offered
-	CAFile     string // PEM file with further authorities for the issuer's certificate; default: only the system's
+	Client     string // the broker's client id, which is the audience of the tokens
+	SecretFile string // file with the OAuth client secret; default: no secret
+	Name       string // comma-separated claims to use as the actor name in the log; default and fallback: sub
+	Scopes     string // scopes to request besides openid, separated by commas or spaces; default: profile, email and groups, if offered
+	CAFile     string // PEM file with additional CAs for the issuer's certificate; default: only the system's
 	TokenFile  string // file with a bearer token for the discovery document and the keys, sent only over TLS; default: none
 }
 
 const (
 	issuerWithin = 5 * time.Second
-	maxTokens    = 1000             // that a broker remembers
-	leeway       = 30 * time.Second // by which the clock of the issuer may differ
-	// sessionOfPerson is how long a person can use a browser before the issuer is asked again.
+	maxTokens    = 1000             // capacity of the cache of verified tokens
+	leeway       = 30 * time.Second // tolerated clock skew
+	// sessionOfPerson is the lifetime of a single sign-on session, after which the browser must authenticate again.
 	sessionOfPerson = time.Hour
 )
 
-// algorithms are those with a public key. With others, that key could sign tokens.
+// algorithms lists only asymmetric signature algorithms. With a symmetric one, the public key could forge tokens.
 var algorithms = []string{
 	oidc.RS256, oidc.RS384, oidc.RS512, oidc.ES256, oidc.ES384, oidc.ES512, oidc.PS256, oidc.PS384, oidc.PS512, oidc.EdDSA,
 }
@@ -52,24 +52,24 @@ type issuer struct {
 	now    func() time.Time
 	http   *http.Client
 	asking singleflight.Group
-	told   sync.Map // *discovery by URL
+	told   sync.Map // cached *discovery results, by issuer URL
 
 	mu    sync.Mutex
-	known map[[sha256.Size]byte]person // by the digest of a valid token, because checking one takes 0.5 ms
+	known map[[sha256.Size]byte]person // cache by token digest, because verifying takes 0.5 ms
 }
 
-// discovery is what the issuer tells of itself.
+// discovery holds the results of OIDC discovery.
 type discovery struct {
-	name     string // as in its tokens
+	name     string // the iss claim of its tokens
 	endpoint oauth2.Endpoint
 	scopes   []string
 	keys     oidc.KeySet
 }
 
-// person is the owner of a token of the issuer.
+// person is the subject of an OIDC token.
 type person struct {
 	name   string
-	claims []string // such as groups=platform
+	claims []string // name=value pairs, such as groups=platform
 	ends   time.Time
 }
 
@@ -81,7 +81,7 @@ func newIssuer(config Issuer, now func() time.Time) *issuer {
 	return &issuer{Issuer: config, now: now, http: client, known: map[[sha256.Size]byte]person{}}
 }
 
-// discover asks the issuer for its addresses, until it has answered once.
+// discover fetches the issuer's discovery document, and caches it after the first success.
 func (i *issuer) discover(url string) (*discovery, error) {
 	if told, ok := i.told.Load(url); ok {
 		return told.(*discovery), nil
@@ -118,7 +118,7 @@ func (i *issuer) discover(url string) (*discovery, error) {
 	return told.(*discovery), nil
 }
 
-// greetIssuer contacts the issuer when the broker starts, so that the log tells of wrong settings.
+// greetIssuer contacts the issuer at startup, so that a misconfiguration is logged early.
 func (g *Guard) greetIssuer(ctx context.Context) {
 	if g.issuer == nil {
 		return
@@ -137,7 +137,7 @@ func issuerAway(cause error) error {
 	return e
 }
 
-// keySet notes whether the issuer could be asked for its keys, because a verifier does not tell.
+// keySet records whether fetching the issuer's keys failed, which the verifier's error does not reveal.
 type keySet struct {
 	oidc.KeySet
 	away error
@@ -146,7 +146,7 @@ type keySet struct {
 // VerifySignature checks a signature.
 func (k *keySet) VerifySignature(ctx context.Context, token string) ([]byte, error) {
 	payload, err := k.KeySet.VerifySignature(ctx, token)
-	if errors.Unwrap(err) != nil { // a wrong signature has no cause
+	if errors.Unwrap(err) != nil { // only a failed fetch wraps another error, not a bad signature
 		k.away = err
 	}
 	return payload, err
@@ -184,7 +184,7 @@ func (i *issuer) verifyIssued(ctx context.Context, text string) (*oidc.IDToken, 
 	return token, nil
 }
 
-// owner returns the person that a token belongs to.
+// owner verifies a token and returns its subject.
 func (i *issuer) owner(ctx context.Context, text string) (person, error) {
 	key := sha256.Sum256([]byte(text))
 	i.mu.Lock()
@@ -209,10 +209,11 @@ func (i *issuer) owner(ctx context.Context, text string) (person, error) {
 	return who, nil
 }
 
-// maxPerson is the greatest length of a person's name. So the log has room for the name of a client after it.
+// maxPerson is the maximum length of an OIDC subject's name. It leaves room for the client name in the actor of an
+// event.
 const maxPerson = 200
 
-// personOf reads a token that was checked.
+// personOf extracts the subject and its claims from a verified token.
 func (i *issuer) personOf(token *oidc.IDToken) (person, error) {
 	var payload json.RawMessage
 	err := token.Claims(&payload)
@@ -226,7 +227,7 @@ func (i *issuer) personOf(token *oidc.IDToken) (person, error) {
 		delete(claims, "email")
 	}
 	name := cmp.Or(i.nameOf(claims), token.Subject)
-	// No user's name has a colon, and the log has the client after a slash.
+	// The colon rules out a clash with a user name. Slashes are escaped because actors have the form user/client.
 	name = "oidc:" + strings.NewReplacer("%", "%25", "/", "%2F").Replace(name)
 	if token.Subject == "" || len(name) > maxPerson || !eventstore.IsLabel(name) {
 		return person{}, unauthenticated("The token does not name its owner for the log by a text of up to %d bytes. leat serve --oidc-name chooses another claim.", maxPerson)
@@ -236,8 +237,7 @@ func (i *issuer) personOf(token *oidc.IDToken) (person, error) {
 	return person{name: name, claims: slices.Compact(list), ends: token.Expiry.Add(leeway)}, nil
 }
 
-// flatten lists claims as name=value. A list has a text for each item, and the name of a claim inside another one has
-// a dot.
+// flatten lists claims as name=value. An array yields one entry per item, and nested claims get dotted names.
 func flatten(name string, value any, list []string) []string {
 	switch value := value.(type) {
 	case map[string]any:

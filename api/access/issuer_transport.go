@@ -21,7 +21,7 @@ func (i Issuer) Check() error {
 	return err
 }
 
-// transport trusts CAFile besides the system's authorities.
+// transport trusts CAFile in addition to the system's CAs.
 func (i Issuer) transport() (http.RoundTripper, error) {
 	if i.CAFile == "" {
 		return http.DefaultTransport, nil
@@ -60,7 +60,7 @@ type keyTransport struct {
 	limiter *limiter
 }
 
-// RoundTrip sends a request when it is its turn.
+// RoundTrip waits for the rate limiter and sends the request.
 func (t keyTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	for wait := t.limiter.take(""); wait > 0; wait = t.limiter.take("") {
 		<-time.After(wait)

@@ -12,7 +12,7 @@ import (
 	"github.com/coreos/go-oidc/v3/oidc"
 )
 
-// hints are claims that select how a token is verified. They prove nothing before that.
+// hints are unverified claims, used only to select how a token is verified.
 type hints struct {
 	Issuer      string `json:"iss"`
 	Version     any    `json:"ver"`

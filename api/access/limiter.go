@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// limiter allows each key some actions at once, and then one in each interval.
+// limiter is a per-key rate limiter. It allows a burst of actions, and then one per interval.
 type limiter struct {
 	atOnce int
 	every  time.Duration
 
 	mu   sync.Mutex
-	free map[string]time.Time // when all actions are allowed again
+	free map[string]time.Time // when each key has its full burst again
 }
 
 // maxKeys bounds the memory of a limiter. An attacker with more addresses than this is not stopped here.
@@ -47,7 +47,7 @@ func (l *limiter) take(key string) time.Duration {
 	return 0
 }
 
-// giveBack takes back the last action of a key.
+// giveBack refunds the last action of a key.
 func (l *limiter) giveBack(key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -19,10 +19,10 @@ import (
 	"leat/eventstore/literal"
 )
 
-// LogIn has the secrets of a browser that logs in with the issuer.
+// LogIn holds the secrets of an OIDC login in progress.
 type LogIn struct{ State, Nonce, Verifier string }
 
-// IssuerPage begins a log-in. It returns the page of the issuer, which then sends the browser back.
+// IssuerPage starts an OIDC login and returns the authorization URL. back is the redirect URI.
 func (g *Guard) IssuerPage(back string) (page string, l LogIn, err error) {
 	return g.IssuerPageWithout(back, "")
 }
@@ -43,7 +43,7 @@ func (g *Guard) IssuerPageWithout(back, scope string) (page string, l LogIn, err
 	return client.AuthCodeURL(l.State, oidc.Nonce(l.Nonce), oauth2.S256ChallengeOption(l.Verifier)), l, nil
 }
 
-// ByCode authenticates a person by the code with which the issuer has sent the browser back.
+// ByCode completes an OIDC login by redeeming the authorization code.
 func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identity, error) {
 	client, err := g.client(back)
 	if err != nil {
@@ -80,7 +80,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 	return g.state.Load().admit(who)
 }
 
-// client returns the broker as the issuer knows it.
+// client returns the broker's OAuth client configuration.
 func (g *Guard) client(back string) (*oauth2.Config, error) {
 	if g.issuer == nil {
 		return nil, eventstore.NewError(eventstore.NotFound, "The broker has no single sign-on. To have it, start the broker with --oidc-issuer.")

@@ -7,10 +7,10 @@ import (
 	"leat/queries"
 )
 
-// Right is what a request needs. Several rights together mean that any of them is enough.
+// Right is a bit set of the rights that a request requires. If several bits are set, any one of them suffices.
 type Right uint16
 
-// The first five are rights on channels, which permissions give. The others belong to roles.
+// The first five rights apply to channels and are granted by permissions. The others are granted by roles.
 const (
 	Configure Right = 1 << iota
 	Publish
@@ -26,7 +26,7 @@ const (
 // OnChannel is any right on a channel.
 const OnChannel = Configure | Publish | Consume | Recover | Read
 
-// NameCause is what a publisher needs on the channel of a message that it names as a cause.
+// NameCause is the right that a publisher needs on a message's channel to name that message as a cause.
 const NameCause = Consume | Read
 
 // ForeignCause is the error for a publisher without NameCause. It does not tell whether the message exists.
@@ -66,8 +66,8 @@ var roleRights = map[string]Right{
 // user is a user with its rights.
 type user struct {
 	queries.User
-	role Right        // on everything
-	some []permission // on some channels
+	role Right        // rights that apply everywhere
+	some []permission // rights on matching channels
 }
 
 type permission struct {

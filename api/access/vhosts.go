@@ -11,7 +11,7 @@ import (
 func vhostsOf(list []queries.VHost) map[string]rabbitmq.VHost {
 	vhosts := make(map[string]rabbitmq.VHost, len(list))
 	for _, v := range list {
-		compiled, _ := rabbitmq.NewVHost(v.Name, v.VHostSpec) // it was validated; an invalid pattern permits nothing
+		compiled, _ := rabbitmq.NewVHost(v.Name, v.VHostSpec) // validated when stored; an invalid pattern would permit nothing
 		compiled.Revision = v.Revision
 		vhosts[v.Name] = compiled
 	}
@@ -21,7 +21,7 @@ func vhostsOf(list []queries.VHost) map[string]rabbitmq.VHost {
 // VHost returns a virtual host as of the last refresh.
 func (g *Guard) VHost(name string) rabbitmq.VHost { return g.state.Load().vhosts[name] }
 
-// Home returns the virtual host whose permissions cover a channel that names none.
+// Home returns the virtual host whose permissions apply to a channel that has no recorded virtual host.
 func (g *Guard) Home(channel string) string {
 	return rabbitmq.Home(channel, maps.Keys(g.state.Load().vhosts))
 }

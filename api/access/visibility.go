@@ -1,7 +1,8 @@
 package access
 
-// This file decides what a limited user can learn of. A channel is visible by a right on its name, which Check decides and
-// the HTTP API asks for, or by a permission in its virtual host. AMQP, the management API and the metrics ask here.
+// This file decides which channels a limited user can see. A channel is visible through a right on its name, which the
+// HTTP API tests with Check, or through a permission in its virtual host. AMQP, the management API and the metrics use
+// these functions.
 
 import (
 	"cmp"
@@ -30,8 +31,9 @@ func (g *Guard) SeesAll(id Identity, vhost string) bool {
 
 // SeesFrom is Sees for a client that is connected to the virtual host from.
 //
-// A channel that records no virtual host can also be named from those with a shorter prefix than its own. The permissions of
-// these match on that name, and would allow everything. So their members need full rights on the channel itself.
+// A channel with no recorded virtual host is also addressable from virtual hosts whose prefix is shorter than that of
+// its own. Their permissions would match that name and allow everything, so their members need full rights on the
+// channel itself.
 func (g *Guard) SeesFrom(id Identity, from, vhost, channel string) bool {
 	if !g.Member(id, from) {
 		return g.Check(id, OnChannel, channel) == nil

@@ -10,7 +10,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// A few acks of a consumer with a large prefetch wait for more, which never come here.
+// With a large prefetch, acks are held back for batching. They are stored even if no more arrive.
 func TestBatchedAcksAreStored(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)

@@ -15,7 +15,7 @@ import (
 	"leat/api/internal/servertest"
 )
 
-// What comes by AMQP is seen by HTTP, and the other way round.
+// Messages published over AMQP are visible over HTTP, and vice versa.
 func TestDoor(t *testing.T) {
 	t.Parallel()
 	b := start(t)
@@ -63,7 +63,7 @@ func TestDoor(t *testing.T) {
 	require.Equal(t, "application/json", d.ContentType)
 }
 
-// Types that JSON does not have come back, too.
+// Header types that JSON lacks survive a round trip.
 func TestTypesOfHeaders(t *testing.T) {
 	t.Parallel()
 	ch := start(t).channel(t)
@@ -78,7 +78,7 @@ func TestTypesOfHeaders(t *testing.T) {
 	require.Equal(t, "m", d.MessageId)
 }
 
-// Consumers get messages in the order of publishing. What comes back goes to its old place.
+// Consumers get messages in publish order. A requeued message keeps its position.
 func TestOrder(t *testing.T) {
 	t.Parallel()
 	b := start(t)
@@ -108,7 +108,7 @@ func TestOrder(t *testing.T) {
 			require.NoError(t, d.Ack(false))
 		}
 	}
-	require.NoError(t, conn.Close()) // 10 or 11 messages go back
+	require.NoError(t, conn.Close()) // closing requeues the 10 or 11 unacked messages
 
 	second := b.channel(t)
 	deliveries = consume(t, second, "q")
@@ -125,7 +125,7 @@ func TestOrder(t *testing.T) {
 	}
 }
 
-// A message that a quick consumer gives back comes before those that the broker has taken ahead for it.
+// A message that a fast consumer requeues is redelivered before the messages that the broker has read ahead for it.
 func TestRequeueToAQuickConsumer(t *testing.T) {
 	t.Parallel()
 	ch := start(t).channel(t)
@@ -151,12 +151,12 @@ func TestRequeueToAQuickConsumer(t *testing.T) {
 	}
 }
 
-// A program retries by a cycle of dead letters, as often as it wants.
+// An application can retry any number of times through a dead-letter cycle.
 func TestRetryByDeadLetters(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
 	ch := start(t).channel(t)
-	declare(t, ch, "work", rabbit.Table{"x-dead-letter-exchange": "later"}) // the exchange comes after the queue
+	declare(t, ch, "work", rabbit.Table{"x-dead-letter-exchange": "later"}) // the exchange is declared later
 	require.NoError(t, ch.ExchangeDeclare("later", "fanout", true, false, false, false, nil))
 	declare(t, ch, "waiting", rabbit.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "work", "x-message-ttl": int32(1)})
 	require.NoError(t, ch.QueueBind("waiting", "", "later", false, nil))
@@ -218,7 +218,7 @@ func TestRefusals(t *testing.T) {
 		require.Equal(t, c.code, refusal.Code, "%s: %v", name, refusal)
 	}
 	ch := open(t, conn)
-	declare(t, ch, "q", nil) // the connection lives on
+	declare(t, ch, "q", nil) // the connection is still open
 	closed := ch.NotifyClose(make(chan *rabbit.Error, 1))
 	require.NoError(t, ch.Ack(99, false))
 	require.Equal(t, 406, (<-closed).Code)
@@ -287,7 +287,7 @@ func TestReturnsAndAlternateExchange(t *testing.T) {
 	require.Equal(t, "y", string(next(t, consume(t, ch, "q")).Body))
 }
 
-// CC and BCC have more routing keys. Nobody sees BCC.
+// The CC and BCC headers add routing keys. Consumers never see BCC.
 func TestCarbonCopies(t *testing.T) {
 	t.Parallel()
 	ch := start(t).channel(t)
@@ -359,7 +359,7 @@ func TestTransactions(t *testing.T) {
 	require.True(t, ok)
 	require.NoError(t, d.Ack(false))
 	require.NoError(t, ch.TxRollback())
-	require.NoError(t, d.Ack(false)) // it is the client's again
+	require.NoError(t, d.Ack(false)) // the rollback made it unacked again
 	require.NoError(t, ch.TxCommit())
 }
 
@@ -463,7 +463,7 @@ func TestUsers(t *testing.T) {
 	}
 }
 
-// A channel whose consumers share a prefetch count takes no more messages than the client may have.
+// A channel with a global prefetch leases no more messages than that limit.
 func TestSharedPrefetchLeavesTheRest(t *testing.T) {
 	t.Parallel()
 	b := start(t)
@@ -486,7 +486,7 @@ func TestSharedPrefetchLeavesTheRest(t *testing.T) {
 	}
 }
 
-// A confirm for many messages does not cover one that was refused.
+// A cumulative confirm does not cover a rejected message.
 func TestNoConfirmForRefusedMessages(t *testing.T) {
 	t.Parallel()
 	ch := start(t).channel(t)
@@ -504,7 +504,7 @@ func TestNoConfirmForRefusedMessages(t *testing.T) {
 	require.Equal(t, 404, (<-closed).Code)
 }
 
-// What a transaction settles goes back if one of its messages is refused.
+// The acks of a transaction are undone if one of its publishes is rejected.
 func TestRefusedTransaction(t *testing.T) {
 	t.Parallel()
 	b := start(t)
@@ -517,7 +517,7 @@ func TestRefusedTransaction(t *testing.T) {
 	require.NoError(t, d.Ack(false))
 	closed := ch.NotifyClose(make(chan *rabbit.Error, 1))
 	require.NoError(t, ch.Publish("none", "", false, false, rabbit.Publishing{}))
-	require.Error(t, ch.TxCommit()) // the channel may close before it
+	require.Error(t, ch.TxCommit()) // the channel may close before the commit
 	require.Equal(t, 404, (<-closed).Code)
 	require.Equal(t, "job", string(next(t, consume(t, b.channel(t), "q")).Body))
 }

@@ -11,8 +11,8 @@ import (
 	"leat/commands/rabbitmq"
 )
 
-// attributes is what a client said when it declared a queue or an exchange. Leat keeps it with the channel, because a later
-// declaration must say the same.
+// attributes holds the parameters with which a client declared a queue or exchange. They are stored with the channel,
+// because a redeclaration must be equivalent.
 type attributes struct {
 	VHost      string         `json:"vhost,omitempty"`
 	Durable    bool           `json:"durable"`
@@ -20,13 +20,14 @@ type attributes struct {
 	AutoDelete bool           `json:"autoDelete,omitempty"`
 	Internal   bool           `json:"internal,omitempty"`
 	Arguments  map[string]any `json:"arguments,omitempty"`
-	// Fallback is the channel for the dead letters of a queue, or for what an exchange cannot route. It may not exist yet.
+	// Fallback is the channel of a queue's dead-letter exchange, or of an exchange's alternate exchange. It may not
+	// exist yet.
 	Fallback string `json:"fallback,omitempty"`
 	// PolicyArguments is rabbitmq.Translation.PolicyArguments.
 	PolicyArguments json.RawMessage `json:"policyArguments,omitempty"`
-	Keyed           bool            `json:"keyed,omitempty"`      // all bindings of this headers exchange have their keys
+	Keyed           bool            `json:"keyed,omitempty"`      // all bindings of this headers exchange store their routing keys
 	Owner           string          `json:"owner,omitempty"`      // id of the broker whose connection has the exclusive queue
-	Connection      string          `json:"connection,omitempty"` // id of that connection
+	Connection      string          `json:"connection,omitempty"` // id of the owning connection
 }
 
 // attributesOf reads the attributes of a channel. One that no AMQP client has declared is durable.
@@ -34,12 +35,12 @@ func attributesOf(text json.RawMessage) (a attributes) {
 	if text == nil {
 		return attributes{Durable: true}
 	}
-	_ = json.Unmarshal(text, &a) // text is this package's own
+	_ = json.Unmarshal(text, &a) // cannot fail: this package wrote the JSON
 	return a
 }
 
 func (a attributes) json() json.RawMessage {
-	text, _ := json.Marshal(a) // all values are JSON
+	text, _ := json.Marshal(a) // all values can be marshaled
 	return text
 }
 
@@ -53,7 +54,7 @@ func argumentsOf(t codec.Table) map[string]any {
 	return rabbitmq.ParseArguments(text)
 }
 
-// differs returns a fault if a declaration says something else than the first one did.
+// differs returns an AMQP error if a redeclaration is not equivalent to the original.
 func (a attributes) differs(declared attributes, what rabbitmq.Address) error {
 	flag := func(name string, received, current bool) error {
 		if received == current {
@@ -86,7 +87,7 @@ func shown(value any) string {
 	return fmt.Sprintf("the value '%v'", value)
 }
 
-// integerOf returns an integer of any size.
+// integerOf converts any integer type to int64.
 func integerOf(value any) (int64, bool) {
 	v := reflect.ValueOf(value)
 	switch {
@@ -104,7 +105,7 @@ func integerOf(value any) (int64, bool) {
 // valuesOf converts arguments for package rabbitmq.
 func valuesOf(arguments codec.Table) map[string]any {
 	values := map[string]any{}
-	for _, field := range slices.Backward(arguments) { // the first of equal names counts
+	for _, field := range slices.Backward(arguments) { // if a name repeats, its first value wins
 		values[field.Name] = field.Value
 		if n, ok := integerOf(field.Value); ok {
 			values[field.Name] = n
@@ -117,14 +118,14 @@ func valuesOf(arguments codec.Table) map[string]any {
 func compared(arguments codec.Table) codec.Table {
 	values := slices.Clone(arguments)
 	for i, f := range values {
-		if f.Name != "x-match" { // it has to be a string
+		if f.Name != "x-match" { // x-match must be a string
 			values[i].Value, _ = comparedAs(f.Value)
 		}
 	}
 	return values
 }
 
-// matchOf returns the match of a binding.
+// matchOf converts a binding's key and arguments to the match rule of a link.
 func matchOf(source commands.Declared, key string, arguments codec.Table) (commands.Match, error) {
 	var values map[string]json.RawMessage
 	table, _ := toJSON(arguments)

@@ -8,18 +8,18 @@ import (
 )
 
 const (
-	copyCost      = 8 << 10         // charge for a CC or BCC key, which may need its own goroutine
-	mostCached    = 2 << 10         // bytes of properties that a channel keeps for the next message
-	mostConsumers = 10_000          // of a connection
-	holderWaits   = 5 * time.Second // for more of the budget, while it holds some
-	bodyStall     = time.Minute     // without a frame of an unfinished message
+	copyCost      = 8 << 10         // memory charged per CC or BCC key, which may need a goroutine
+	mostCached    = 2 << 10         // maximum size of the properties that a channel caches, in bytes
+	mostConsumers = 10_000          // maximum consumers per connection
+	holderWaits   = 5 * time.Second // how long a connection that holds memory waits for more
+	bodyStall     = time.Minute     // timeout between the frames of a message
 )
 
-// admit charges a message to the budgets when its header arrives, before its body is read.
+// admit reserves memory for a message when its header arrives, before its body is read.
 //
-// If the broker's budget is exhausted, the connection is blocked. One that holds nothing waits as long as it takes. One
-// with a transaction or another unfinished message could deadlock with its like, so it gives up and frees what the
-// channel holds.
+// If the broker's memory budget is exhausted, the connection is blocked. A connection that holds no memory waits
+// indefinitely. Connections with a transaction or another incomplete message could deadlock each other, so they time
+// out and free the channel's memory.
 func (ch *channel) admit(p *publishing) error {
 	c, share := ch.connection, ch.connection.server.Budget.Share()
 	cost := int64(p.size + len(p.properties) + len(p.message.Headers) + len(p.exchange) + len(p.key) + len(p.copies)*copyCost + budget.Message)
@@ -52,7 +52,7 @@ func (ch *channel) charge(cost int64) (err error) {
 	return err
 }
 
-// discharge drops the channel's unfinished and uncommitted messages, and releases their charge.
+// discharge drops the channel's incomplete and uncommitted messages, and returns their memory to the budget.
 func (ch *channel) discharge() {
 	if ch.tx != nil {
 		ch.tx.published = nil

@@ -17,7 +17,7 @@ func TestTransactionsAreBounded(t *testing.T) {
 		closed := ch.NotifyClose(make(chan *rabbit.Error, 1))
 		require.NoError(t, ch.Tx())
 		for range messages {
-			_ = ch.Publish("", "nowhere", false, false, rabbit.Publishing{Body: body}) // Qos reports a failure
+			_ = ch.Publish("", "nowhere", false, false, rabbit.Publishing{Body: body}) // a failure surfaces in the Qos call below
 		}
 		if ch.Qos(1, 0, false) == nil {
 			return nil

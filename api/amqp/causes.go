@@ -18,8 +18,7 @@ const (
 	messageIDHeader = "leat-message-id"
 )
 
-// takeCauses removes the header with the causes of a message, and returns them. It has text, an integer, or an
-// array of these.
+// takeCauses removes the causes header and returns its ids. The header is a string, an integer, or an array of either.
 func takeCauses(p *codec.Properties) ([]eventstore.MessageID, error) {
 	value := p.Headers.Get(api.CausedByHeader)
 	if value == nil {
@@ -60,7 +59,7 @@ func (m *outgoing) addCauses() {
 	}
 }
 
-// causeGuard returns the AllowCause of a publish.
+// causeGuard returns the AllowCause callback, which authorizes the causes that a publish names.
 func (c *connection) causeGuard() func(channel string) error {
 	guard, user := c.server.Access, c.user()
 	if guard.Check(user, access.NameCause, "") == nil {

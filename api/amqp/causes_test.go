@@ -24,7 +24,7 @@ func TestCauses(t *testing.T) {
 	publish(t, ch, "", "plain", texts("b")...)
 	out := consume(t, ch, "out")
 
-	// Only a consumer that asks for it gets ids, and has its transactions record them.
+	// Only consumers that opt in get message ids, and have their transactions record causes.
 	worker := b.channel(t)
 	require.NoError(t, worker.Tx())
 	transact := func(d rabbit.Delivery) rabbit.Table {
@@ -76,7 +76,7 @@ users: {worker: {permissions: [{channels: invoices, rights: [consume]}, {channel
 	own := send("invoices", `{"leat-caused-by": "the order"}`)
 	foreign := send("orders", `{}`)
 	send("invoices", `{}`, foreign)
-	send("invoices", `{}`, 1, own, foreign) // the first event of the log is no message
+	send("invoices", `{}`, 1, own, foreign) // 1 is a log position, but not the id of a message
 
 	worker, admin := u.as("worker").in("/"), u.in("/")
 	invoices, errors := consume(t, worker, "invoices"), consume(t, admin, "errors")

@@ -16,29 +16,29 @@ type channel struct {
 	connection *connection
 	id         uint16
 	confirming bool
-	published  uint64       // messages since confirm.select
-	tx         *transaction // nil: the channel has none
-	prefetch   int          // of the next consumers; 0: no limit
-	queue      string       // declared last; methods may leave it out
+	published  uint64       // number of publishes since confirm.select
+	tx         *transaction // nil unless in transaction mode
+	prefetch   int          // prefetch limit for new consumers; 0: no limit
+	queue      string       // last declared queue, the default for an empty name
 	replies    string       // queue for direct replies, if the client has one
 	content    *publishing  // message whose content is being received
 	last       lastContent
-	charged    int64        // to the budget, for content and tx
-	progress   atomic.Int32 // of content; see stalled
+	charged    int64        // bytes of the memory budget held by content and tx
+	progress   atomic.Int32 // progress in receiving content; see stalled
 
 	mu          sync.Mutex
-	closing     bool                 // the client was told why the channel is closed, and has not answered yet
-	shared      int                  // most deliveries that all consumers together may have; 0: no limit
+	closing     bool                 // channel.close was sent, and close-ok is pending
+	shared      int                  // global prefetch, shared by all consumers; 0: no limit
 	consumers   map[string]*consumer // by tag
-	cancelled   []*consumer          // the client still has messages of theirs
+	cancelled   []*consumer          // cancelled consumers that still have unacked messages
 	gets        map[string]*source   // queues from which basic.get has taken messages
-	tag         uint64               // of the last delivery
-	first       uint64               // no tag below is in unacked
+	tag         uint64               // last delivery tag
+	first       uint64               // lower bound of the tags in unacked
 	unacked     map[uint64]delivered
 	uncommitted int // sum of source.uncommitted
 }
 
-// transaction has what waits for tx.commit.
+// transaction buffers publishes and settlements until tx.commit.
 type transaction struct {
 	published []*publishing
 	settled   []settled
@@ -56,7 +56,7 @@ func (ch *channel) isClosing() bool {
 	return ch.closing
 }
 
-// do carries out a method.
+// do handles an AMQP method.
 func (ch *channel) do(m codec.Method) error { //nolint:cyclop // one case for each method
 	switch m := m.(type) {
 	case *codec.BasicPublish:
@@ -85,7 +85,7 @@ func (ch *channel) do(m codec.Method) error { //nolint:cyclop // one case for ea
 	case *codec.ChannelFlowOK:
 		return nil
 	}
-	ch.finish() // the method may be about the messages before it
+	ch.finish() // the method may depend on earlier messages
 	if ch.isClosing() {
 		return ch.ignore(m)
 	}
@@ -151,7 +151,7 @@ func (ch *channel) doInOrder(m codec.Method) error {
 	}
 }
 
-// reply answers, unless the client does not wait for an answer.
+// reply sends the response to a method, unless the client set no-wait.
 func (ch *channel) reply(noWait bool, m codec.Method) error {
 	if !noWait {
 		ch.connection.reply(ch.id, m)
@@ -159,7 +159,7 @@ func (ch *channel) reply(noWait bool, m codec.Method) error {
 	return nil
 }
 
-// finish waits for the effects of the methods before.
+// finish waits until earlier publishes and settlements have been stored.
 func (ch *channel) finish() {
 	ch.connection.flush()
 	for _, s := range ch.sources() {
@@ -182,7 +182,7 @@ func (ch *channel) sources() (all []*source) {
 	return all
 }
 
-// fail closes the channel for a reason. The client has to confirm that.
+// fail closes the channel with an error. The client must reply with close-ok.
 func (ch *channel) fail(f *fault) {
 	ch.discharge()
 	ch.mu.Lock()
@@ -195,8 +195,8 @@ func (ch *channel) fail(f *fault) {
 	}
 }
 
-// timeOut closes the channel because a consumer has kept a message until the processing timeout, as RabbitMQ does. A client
-// that hangs may never confirm that, so its messages go back now. Unlike fail, any goroutine may call it.
+// timeOut closes the channel because a consumer has exceeded the processing timeout, as RabbitMQ does. A hung client
+// may never send close-ok, so its messages are requeued now. Unlike fail, it may be called from any goroutine.
 func (ch *channel) timeOut(timeout time.Duration) {
 	ch.mu.Lock()
 	closing, consumers := ch.closing, slices.Collect(maps.Values(ch.consumers))
@@ -214,19 +214,20 @@ func (ch *channel) timeOut(timeout time.Duration) {
 	ch.giveBack()
 }
 
-// ignore gets what the client sends on a channel that the broker has closed. The client may close it at the same time.
+// ignore discards the methods that arrive on a channel that the broker has closed. The client may be closing it at the
+// same time.
 func (ch *channel) ignore(m codec.Method) error {
 	switch m.(type) {
 	case *codec.ChannelCloseOK:
 		ch.connection.forget(ch)
-		ch.release() // what timeOut has left
+		ch.release() // finish the cleanup that timeOut began
 	case *codec.ChannelClose:
 		return ch.reply(false, &codec.ChannelCloseOK{})
 	}
 	return nil
 }
 
-// release ends the consumers of the channel, and gives back what was not settled.
+// release stops the channel's consumers and requeues its unsettled messages.
 func (ch *channel) release() {
 	ch.mu.Lock()
 	consumers := append(slices.Collect(maps.Values(ch.consumers)), ch.cancelled...)
@@ -259,7 +260,7 @@ func (ch *channel) qos(m *codec.BasicQos) error {
 	if m.PrefetchSize != 0 {
 		return refuse(notImplemented, "prefetch_size!=0 (%d)", m.PrefetchSize)
 	}
-	shared := 0 // a limit for each consumer ends the shared one, as in RabbitMQ
+	shared := 0 // a per-consumer prefetch clears the global one, as in RabbitMQ
 	if m.Global {
 		shared = int(m.PrefetchCount)
 	} else {
@@ -281,7 +282,7 @@ func (ch *channel) rollback() error {
 	return ch.reply(false, &codec.TxRollbackOK{})
 }
 
-// forgetSettled empties the transaction. The client has the deliveries again that it has settled.
+// forgetSettled rolls back the transaction. The deliveries settled in it become unacked again.
 func (ch *channel) forgetSettled() {
 	ch.mu.Lock()
 	ch.endUncommitted(ch.tx.settled)
@@ -293,7 +294,7 @@ func (ch *channel) forgetSettled() {
 	ch.beginTransaction()
 }
 
-// recover gives all messages back that were not settled.
+// recover handles basic.recover by requeuing all unsettled messages.
 func (ch *channel) recover(requeue bool, answer codec.Method) error {
 	if !requeue {
 		return refuse(notImplemented, "requeue=false")
@@ -302,7 +303,7 @@ func (ch *channel) recover(requeue bool, answer codec.Method) error {
 	return ch.reply(answer == nil, answer)
 }
 
-// note writes to the log that the user has read messages of an audited queue.
+// note records an audit event when the user reads messages of an audited queue.
 func (ch *channel) note(ctx context.Context, how, queue string) error {
 	return ch.connection.server.Commands.NoteRead(ctx, ch.connection.actor, how, 0, queue)
 }

@@ -7,7 +7,7 @@ import (
 	rabbit "github.com/rabbitmq/amqp091-go"
 )
 
-// do makes a call and returns the reply. What has no reply is followed by a call that has one.
+// do makes a call and returns the reply. An asynchronous method is followed by a synchronous one.
 func (ch *channel) do(c call) (reply string, err error) {
 	count := 0
 	switch c.Do {
@@ -17,7 +17,7 @@ func (ch *channel) do(c call) (reply string, err error) {
 		_, err = ch.QueueDeclarePassive(c.Queue, false, false, false, false, nil)
 	case "queue.delete":
 		count, err = ch.QueueDelete(c.Queue, c.is("ifUnused"), c.is("ifEmpty"), false)
-		if c.Queue == streamQueue { // see look
+		if c.Queue == streamQueue { // RabbitMQ's counts of a stream lag
 			count = 0
 		}
 	case "queue.purge":
@@ -62,7 +62,7 @@ func (ch *channel) do(c call) (reply string, err error) {
 		ch.open = false
 	case "channel.close":
 		err = ch.Close()
-	case "connection.close": // do closes it
+	case "connection.close": // player.do closes the connection
 	default:
 		err = ch.settle(c)
 	}
@@ -83,7 +83,7 @@ func (ch *channel) publish(c call) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if confirmation == nil { // the channel has transactions
+	if confirmation == nil { // the channel is in transaction mode
 		ch.open = true
 		return "published", ch.check("amq.direct")
 	}

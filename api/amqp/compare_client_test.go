@@ -21,7 +21,7 @@ import (
 
 // A site is two virtual hosts of a broker.
 type site struct {
-	amqp, http string // URLs
+	amqp, http string // URLs for AMQP and for the management API
 	vhosts     [2]string
 }
 
@@ -33,8 +33,8 @@ type player struct {
 	connections [3]*rabbit.Connection
 	channels    [6]*channel
 	monitors    [2]*rabbit.Channel // by virtual host
-	state       map[place]string   // of the queues that exist, before the last call
-	latest      map[place]string   // after it
+	state       map[place]string   // state of each existing queue before the last call
+	latest      map[place]string   // state of each queue after the last call
 	quorum      map[place]bool
 }
 
@@ -55,18 +55,18 @@ type channel struct {
 	*rabbit.Channel
 	closed   chan *rabbit.Error
 	unacked  []uint64 // delivery tags
-	undo     []uint64 // those that were settled since the last transaction
-	open     bool     // the transaction has messages
-	prefetch int      // of the next consumer
+	undo     []uint64 // tags settled in the open transaction, which a rollback restores
+	open     bool     // the transaction has uncommitted publishes
+	prefetch int      // prefetch limit of the next consumer
 
 	mu    sync.Mutex
-	queue string            // that the channel consumes
+	queue string            // the queue that the channel consumes
 	from  map[uint64]string // queues by delivery tag
-	seen  []string          // since the last call
+	seen  []string          // what the channel has received since the last call
 	shown int
 }
 
-// connect removes everything that calls may have left.
+// connect connects a player, and removes what earlier calls may have left behind.
 func connect(t testing.TB, s site) *player {
 	t.Helper()
 	c := &player{t: t, site: s, state: map[place]string{}, quorum: map[place]bool{}}
@@ -168,7 +168,7 @@ func (c *player) openChannel(i int) {
 	ch.mu.Unlock()
 	ch.turnTo("")
 	returned, cancelled := opened.NotifyReturn(make(chan rabbit.Return)), opened.NotifyCancel(make(chan string))
-	recorded := opened.NotifyReturn(make(chan rabbit.Return)) // holds back the next frame, which another goroutine would record
+	recorded := opened.NotifyReturn(make(chan rabbit.Return)) // blocks the library's reader until a return is recorded, to keep the order
 	go func() {
 		for r := range returned {
 			ch.see("returned %d %s to %q with %q", r.ReplyCode, values(string(r.Body)), r.Exchange, r.RoutingKey)
@@ -209,7 +209,7 @@ func (c *player) do(call call) string {
 	ch := c.channels[call.Channel]
 	reply, err := ch.do(call)
 	if err == nil && call.Do == "queue.declare" {
-		c.state[call.place()] += "" // so that sees looks at it
+		c.state[call.place()] += "" // register the queue, so that its state is polled
 		c.quorum[call.place()] = call.is(quorum)
 	}
 	if call.Do == "connection.close" {
@@ -222,7 +222,7 @@ func (c *player) do(call call) string {
 	}
 	if err != nil {
 		select {
-		case closed := <-ch.closed: // it has the broker's reason
+		case closed := <-ch.closed: // unlike err, this has the broker's reply code and text
 			reply = "channel closed"
 			if closed != nil {
 				reply += fmt.Sprintf(" %d: %s", closed.Code, closed.Reason)
@@ -239,7 +239,7 @@ func (c *player) do(call call) string {
 	return reply
 }
 
-// probe looks whether a connection is open.
+// probe checks whether a connection is open.
 func (c *player) probe(connection int) error {
 	ch, err := c.connections[connection].Channel()
 	if err == nil {
@@ -268,7 +268,7 @@ func (c *player) sees(reply string, some func(place) bool) answer {
 	return seen
 }
 
-// forget leaves only what came after the last look.
+// forget discards what has already been observed, and keeps later arrivals.
 func (c *player) forget() {
 	for _, ch := range c.channels {
 		ch.mu.Lock()

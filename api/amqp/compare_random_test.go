@@ -34,7 +34,8 @@ const (
 	mostDifferences = 10
 )
 
-// The same random calls to RabbitMQ and to Leat get the same answers. Each round draws a new topology. make amqp runs it.
+// The same random calls get the same responses from RabbitMQ and Leat. Each round generates a new topology. make amqp
+// runs it.
 func TestRandomCallsLikeRabbitMQ(t *testing.T) {
 	servertest.Periodic(t)
 	if *rabbitmq == "" {
@@ -42,12 +43,12 @@ func TestRandomCallsLikeRabbitMQ(t *testing.T) {
 	}
 	seed := cmp.Or(*randomSeed, rand.Uint64N(1_000_000))
 	t.Logf("-rabbitmq.seed=%d -rabbitmq.calls=%d", seed, *randomCalls)
-	t.Cleanup(http.DefaultClient.CloseIdleConnections) // to the management API of RabbitMQ, which outlives the test
+	t.Cleanup(http.DefaultClient.CloseIdleConnections) // RabbitMQ outlives the test, so close the connections to its management API
 	b := start(t)
 	var rounds, calls, differences, races atomic.Int64
 	t.Cleanup(func() { t.Logf("%d calls, %d differences, %d races", calls.Load(), differences.Load(), races.Load()) })
 	for _, vhost := range []string{"/", "a", "b b", "c/c", "d", "é"} {
-		both := pairOf(b, vhost, strings.TrimPrefix(vhost+".x", "/.")) // so that the channels of x.plain and plain want one name
+		both := pairOf(b, vhost, strings.TrimPrefix(vhost+".x", "/.")) // so that the channel names of x.plain and plain collide
 		t.Run(vhost, func(t *testing.T) {
 			t.Parallel()
 			for differences.Load() < mostDifferences && calls.Load() < int64(*randomCalls) {
@@ -106,7 +107,7 @@ func slowly(known []answered) func(*player) *call {
 	}
 }
 
-// shrink leaves out calls, as long as the last one still gets another answer.
+// shrink minimizes a failing sequence, removing calls as long as the last response still differs.
 func (p pair) shrink(t *testing.T, known []answered, other answer) ([]answered, answer) {
 	t.Helper()
 	began := time.Now()

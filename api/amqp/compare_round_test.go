@@ -10,22 +10,22 @@ import (
 	rabbit "github.com/rabbitmq/amqp091-go"
 )
 
-// A round declares a random topology, and then draws calls that make sense at that moment, and some that do not.
+// A round declares a random topology, and then generates random calls, most of them valid in the current state.
 type round struct {
 	*rand.Rand
-	places     [2][]place // by virtual host
+	places     [2][]place // the queues of each virtual host
 	kinds      map[place]string
-	defaults   [2]string // queue types
-	quorum     bool      // some queue may be one
+	defaults   [2]string // default queue type by virtual host
+	quorum     bool      // the round may have quorum queues
 	copies     bool      // messages have CC and BCC. Differs: dead-lettering by a message's own key ignores them.
 	rejecting  bool      // some policy may set the overflow
-	leastLimit int       // of deliveries; -1 is none
+	leastLimit int       // lowest delivery limit; -1 for none
 	priorities []uint8
 	declared   map[place]call
 	bindings   []call
-	pending    []call // the topology
+	pending    []call // remaining calls that declare the topology
 	calls      int
-	last       call // that has published
+	last       call // the last publish
 }
 
 func of[T any](r *round, values ...T) T { return values[r.IntN(len(values))] }
@@ -118,7 +118,7 @@ func (r *round) on(c *player, channel int) call {
 	case n < 55:
 		return r.consume(c, ch, at)
 	case n < 58 && (r.quorum || channel == transactional || ch.unsettled() > 0 || r.kinds[place{at.vhost, streamQueue}] != ""):
-		return call{Do: "basic.qos", Count: r.IntN(3)} // RabbitMQ has no shared limit there, or miscounts it
+		return call{Do: "basic.qos", Count: r.IntN(3)} // no global prefetch: RabbitMQ lacks or miscounts it in these cases
 	case n < 58:
 		return call{Do: "basic.qos", Count: r.IntN(4), With: r.flags("global")}
 	case n < 60:
@@ -130,7 +130,7 @@ func (r *round) on(c *player, channel int) call {
 	}
 }
 
-// change draws a call about the topology.
+// change generates a random topology change.
 func (r *round) change(c *player, at place) call {
 	switch n := r.IntN(30); {
 	case n < 6:
@@ -194,7 +194,7 @@ func (r *round) publish(c *player, at place) call {
 	switch n := r.IntN(12); {
 	case n == 0 && r.copies && !slices.Contains(bounded, made.Key):
 		made.Headers[of(r, "CC", "BCC")] = []any{of(r, "a", "b.a", "plain"), of[any](r, "a", "dead", "x.plain", 1)}
-	case n == 1 && made.Exchange == "": // with two faults, either may be reported
+	case n == 1 && made.Exchange == "": // avoid two errors in one call, since either may be reported
 		made.Expires = of(r, "3600000", "+03600000", "315360000000", "315360000001", "-1", "soon", "1.5")
 	case n == 2 && made.Exchange == "" && empty && slices.Contains(bounded, at.queue) && r.acks(c, at, 1) == "noAck" && c.state[at] == "0 messages, 0 consumers":
 		made.Expires = of(r, "0", "1")
@@ -214,7 +214,7 @@ func (r *round) publish(c *player, at place) call {
 	return made
 }
 
-// acks draws the flag noAck for taking so many messages at once.
+// acks randomly chooses the noAck flag for a consumer with this prefetch.
 func (r *round) acks(c *player, at place, prefetch int) string {
 	switch {
 	case at.queue == "short" || at.queue == "tail" || at.queue == "brief": // Differs: a full queue accepts requeues, and a short TTL is extended.
@@ -226,8 +226,8 @@ func (r *round) acks(c *player, at place, prefetch int) string {
 	}
 }
 
-// consume starts or ends a consumer. Each channel has at most one consumer, and each queue but single, because chance decides
-// which of several consumers gets a message.
+// consume starts or cancels a consumer. Each channel, and each queue except "single", has at most one consumer, because
+// delivery among several is nondeterministic.
 func (r *round) consume(c *player, ch *channel, at place) call {
 	made := call{Do: "basic.consume", Queue: at.queue, With: r.acks(c, at, ch.prefetch)}
 	switch {
@@ -236,7 +236,7 @@ func (r *round) consume(c *player, ch *channel, at place) call {
 	case at.queue != "single" && c.consumed(at):
 		return call{Do: "basic.qos", Count: 1}
 	case at.queue == streamQueue:
-		made.Arguments = rabbit.Table{"x-stream-offset": of[any](r, "first", "next", 0, "(int8)1", 1000, "1x")} // RabbitMQ crashes without a digit
+		made.Arguments = rabbit.Table{"x-stream-offset": of[any](r, "first", "next", 0, "(int8)1", 1000, "1x")} // "1x" is invalid; a value without a digit crashes RabbitMQ
 	case r.kinds[at] == classic:
 		made.With += "," + r.flags("exclusive")
 		made.Arguments = of(r, nil, nil, rabbit.Table{"x-priority": 0})

@@ -18,32 +18,32 @@ import (
 	"leat/api/internal/servertest"
 )
 
-// A call is what a client asks the broker for.
+// A call is one client request to the broker.
 type call struct {
 	Do         string            `json:"do"`
-	Channel    int               `json:"channel"` // see player
+	Channel    int               `json:"channel"` // index of one of the player's channels
 	Queue      string            `json:"queue,omitempty"`
 	Exchange   string            `json:"exchange,omitempty"`
-	Source     string            `json:"source,omitempty"` // of a binding between exchanges
+	Source     string            `json:"source,omitempty"` // source of an exchange-to-exchange binding
 	Policy     string            `json:"policy,omitempty"`
-	Type       string            `json:"type,omitempty"` // also apply-to, and the default queue type
+	Type       string            `json:"type,omitempty"` // also used for a policy's apply-to, and the default queue type
 	Key        string            `json:"key,omitempty"`  // also the pattern of a policy
 	With       string            `json:"with,omitempty"` // flags, as in "durable,exclusive"
 	Arguments  rabbit.Table      `json:"arguments,omitempty"`
-	Tag        int               `json:"tag,omitempty"`   // place of the delivery among those that are not settled, from 1; 0: all
+	Tag        int               `json:"tag,omitempty"`   // 1-based index among the unacked deliveries; 0: all
 	Count      int               `json:"count,omitempty"` // prefetch, or the priority of a policy
 	Body       string            `json:"body,omitempty"`
 	Headers    rabbit.Table      `json:"headers,omitempty"`
 	Priority   uint8             `json:"priority,omitempty"`
-	Expires    string            `json:"expires,omitempty"`    // milliseconds
+	Expires    string            `json:"expires,omitempty"`    // message TTL in milliseconds
 	Mode       uint8             `json:"mode,omitempty"`       // delivery mode
 	Text       string            `json:"text,omitempty"`       // content type and correlation id
-	Properties map[string]string `json:"properties,omitempty"` // the others
+	Properties map[string]string `json:"properties,omitempty"` // all other properties
 }
 
 func (c call) place() place { return place{vhostOf(c.Channel), c.Queue} }
 
-// same compares answers. The reasons of errors may have other words.
+// same compares responses, ignoring the wording of errors.
 func (a answer) same(b answer) bool {
 	code := func(reply string) string { code, _, _ := strings.Cut(reply, ": "); return code }
 	return code(a[0]) == code(b[0]) && slices.Equal(a[1:], b[1:])
@@ -60,8 +60,9 @@ type answered struct {
 	answer
 }
 
-// repeat makes a call to Leat, and waits for the known answer, which update may complete meanwhile. It returns another answer,
-// or nil. Unless it is thorough, it looks only at the queues that have to change, because that takes most of the time.
+// repeat replays a call against Leat and waits for the expected response, which update may complete meanwhile. It
+// returns the actual response if that differs, or nil. Unless thorough is set, it polls only the queues that should
+// change, because polling takes most of the time.
 func (c *player) repeat(known *answered, thorough bool, update func()) answer {
 	reply := c.do(known.call)
 	for deadline, pause := time.Now().Add(patience/2), time.Millisecond; ; pause = min(3*pause, 500*time.Millisecond) {
@@ -88,7 +89,7 @@ func pairOf(b broker, vhost, second string) pair {
 	return pair{site{*rabbitmq, *rabbitmqHTTP, vhosts}, site{"amqp://guest:guest@" + b.address, b.URL(), vhosts}}
 }
 
-// compare makes calls to RabbitMQ and to Leat until there is none, or until Leat gives another answer.
+// compare sends calls to RabbitMQ and Leat until they run out or the responses differ.
 func (p pair) compare(t testing.TB, next func(*player) *call) (known []answered, other answer) {
 	t.Helper()
 	theirs, ours := connect(t, p.rabbitmq), connect(t, p.leat)
@@ -96,7 +97,7 @@ func (p pair) compare(t testing.TB, next func(*player) *call) (known []answered,
 	defer ours.close()
 	for call := next(theirs); call != nil; call = next(theirs) {
 		reply, thorough := theirs.do(*call), len(known)%10 == 9 || *update
-		if *update { // a recording must have each effect at its cause
+		if *update { // record each effect with the call that caused it
 			<-time.After(300 * time.Millisecond)
 		}
 		some := func(at place) bool { return thorough || at.vhost == vhostOf(call.Channel) }
@@ -145,7 +146,7 @@ func text(known []answered) string {
 	encoder := json.NewEncoder(&b)
 	encoder.SetEscapeHTML(false)
 	for _, k := range known {
-		_ = encoder.Encode(k.call) // a call always has JSON
+		_ = encoder.Encode(k.call) // encoding a call cannot fail
 		for _, line := range k.answer {
 			fmt.Fprintf(&b, "\t%s\n", line)
 		}
@@ -153,7 +154,7 @@ func text(known []answered) string {
 	return b.String()
 }
 
-// Leat answers as RabbitMQ did when the calls were recorded. To record again: -rabbitmq=URL -update -parallel=1.
+// Leat responds as RabbitMQ did when the calls were recorded. To record again: -rabbitmq=URL -update -parallel=1.
 func TestLikeRabbitMQ(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
@@ -179,7 +180,7 @@ func TestLikeRabbitMQ(t *testing.T) {
 	}
 }
 
-// is the code of an error of the broker.
+// code returns the reply code of a broker error.
 func code(err error) string {
 	if e, ok := errors.AsType[*rabbit.Error](err); ok {
 		return fmt.Sprint(e.Code)

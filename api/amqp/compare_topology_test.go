@@ -7,7 +7,8 @@ import (
 	rabbit "github.com/rabbitmq/amqp091-go"
 )
 
-// What is drawn stays clear of the differences that docs/guides/rabbitmq.md and doc.go list. Comments with "Differs" name them.
+// The generated calls avoid the known differences from RabbitMQ that docs/guides/rabbitmq.md and doc.go list. Comments
+// that begin with "Differs" name the difference that is avoided.
 
 const (
 	streamQueue = "log"
@@ -17,18 +18,19 @@ const (
 
 // The names that calls use.
 var (
-	// Sinks have no effective limit, and can be bound to every exchange. Two have names that other channels want.
+	// Sinks are queues with no effective limit, which can be bound to any exchange. Two have names that collide with
+	// other channels.
 	sinks = []string{"plain", "x.plain", "fanout.exchange", "dead", "urgent", "mine", "while", "single", streamQueue}
-	// These drop, refuse or dead-letter messages by themselves. Only the exchange front leads to them, and dead letters only to tail.
-	// Differs: a full queue accepts dead letters, and dead letters that cycle are kept.
+	// These queues drop, reject or dead-letter messages by themselves. Only the exchange "front" routes to them, and
+	// dead letters go only to "tail". Differs: a full queue accepts dead letters, and dead letters that cycle are kept.
 	bounded = []string{"short", "full", "brief", "retry", "tail"}
 	queues  = slices.Concat(sinks, bounded)
-	// Bindings lead only to later ones. Differs: exchange bindings cannot form a cycle.
+	// An exchange is bound only to later exchanges in this list. Differs: exchange bindings cannot form a cycle.
 	exchanges = []string{"front", "direct", "amq.topic", "fanout", "topic", "headers", "spare"}
 	policies  = []string{"one", "two", "three"}
 )
 
-const tenYears = "(int64)315360000000" // the longest time that RabbitMQ accepts
+const tenYears = "(int64)315360000000" // the longest TTL that RabbitMQ accepts
 
 // harmless has values that suit every classic and quorum queue.
 var harmless = map[string][]any{
@@ -65,7 +67,7 @@ var invalid = []rabbit.Table{
 	{"single-active-consumer": 1},
 }
 
-// some draws up to two entries of a definition.
+// some picks up to two random entries of a definition.
 func (r *round) some(from map[string][]any) rabbit.Table {
 	drawn := rabbit.Table{}
 	for range r.IntN(3) {
@@ -105,7 +107,7 @@ func (r *round) deadLetters(queue string) rabbit.Table {
 	return rabbit.Table{"dead-letter-exchange": route[0], "dead-letter-routing-key": route[1]}
 }
 
-// limit draws a length that is reached. Differs: a quorum queue rejects exactly at its limit.
+// limit picks a maximum length small enough to be reached. Differs: a quorum queue rejects exactly at its limit.
 func (r *round) limit(overflows ...string) rabbit.Table {
 	drawn := of(r, rabbit.Table{"max-length": of[any](r, 0, 1, "(int8)2", "(uint8)3")}, rabbit.Table{"max-length-bytes": of(r, 0, 1, 3, 7)})
 	if overflow := of(r, overflows...); overflow != "" {
@@ -152,7 +154,7 @@ func (r *round) declareQueue(at place) call {
 		arguments["queue-type"] = r.kinds[at]
 	}
 	if made.Arguments = withX(arguments); r.kinds[at] == quorum {
-		made.With += "," + quorum // for the player
+		made.With += "," + quorum // tells the player the queue type
 	}
 	return made
 }
@@ -206,7 +208,7 @@ func (r *round) declareExchange(name string) call {
 	return made
 }
 
-// policy draws one. Their priorities differ, because RabbitMQ chooses any of equals.
+// policy generates a random policy. Priorities are distinct, because RabbitMQ breaks ties arbitrarily.
 func (r *round) policy() call {
 	n := r.IntN(len(policies))
 	made := call{

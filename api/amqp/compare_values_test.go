@@ -79,7 +79,7 @@ func timeOf(seconds string) time.Time {
 	return time.Unix(n, 0)
 }
 
-// values prints a value with its type, unless that is int64. It leaves out the time of a death.
+// values prints a value with its type, unless that is int64. It omits the timestamps in x-death.
 func values(v any) string {
 	switch v := v.(type) {
 	case rabbit.Table:

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A confirm for several messages does not stand for one that a full queue has refused.
+// A cumulative confirm does not cover a message that a full queue has rejected.
 func TestConfirmsBesideRefusals(t *testing.T) {
 	t.Parallel()
 	b := start(t)

@@ -22,12 +22,12 @@ const (
 	mostChannels  = 2047
 	mostFrame     = 128 << 10
 	leastFrame    = 4096
-	beatEvery     = 60 * time.Second // unless the client wants another interval
+	beatEvery     = 60 * time.Second // default heartbeat interval
 	openWithin    = 10 * time.Second
-	closeWithin   = 2 * time.Second  // for the answer to a close
-	workWithin    = 30 * time.Second // for what a client has sent before it went away
+	closeWithin   = 2 * time.Second  // timeout for close-ok
+	workWithin    = 30 * time.Second // timeout for finishing a disconnected client's requests
 	holdEvery     = 10 * time.Second
-	lease         = 30 * time.Second // of deliveries; it is extended until they are settled
+	lease         = 30 * time.Second // lease of deliveries, extended until they are settled
 	firstPause    = 50 * time.Millisecond
 	longestPause  = time.Second
 	maxOfReplies  = 16 << 20 // unsent bytes at which the broker reads no more requests
@@ -42,38 +42,38 @@ type connection struct {
 	out      *output
 	reader   codec.Reader
 	reused   codec.Method
-	channels map[uint16]*channel // changes under mu, because hold reads it
+	channels map[uint16]*channel // written under mu, because the hold method reads it
 	pending  pending
-	account  budget.Account // of pending, uncommitted and unfinished messages
+	account  budget.Account // memory of pending, uncommitted and incomplete messages
 
 	// These are set before the first channel opens.
-	name       string // both addresses, as RabbitMQ writes them
+	name       string // client and server address, in RabbitMQ's format
 	since      time.Time
 	client     string // name that the client has given itself
 	actor      string
 	vhost      string
 	identity   access.Identity // changes under mu, because consumers read it
-	properties codec.Table     // of the client
+	properties codec.Table     // client properties from the handshake
 	frameMax   int
-	beat       time.Duration // 0: no heartbeats
-	impatient  bool          // an HTTP request gets the error of a database that is away, instead of waiting
+	beat       time.Duration // heartbeat interval; 0: no heartbeats
+	impatient  bool          // fail instead of retrying while the database is unavailable; for HTTP requests
 
 	life    context.Context //nolint:containedctx // of the session, not of a call
 	end     context.CancelCauseFunc
 	work    context.Context //nolint:containedctx // lasts longer than life, for what the client has sent before
 	endWork context.CancelFunc
-	release func() // of the user's right to be here
+	release func() // stops watching for revocation of the user's access
 	heard   atomic.Int64
-	held    atomic.Int64 // when the leases of deliveries were extended
+	held    atomic.Int64 // time of the last lease extension, in Unix nanoseconds
 	closing sync.Once
 
 	evicted   atomic.Bool // an operator has closed the connection
-	declaring sync.Mutex  // held while it creates a queue or an exchange
+	declaring sync.Mutex  // held while creating a queue or exchange
 
 	mu        sync.Mutex
-	blocked   int                       // how much work waits for the database
-	exclusive map[string]exclusiveQueue // queues that end with the connection
-	targets   map[target]string         // their channels
+	blocked   int                       // number of operations waiting for the database
+	exclusive map[string]exclusiveQueue // exclusive queues, deleted when the connection closes
+	targets   map[target]string         // cache of the channel name of each target
 }
 
 func newConnection(s *Server, conn net.Conn) *connection {
@@ -121,7 +121,7 @@ func (c *connection) serve() {
 	log.Debug("AMQP connection ended", "reason", err)
 }
 
-// guard returns a panic as an error, so that a fault in one session does not stop the broker.
+// guard converts a panic to an error, so that a bug in one connection does not crash the broker.
 func guard(work func() error) (err error) {
 	defer func() {
 		if fault := recover(); fault != nil {
@@ -155,8 +155,8 @@ func (c *connection) read() error {
 	}
 }
 
-// next reads a frame. Before it waits for the client, it does all that was put off. While the broker works for the client,
-// the client need not show signs of life.
+// next reads a frame. It flushes deferred work before blocking on the socket. The heartbeat timeout is suspended while
+// the broker works on the client's requests.
 func (c *connection) next() (codec.Frame, error) {
 	if len(c.pending.published) > 0 && c.reader.CutShort() && c.hasUnread() {
 		c.reader.ReadOnce() // the first messages of a burst would otherwise get a transaction of their own
@@ -191,7 +191,7 @@ func (c *connection) method(frame codec.Frame) (codec.Method, error) {
 	return m, nil
 }
 
-// control handles a method that is about the connection.
+// control handles a connection-level method.
 func (c *connection) control(frame codec.Frame) error {
 	m, err := c.method(frame)
 	if err != nil {
@@ -201,7 +201,7 @@ func (c *connection) control(frame codec.Frame) error {
 	case *codec.ConnectionClose:
 		c.finish()
 		c.reply(0, &codec.ConnectionCloseOK{})
-		// The client closes the socket. Some libraries hang if the broker is faster.
+		// Let the client close the socket. Some libraries hang if the broker closes it first.
 		_ = c.conn.SetReadDeadline(time.Now().Add(closeWithin))
 		_, _ = io.Copy(io.Discard, c.conn)
 		return errClosed
@@ -222,7 +222,7 @@ func (c *connection) handle(frame codec.Frame) error {
 	}
 	m, err := c.method(frame)
 	if err != nil {
-		if ch != nil && ch.isClosing() { // the rest of a message that was on its way
+		if ch != nil && ch.isClosing() { // discard frames that were already in transit
 			return nil
 		}
 		return err
@@ -254,7 +254,7 @@ func (c *connection) handle(frame codec.Frame) error {
 	return c.judge(ch, m, ch.do(m))
 }
 
-// judge ends the channel if the error is about no more than that.
+// judge closes the channel on a channel-level error, and returns connection-level errors.
 func (c *connection) judge(ch *channel, cause codec.Method, err error) error {
 	if err == nil {
 		return nil
@@ -279,15 +279,15 @@ func (c *connection) reply(channel uint16, m codec.Method) {
 func appendMethod(b []byte, channel uint16, m codec.Method) []byte {
 	b, err := codec.AppendMethod(b, channel, m)
 	if err != nil {
-		panic(err) // only a text of more than 255 bytes can be the reason, and all of them were checked
+		panic(err) // only a string over 255 bytes can fail, and all were validated
 	}
 	return b
 }
 
-// close tells the client why the connection ends. The client answers that it has closed it.
+// close sends connection.close with the reason. The client replies with close-ok.
 func (c *connection) close(f *fault) {
 	c.closing.Do(func() {
-		time.AfterFunc(closeWithin, c.cut) // also if the client does not read
+		time.AfterFunc(closeWithin, c.cut) // disconnect even if the client never reads or replies
 		time.AfterFunc(workWithin, c.endWork)
 		c.reply(0, &codec.ConnectionClose{ReplyCode: f.code, ReplyText: f.Error(), ClassID: f.method.Class, MethodID: f.method.Method})
 	})
@@ -296,8 +296,8 @@ func (c *connection) close(f *fault) {
 // errEvicted is the fault of a connection that an operator has closed.
 var errEvicted = refuse(connectionForced, "an operator has closed the connection")
 
-// evict closes the connection, and stops serving it at once. A shutdown, in contrast, still takes the acks and publishes that
-// are on their way. When evict returns, the connection creates no more queues or exchanges.
+// evict closes the connection and stops serving it immediately, unlike a shutdown, which still processes acks and
+// publishes in transit. After evict returns, the connection creates no more queues or exchanges.
 func (c *connection) evict() {
 	c.evicted.Store(true)
 	c.end(errEvicted)
@@ -329,15 +329,15 @@ func isCloseOK(m codec.Method) bool {
 // cut interrupts all reads and writes.
 func (c *connection) cut() { _ = c.conn.SetDeadline(time.Unix(1, 0)) }
 
-// pending has publishes that share their transactions with what comes at the same time.
+// pending buffers publishes that arrive together, so that they share database transactions.
 type pending struct {
 	published []*publishing
-	bytes     int64 // charged to the budget
+	bytes     int64 // bytes charged to the memory budget
 }
 
 func (p *pending) isLarge() bool { return len(p.published) >= 2000 || p.bytes >= 4<<20 }
 
-// flush publishes what is pending.
+// flush stores the buffered publishes.
 func (c *connection) flush() {
 	published := c.pending.published
 	if len(published) == 0 {
@@ -353,10 +353,10 @@ func (c *connection) flush() {
 	}
 }
 
-// check does what depends on time.
+// check does the connection's periodic work, such as heartbeats and lease extensions.
 func (c *connection) check(now time.Time) {
 	if c.held.Load() == 0 {
-		return // open has its own deadline
+		return // the handshake has its own deadline
 	}
 	since := func(then int64) time.Duration { return now.Sub(time.Unix(0, then)) }
 	if c.beat > 0 {
@@ -377,7 +377,7 @@ func (c *connection) check(now time.Time) {
 	}
 }
 
-// patiently does something again while the database is away. Clients that understand it learn that they are blocked.
+// patiently retries do while the database is unavailable. It sends connection.blocked to clients that support it.
 func (c *connection) patiently(do func(context.Context) error) error {
 	told := false
 	defer func() {
@@ -402,7 +402,8 @@ func (c *connection) patiently(do func(context.Context) error) error {
 	}
 }
 
-// block counts what waits for the database, and tells the client of the first and the last.
+// block counts the operations that wait for the database. It sends connection.blocked for the first, and
+// connection.unblocked after the last.
 func (c *connection) block(change int, reason string) {
 	c.mu.Lock()
 	before := c.blocked
@@ -424,9 +425,9 @@ func (c *connection) can(capability string) bool {
 	return able
 }
 
-// finish ends everything that the client has begun. Consumers may still write to a client that does not read.
+// finish cleans up the connection's resources. Consumers may still be writing to a client that does not read.
 func (c *connection) finish() {
-	_ = c.conn.SetWriteDeadline(time.Now().Add(workWithin)) // a failure shows when something is written
+	_ = c.conn.SetWriteDeadline(time.Now().Add(workWithin)) // the next write reports any error
 	c.flush()
 	c.closeChannels()
 	c.deleteExclusive()

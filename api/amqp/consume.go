@@ -13,7 +13,7 @@ import (
 	"leat/eventstore"
 )
 
-// directReplies is the name that stands for a queue for replies to this channel.
+// directReplies is the pseudo-queue of RabbitMQ's direct reply-to.
 const directReplies = "amq.rabbitmq.reply-to"
 
 // consumer pushes the messages of a queue or stream to a client.
@@ -25,11 +25,11 @@ type consumer struct {
 	exclusive bool
 	arguments codec.Table
 	quorum    bool
-	window    int           // how many messages the client may have and not settle
-	settled   chan struct{} // holds a signal that the client has settled messages
+	window    int           // prefetch limit
+	settled   chan struct{} // signaled when the client settles messages
 	queueID   eventstore.ChannelID
-	vhost     string          // that the queue records
-	temporary bool            // the queue ends with its last consumer
+	vhost     string          // virtual host recorded with the queue
+	temporary bool            // the queue is auto-delete
 	life      context.Context //nolint:containedctx // of the consumer, not of a call
 	stop      context.CancelFunc
 	ended     chan struct{}
@@ -143,19 +143,19 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 	}, nil
 }
 
-// mostOutstanding is how many messages a client may have that sets no limit.
+// mostOutstanding limits the unacked messages of a client that sets no prefetch.
 const mostOutstanding = 65_535
 
 const idle = time.Hour
 
-// push delivers messages until the consumer ends. To a quick client it hands out one message after another from those that it
-// has taken ahead: as many as the client settles in quickFor. If the client gets slow, they go back for other consumers. They also
-// go back if the client gives an earlier message back.
+// push delivers messages until the consumer ends. For a fast client it reads ahead: it leases as many extra messages as
+// the client settles in quickFor, and sends them as the prefetch window allows. They are released to other consumers if
+// the client slows down or requeues an earlier message.
 func (c *consumer) push(from *commands.Consumer) error {
 	var (
-		last  time.Time // when messages came
-		count int       // how many
-		ahead int       // how many more than the client may have
+		last  time.Time // time of the last batch
+		count int       // size of the last batch
+		ahead int       // messages to lease beyond the prefetch limit
 	)
 	for {
 		if c.takeReturned() {
@@ -163,8 +163,8 @@ func (c *consumer) push(from *commands.Consumer) error {
 		}
 		limit, room := c.limit()
 		prefetch, wait := limit+ahead, idle
-		// Next cannot wait for room that only the channel knows of: under a limit that its consumers share, or while the
-		// client has not settled messages that were taken from it.
+		// Wait here if the prefetch window is full for a reason that Next cannot see: the channel's global prefetch, or
+		// unacked messages whose leases were revoked.
 		if room == 0 && (limit < c.window || ahead == 0 && len(from.Outstanding()) < limit) {
 			found, err := c.awaitRoom()
 			if err != nil || c.life.Err() != nil {
@@ -178,7 +178,7 @@ func (c *consumer) push(from *commands.Consumer) error {
 		from.SetPrefetch(prefetch)
 		deliveries, err := from.Next(c.life, wait)
 		if temporary(err) {
-			continue // Next waits before it tells the same error again
+			continue // Next backs off before it returns the same error again
 		}
 		if err == nil {
 			err = c.connection.allowConsume(c.queue) // the user may have lost the right
@@ -221,7 +221,7 @@ func (c *consumer) lost(err error) {
 	ch := c.channel
 	ch.mu.Lock()
 	delete(ch.consumers, c.tag)
-	// Closing would release what the client holds as if nobody had seen it.
+	// Closing would release the client's unacked messages without counting the attempt.
 	holds := c.unsettled > 0 && !isCode(err, eventstore.ChannelNotFound)
 	if holds {
 		ch.cancelled = append(ch.cancelled, c)
@@ -240,7 +240,7 @@ func (c *consumer) close() {
 	c.leave()
 }
 
-// leave deletes the queue if it ends with its last consumer.
+// leave deletes an auto-delete queue if this was its last consumer.
 func (c *consumer) leave() {
 	if c.temporary {
 		c.temporary = false
@@ -268,9 +268,9 @@ func (ch *channel) cancel(m *codec.BasicCancel) error {
 	return ch.reply(m.NoWait, &codec.BasicCancelOK{ConsumerTag: m.ConsumerTag})
 }
 
-// retire closes the cancelled consumers of which the client has no messages any more.
+// retire closes the cancelled consumers that have no unacked messages left.
 func (ch *channel) retire() {
-	if ch.tx != nil { // it may settle more
+	if ch.tx != nil { // the transaction may still settle their messages
 		return
 	}
 	var done []*consumer

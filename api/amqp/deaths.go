@@ -13,14 +13,14 @@ import (
 // deathsHeader has the history of a dead letter, newest first.
 const deathsHeader = "leat-deaths"
 
-// deathReasons translates the reasons of Leat.
+// deathReasons maps Leat's dead-letter reasons to RabbitMQ's.
 var deathReasons = map[string]string{"expired": "expired", "queue_full": "maxlen", "retries_exhausted": "delivery_limit"}
 
 // reasonRejected stands for all other reasons.
 const reasonRejected = "rejected"
 
-// addDeaths adds the headers by which clients of RabbitMQ know a dead letter. Then the message comes from the exchange that
-// got it last.
+// addDeaths adds RabbitMQ's x-death headers to a dead letter. The delivery then names the exchange that last received
+// the message.
 func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outgoing) {
 	deaths, _ := headers.Get(deathsHeader).([]any)
 	if len(deaths) == 0 {
@@ -44,7 +44,7 @@ func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outg
 	to, _ := last.Get("to").(string)
 	m.exchange = c.exchangeOf(to, m.from.queue)
 	newest, _ := list[0].(codec.Table)
-	p.Headers.Set("x-death", list) // as in RabbitMQ 4, a history that the publisher sent does not count
+	p.Headers.Set("x-death", list) // as in RabbitMQ 4, replace any x-death that the publisher sent
 	for _, name := range []string{"exchange", "queue", "reason"} {
 		p.Headers.Set("x-first-death-"+name, first.Get(name))
 		p.Headers.Set("x-last-death-"+name, newest.Get(name))
@@ -53,15 +53,15 @@ func (c *connection) addDeaths(p *codec.Properties, headers codec.Table, m *outg
 		queue, _ := last.Get("queue").(string)
 		p.Headers.Set("x-last-death-exchange", c.exchangeOf(from, queue))
 	}
-	p.Expiration = ""             // it has had its effect
-	if headers.Get("CC") == nil { // earlier releases removed it by storing null
+	p.Expiration = ""             // the TTL must not apply again
+	if headers.Get("CC") == nil { // earlier releases removed the CC header by setting it to null
 		p.Headers.Delete("CC")
 	}
 }
 
 func (c *connection) deathOf(death codec.Table, queue, exchange string) codec.Table {
 	text, _ := death.Get("at").(string)
-	at, _ := time.Parse(time.RFC3339, text) // of Leat's own making
+	at, _ := time.Parse(time.RFC3339, text) // Leat wrote this timestamp
 	return codec.Table{
 		{Name: "count", Value: countOf(death)},
 		{Name: "reason", Value: reasonOf(death)},
@@ -88,8 +88,8 @@ func isQuorum(queue commands.Declared) bool {
 	return attributesOf(queue.AMQP).Arguments["x-queue-type"] == "quorum"
 }
 
-// addDeliveryCount adds the header by which a quorum queue tells how often a message has come back. Until it first comes back,
-// a dead letter shows how often quorum queues have seen it rejected.
+// addDeliveryCount adds the x-delivery-count header of quorum queues. Until its first redelivery, a dead letter shows
+// how often it was rejected in quorum queues.
 func addDeliveryCount(p *codec.Properties, headers codec.Table, m *outgoing) {
 	count := int64(m.attempt - 1)
 	if count <= 0 {
@@ -111,7 +111,7 @@ func quorumRejections(headers codec.Table) (count int64) {
 	return count
 }
 
-// allowDeadLetters checks the rights to declare a queue whose dead letters can reach any other.
+// allowDeadLetters checks the rights to declare a queue whose dead letters can be routed to any other queue.
 func (c *connection) allowDeadLetters(m *codec.QueueDeclare) error {
 	if m.Passive || !rabbitmq.DeadLettersByKey(argumentsOf(m.Arguments)) {
 		return nil

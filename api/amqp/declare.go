@@ -19,7 +19,8 @@ type declaration struct {
 	vhost        rabbitmq.VHost
 }
 
-// allowDeclaration checks the rights to declare something, and to send messages to the fallback that its arguments name.
+// allowDeclaration checks the rights to declare a queue or exchange, and to publish to its dead-letter or alternate
+// exchange.
 func (c *connection) allowDeclaration(ctx context.Context, d declaration) error {
 	to := rabbitmq.VHost{}.Translate(d.Declaration).Fallback
 	if err := c.permit(access.Configure, d.channel, rabbitmq.Configure, d.Address); err != nil || to.Name == "" {

@@ -84,7 +84,7 @@ func TestDeclareOK(t *testing.T) {
 	require.ErrorContains(t, err, "NOT_FOUND")
 
 	require.Eventually(t, func() bool {
-		_, err := b.Channel(t.Context(), "short-lived") // unlike a declaration, this is no use
+		_, err := b.Channel(t.Context(), "short-lived") // unlike a declaration, this does not reset the expiry
 		return err != nil && strings.Contains(err.Error(), "short-lived")
 	}, patience, 50*time.Millisecond, "x-expires holds for an exclusive queue")
 }
@@ -103,7 +103,8 @@ func TestExclusiveQueueOfDeadBrokerIgnoresLongExpiry(t *testing.T) {
 	require.NoError(t, err)
 	var left []string
 	require.Eventually(t, func() bool {
-		// Only a broker that has served for a while takes another one for dead, and a loaded machine causes outages.
+		// A broker declares another dead only after serving without interruption for a while, and a loaded machine
+		// causes outages.
 		return pool.QueryRow(t.Context(), `
 			with aged as (update leat.brokers set since = now() - interval '1 h', resumed_at = now() - interval '1 h')
 			select array(select name from leat.channels where kind = 'queue' and deleted_at is null)`).Scan(&left) == nil && len(left) < 3

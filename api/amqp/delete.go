@@ -34,7 +34,7 @@ func (ch *channel) deleteQueue(m *codec.QueueDelete) error {
 	return ch.reply(m.NoWait, &codec.QueueDeleteOK{MessageCount: ready})
 }
 
-// sweptWithin limits the wait for a sweep, because further messages may expire all the time.
+// sweptWithin is the timeout of awaitExpiry, which could otherwise wait forever while messages keep expiring.
 const sweptWithin = 5 * time.Second
 
 // awaitExpiry waits for the sweep of a queue's expired messages. They must not count for if-empty, and their dead letters
@@ -44,7 +44,7 @@ func (c *connection) awaitExpiry(only commands.Precondition) {
 	defer cancel()
 	for {
 		if expiring, err := c.server.Commands.Expiring(ctx, only.ID, only.Empty); err != nil || !expiring {
-			return // the deletion handles a database that is away
+			return // the deletion itself handles an unavailable database
 		}
 		select {
 		case <-ctx.Done():
@@ -127,7 +127,7 @@ func (c *connection) sourcesOf(ctx context.Context, name string) (sources []comm
 	links, _, err := c.server.Queries.Links(ctx, queries.LinksFilter{Target: name, Limit: queries.MaxLimit})
 	for _, l := range links {
 		if l.Match.Type == commands.MatchUnmatched {
-			continue // an alternate exchange is no binding
+			continue // the link to an alternate exchange does not count as a binding
 		}
 		if source, err := c.server.Commands.Declared(ctx, l.Source); err == nil {
 			sources = append(sources, source)
@@ -161,7 +161,8 @@ func (c *connection) drop(name string, id eventstore.ChannelID) {
 	}
 }
 
-// awaitRoom waits a while until the client may have more messages. Meanwhile no claim would notice that the queue is gone.
+// awaitRoom waits a limited time for room in the prefetch window. Nothing is claimed meanwhile, so a deleted queue
+// would otherwise go unnoticed.
 func (c *consumer) awaitRoom() (bool, error) {
 	if c.await(time.Now().Add(2*time.Second)) > 0 {
 		return true, nil

@@ -29,7 +29,7 @@ func TestDeletionFollowsExpiry(t *testing.T) {
 	declare(t, ch, "dead", nil)
 	declare(t, ch, "brief", rabbit.Table{"x-message-ttl": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
 	publish(t, ch, "", "brief", texts("late")...)
-	_, err := pool.Exec(t.Context(), "select pg_sleep(0.002)") // the TTL, by the clock that counts
+	_, err := pool.Exec(t.Context(), "select pg_sleep(0.002)") // wait out the TTL on the database's clock
 	require.NoError(t, err)
 	_, err = ch.QueueDelete("brief", false, true, false)
 	require.NoError(t, err)
@@ -112,7 +112,7 @@ func TestDeletionsKeepConfirmedMessages(t *testing.T) {
 	})
 }
 
-// Every first attempt to connect a fallback loses its database session.
+// Every first attempt to link a dead-letter or alternate exchange loses its database session.
 func TestDeclarationsAreWhole(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)

@@ -30,20 +30,20 @@ type outgoing struct {
 	contentType   string
 	headers       json.RawMessage
 	priority      int
-	again         bool // propertiesOf may set it
-	quorum        bool // of the queue
+	again         bool // the redelivered flag; propertiesOf may set it
+	quorum        bool // the queue is a quorum queue
 	attempt       int
-	publishedTo   string // a channel
-	exchange, key string // propertiesOf finds the exchange
+	publishedTo   string // the Leat channel that the message was published to
+	exchange, key string // exchange and routing key; propertiesOf sets the exchange
 	payload       []byte
 	more          []codec.Field // headers that the broker adds
 }
 
-// mostAtOnce is about how many bytes a consumer writes before others have their turn.
+// mostAtOnce is roughly how many bytes a consumer writes before it yields the connection to other consumers.
 const mostAtOnce = 128 << 10
 
-// deliver sends messages as long as the client may have more. It returns the rest when the consumer ends, or when the client
-// has no room for them after a while.
+// deliver sends messages as the prefetch window allows. It returns the unsent messages if the consumer ends or the
+// window stays full until the timeout.
 func (c *consumer) deliver(list []outgoing, patience time.Duration) (unsent []outgoing) {
 	until := time.Now().Add(patience)
 	for len(list) > 0 {
@@ -73,7 +73,7 @@ func (c *consumer) deliver(list []outgoing, patience time.Duration) (unsent []ou
 	return nil
 }
 
-// await waits until the client may have more messages, and returns how many.
+// await waits for room in the prefetch window, and returns the number of free slots.
 func (c *consumer) await(until time.Time) int {
 	if _, room := c.limit(); room > 0 && c.life.Err() == nil {
 		return room
@@ -94,7 +94,7 @@ func (c *consumer) await(until time.Time) int {
 	}
 }
 
-// hasReturned reports whether the client has given a message back since takeReturned.
+// hasReturned reports whether the client has requeued a message since takeReturned.
 func (c *consumer) hasReturned() bool {
 	c.channel.mu.Lock()
 	defer c.channel.mu.Unlock()
@@ -109,7 +109,7 @@ func (c *consumer) takeReturned() bool {
 	return returned
 }
 
-// limit returns how many messages of this consumer the client may have now, and how many more than it has.
+// limit returns the consumer's effective prefetch limit, and the number of free slots.
 func (c *consumer) limit() (limit, room int) {
 	c.channel.mu.Lock()
 	defer c.channel.mu.Unlock()
@@ -117,12 +117,12 @@ func (c *consumer) limit() (limit, room int) {
 	return c.unsettled + c.uncommitted + room, room
 }
 
-// room returns how many more messages the client may have. The caller holds the channel's mu.
+// room returns the number of free slots in the prefetch window. The caller holds the channel's mu.
 func (c *consumer) room() int {
 	room := c.window - c.unsettled - c.uncommitted
 	if ch := c.channel; ch.shared > 0 && !c.noAck {
 		shared := ch.shared - len(ch.unacked) - ch.uncommitted
-		for _, got := range ch.gets { // what basic.get has taken does not count
+		for _, got := range ch.gets { // messages from basic.get do not count against prefetch
 			shared += got.unsettled + got.uncommitted
 		}
 		room = min(room, shared)
@@ -130,7 +130,7 @@ func (c *consumer) room() int {
 	return max(room, 0)
 }
 
-// signal tells the consumers that the client may have more messages. The caller holds mu.
+// signal wakes the consumers after prefetch slots were freed. The caller holds mu.
 func (ch *channel) signal() {
 	for _, c := range ch.consumers {
 		select {
@@ -140,8 +140,7 @@ func (ch *channel) signal() {
 	}
 }
 
-// send sends messages. It stops when other consumers of the channel have used up a limit that they share. If the client is
-// gone, it returns -1.
+// send sends messages until the channel's global prefetch is exhausted. It returns -1 if the client has disconnected.
 func (c *consumer) send(list []outgoing) (sent int) {
 	sent = -1
 	properties := make([][]byte, len(list))

@@ -47,10 +47,10 @@ func (d direct) Declare(at rabbitmq.Address, r rabbitmq.Resource) (created bool,
 	if err != nil {
 		return false, err
 	}
-	at.Name = rabbitmq.StripName(at.Name) // so that the lookup finds what the method will name
+	at.Name = rabbitmq.StripName(at.Name) // look up the same name that the declaration will use
 	found, err := d.find(at)
 	if created = isFault(err, notFound); err == nil {
-		err = d.connection.allowChange(rabbitmq.Configure, found) // unlike over AMQP, also if nothing changes
+		err = d.connection.allowChange(rabbitmq.Configure, found) // unlike over AMQP, the right is required even for a no-op
 	}
 	if err != nil && !created {
 		return false, requestError(err)
@@ -107,7 +107,7 @@ func (d direct) Unbind(b rabbitmq.Binding) error {
 }
 
 func bindingArguments(b rabbitmq.Binding) (codec.Table, error) {
-	text, _ := json.Marshal(b.Arguments) // they were read from JSON
+	text, _ := json.Marshal(b.Arguments) // cannot fail: the arguments came from JSON
 	return argumentsFrom(text)
 }
 
@@ -124,7 +124,7 @@ func argumentsFrom(text []byte) (codec.Table, error) {
 	return table, nil
 }
 
-// requestError gives a fault the HTTP status that RabbitMQ has for it: 401, 404, or else 400.
+// requestError maps an AMQP error to RabbitMQ's HTTP status: 401, 404, or else 400.
 func requestError(err error) error {
 	f, known := faultOf(err)
 	switch {

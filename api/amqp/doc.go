@@ -1,35 +1,35 @@
 // Package amqp lets clients of RabbitMQ use Leat. It speaks AMQP 0-9-1 with the extensions of RabbitMQ.
 // docs/guides/rabbitmq.md says what is supported, and what differs.
 //
-// It is a door, not a second broker: queues, exchanges, bindings and messages are Leat's own. Only sessions are here, in
-// memory: connections, channels, and deliveries that a client has not settled.
+// It is a protocol adapter, not a second broker: queues, exchanges, bindings and messages are Leat's own. Only sessions
+// are here, in memory: connections, channels, and deliveries that a client has not settled.
 //
 // # Guarantees
 //
 //   - A publish is confirmed after its commit. A queue gets the messages of a channel in order, whatever their exchanges.
 //   - A delivery belongs to its client as long as the connection lives, because the broker extends its lease. Then it goes
 //     back to its place in the queue, and the attempt counts.
-//   - While the database is away, publishes wait. Clients learn that they are blocked.
-//   - A client that does not read stops only itself.
+//   - While the database is unavailable, publishes wait, and clients get connection.blocked.
+//   - A client that does not read does not block other clients.
 //
 // # How it works
 //
-// One goroutine reads the frames of a connection. It puts publishes off until the client has sent nothing more, or very much:
-// then all of them go into shared transactions (connection.go, flush). Settlements run in the background, all that have come
-// meanwhile together (settle.go). Every other method of a channel waits for them first. Each consumer has a goroutine that pushes
-// messages. For quick clients it takes some ahead (consume.go, push). Frames for the client are gathered, too (output.go). An
-// idle connection has one goroutine and small buffers.
+// One goroutine reads the frames of a connection. It buffers publishes until no more input is waiting or the buffer is
+// full, and then stores them in shared transactions (connection.go, flush). Settlements are stored in the background,
+// in batches (settle.go). Every other method of a channel waits for them first. Each consumer has a goroutine that
+// pushes messages. For fast clients it reads ahead (consume.go, push). Outgoing frames are coalesced too (output.go).
+// An idle connection has one goroutine and small buffers.
 //
 // # Headers
 //
-// The header amqp-properties preserves types that JSON lacks, amqp-values has the form in which a headers exchange compares
-// them, and amqp-flags records absent and empty properties. If a correction or an HTTP client changes, adds or removes a
-// header, AMQP consumers get that change. The new value has a JSON type, and the other headers keep their AMQP types as long
-// as amqp-properties is passed on.
+// The header amqp-properties preserves types that JSON lacks, amqp-values has the form in which a headers exchange
+// compares them, and amqp-flags records absent and empty properties. If a correction or an HTTP client changes, adds or
+// removes a header, AMQP consumers get that change. The new value has a JSON type, and the other headers keep their
+// AMQP types as long as amqp-properties is passed on.
 //
 // A program that republishes a delivery with all its headers also repeats leat-caused-by. It has to remove that header
-// before it forwards the message to another Leat database, whose IDs mean other messages. An ordinary header of that name,
-// set over HTTP or SQL, is not delivered.
+// before it forwards the message to another Leat database, whose IDs mean other messages. An ordinary header of that
+// name, set over HTTP or SQL, is not delivered.
 //
 // # Rare differences from RabbitMQ
 //
@@ -50,11 +50,11 @@
 //   - When the input budget is used up, a publisher in a transaction cannot wait without risking a deadlock, so its channel
 //     closes with 311 after 5 s.
 //
-// A headers exchange compares values as JSON. So these match, although they differ in RabbitMQ: equal timestamps, a decimal
-// and its text, bytes and their base64 text, and lists or tables that differ only in the size of an integer or the order of
-// fields. Bytes above 4 KiB do not match an equal string. Of a repeated name, the first value counts instead of the last.
-// x-death and its relatives are added after routing, so they never match.
+// A headers exchange compares values as JSON. So these match, although they differ in RabbitMQ: equal timestamps, a
+// decimal and its text, bytes and their base64 text, and lists or tables that differ only in the size of an integer or
+// the order of fields. Bytes above 4 KiB do not match an equal string. Of a repeated name, the first value counts
+// instead of the last. x-death and its relatives are added after routing, so they never match.
 //
-// Reading order: server.go, handshake.go, connection.go, channel.go, publish.go, order.go, message.go, consume.go, deliver.go, get.go,
-// settle.go, queues.go, arguments.go, exchanges.go, stream.go, deaths.go, faults.go.
+// Reading order: server.go, handshake.go, connection.go, channel.go, publish.go, order.go, message.go, consume.go,
+// deliver.go, get.go, settle.go, queues.go, arguments.go, exchanges.go, stream.go, deaths.go, faults.go.
 package amqp

@@ -8,9 +8,9 @@ import (
 	"leat/api/amqp/internal/codec"
 )
 
-// decodeProperties returns the properties of a stored message. Its JSON headers and content type are authoritative, because
-// a correction or a client of another protocol may have changed them and kept rawHeader. That header only supplies the exact
-// form of what is still as it was published.
+// decodeProperties returns the properties of a stored message. Its JSON headers and content type are authoritative,
+// because a correction or a client of another protocol may have changed them and kept rawHeader. rawHeader only
+// supplies the exact AMQP form of values that are unchanged since the publish.
 func decodeProperties(m *outgoing, table codec.Table) codec.Properties {
 	exact, original, ok := readRaw(table)
 	if !ok {
@@ -59,14 +59,14 @@ func readRaw(table codec.Table) (p codec.Properties, original codec.Table, ok bo
 	return p, original, err == nil
 }
 
-// follow overwrites an exact value if its JSON form has changed.
+// follow overwrites the original AMQP value if its JSON form has changed since the publish.
 func follow[T comparable](exact *T, then, now T) {
 	if now != then {
 		*exact = now
 	}
 }
 
-// followHeaders applies the difference between two JSON forms to the exact headers.
+// followHeaders applies the changes made to the JSON headers since the publish to the original AMQP headers.
 func followHeaders(exact, then, now codec.Table) codec.Table {
 	outdated := byName(then)
 	var changed codec.Table

@@ -14,7 +14,7 @@ import (
 	"leat/queries"
 )
 
-// exchange finds an exchange. It may also be one that was declared otherwise than by AMQP.
+// exchange looks up an exchange, which need not have been declared over AMQP.
 func (c *connection) exchange(ctx context.Context, name string) (found commands.Declared, err error) {
 	found, err = c.resolve(ctx, c.exchangeAt(name))
 	if !isFault(err, notFound) || rabbitmq.BuiltIn(name) == "" {
@@ -67,7 +67,7 @@ func (ch *channel) declareExchange(m *codec.ExchangeDeclare) error {
 func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare, a attributes) error {
 	routing := rabbitmq.ExchangeType(m.Type, a.Arguments)
 	if routing == m.Type {
-		delete(a.Arguments, "x-delayed-type") // it marks a delayed exchange
+		delete(a.Arguments, "x-delayed-type") // only delayed exchanges may have this argument
 	}
 	if routing == "" && m.Type == "x-delayed-message" {
 		return refuse(preconditionFailed, "Invalid argument, 'x-delayed-type' must be an existing exchange type")
@@ -96,7 +96,7 @@ func (c *connection) makeExchange(ctx context.Context, m *codec.ExchangeDeclare,
 		return err
 	}
 	_, created, err := c.create(ctx, c.actor, d)
-	if err == nil && !created { // another client was faster, perhaps with other arguments
+	if err == nil && !created { // another client declared it first, perhaps with other arguments
 		return c.makeExchange(ctx, m, a)
 	}
 	if created && a.Internal { // publishers may have cached an earlier exchange with this name
@@ -124,15 +124,16 @@ func (c *connection) restoreAlternate(ctx context.Context, exchange commands.Dec
 	return err
 }
 
-// binding is a link that a client describes.
+// binding is an AMQP binding, resolved to the parts of a link.
 type binding struct {
 	source commands.Declared
 	target eventstore.ChannelID
 	spec   commands.LinkSpec
-	shown  commands.Match // with the values as JSON shows them, which earlier releases stored
+	shown  commands.Match // the match with plain JSON values, as earlier releases stored it
 }
 
-// binding finds the ends of a binding, which needs rights on both. If its queue is locked, the binding comes with that fault.
+// binding resolves the source and destination of a binding, and checks the rights on both. If the queue is exclusive to
+// another connection, it returns both the binding and the error.
 func (ch *channel) binding(ctx context.Context, from, to string, toExchange bool, key string, arguments codec.Table) (b binding, err error) {
 	c := ch.connection
 	if from == "" || toExchange && to == "" {
@@ -186,7 +187,7 @@ func (ch *channel) bind(from, to string, toExchange bool, key string, arguments 
 	return ch.reply(noWait, answer)
 }
 
-// bound fills in what a client may leave out: the queue, and then also the key.
+// bound applies AMQP's defaults for an empty queue name and, in that case, an empty routing key.
 func (ch *channel) bound(to string, toExchange bool, key string) (string, string, error) {
 	if toExchange || to != "" {
 		return to, key, nil

@@ -38,11 +38,11 @@ var codeNames = map[uint16]string{
 	contentTooLarge: "CONTENT_TOO_LARGE",
 }
 
-// fault is an error that a client gets. It ends the channel, or the connection.
+// fault is an AMQP error that is sent to the client. It closes the channel or the connection.
 type fault struct {
 	code   uint16
 	text   string
-	method codec.ID // that caused it; zero for none
+	method codec.ID // the method that failed; zero for none
 }
 
 func (f *fault) causedBy(m codec.Method) *fault { return &fault{f.code, f.text, codec.IDOf(m)} }
@@ -57,7 +57,7 @@ func (f *fault) Error() string {
 	return text[:min(len(text), 255)]
 }
 
-// endsConnection reports whether the fault ends more than the channel.
+// endsConnection reports whether this is a connection-level error.
 func (f *fault) endsConnection() bool {
 	return f.code == connectionForced || f.code == invalidPath || f.code >= frameError
 }
@@ -86,7 +86,7 @@ var codeOf = map[eventstore.Code]uint16{
 	eventstore.OrderLost:       preconditionFailed,
 }
 
-// faultOf returns the fault for an error. known is false for an error of the broker, which only its log explains.
+// faultOf converts an error to an AMQP error. known is false for internal errors, whose details are only logged.
 func faultOf(err error) (f *fault, known bool) {
 	if f, ok := errors.AsType[*fault](err); ok {
 		return f, true
@@ -98,7 +98,7 @@ func faultOf(err error) (f *fault, known bool) {
 	return refuse(internalError, "the broker failed; its log tells why"), false
 }
 
-// temporary reports whether an error may be gone soon.
+// temporary reports whether an error is transient.
 func temporary(err error) bool {
 	e, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err))
 	return ok && (e.Code.Temporary() || e.Code == eventstore.DiskLow)

@@ -45,7 +45,7 @@ func raw(t *testing.T, b broker, data []byte) net.Conn {
 	return conn
 }
 
-// A client may vanish at every byte, or send any other byte. Only a whole message is stored.
+// A client may disconnect at any byte, or corrupt it. Only complete messages are stored.
 func TestCutAtEveryByte(t *testing.T) {
 	t.Parallel()
 	b := start(t)
@@ -80,7 +80,7 @@ func TestMissedHeartbeats(t *testing.T) {
 	require.Contains(t, string(answer), string(codec.Heartbeat))
 }
 
-// A client that never reads stops only itself.
+// A client that never reads does not block other clients.
 func TestClientThatNeverReads(t *testing.T) {
 	t.Parallel()
 	b := start(t)
@@ -107,7 +107,7 @@ func TestClientThatNeverReads(t *testing.T) {
 	require.Len(t, d.Body, 1<<20)
 }
 
-// While the database is away, publishes wait, and clients know it.
+// While the database is unavailable, publishes wait and clients get connection.blocked.
 func TestBlocked(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)

@@ -18,7 +18,7 @@ import (
 	"leat/eventstore"
 )
 
-// compatible is the version of RabbitMQ whose behaviour clients may expect. Many of them look for the name of the product.
+// compatible is the RabbitMQ version that the broker advertises. Many clients also check the product name.
 const compatible = "4.2.0"
 
 func (s *Server) properties() codec.Table {
@@ -38,15 +38,15 @@ func (s *Server) properties() codec.Table {
 	}
 }
 
-// open goes through the beginning of a connection.
+// open performs the connection handshake.
 func (c *connection) open() error {
-	_ = c.conn.SetDeadline(time.Now().Add(openWithin)) // a failure shows when it is read
+	_ = c.conn.SetDeadline(time.Now().Add(openWithin)) // the next read reports any error
 	var header [len(protocolBytes)]byte
 	if _, err := io.ReadFull(c.conn, header[:]); err != nil {
 		return err
 	}
 	if string(header[:]) != protocolBytes {
-		_, _ = c.conn.Write([]byte(protocolBytes)) // the client learns which version it needs
+		_, _ = c.conn.Write([]byte(protocolBytes)) // tell the client which version is supported
 		return errClosed
 	}
 	c.reply(0, &codec.ConnectionStart{
@@ -89,7 +89,7 @@ func (c *connection) open() error {
 	return nil
 }
 
-// expect reads a method that must come now.
+// expect reads the next method, which must be of type M.
 func expect[M any](c *connection) (m *M, err error) {
 	frame, err := c.next()
 	if err != nil {
@@ -138,7 +138,7 @@ func (c *connection) logIn(mechanism, response string) error {
 		request.Header.Set("Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(name+":"+password)))
 	}
 	identity, err := c.server.Access.Identify(request, "")
-	if c.actor == "" { // others read it after the first log-in
+	if c.actor == "" { // set only once, because other goroutines read it later
 		c.actor = actorOf(identity.User, c.client, c.conn)
 	}
 	if err == nil {
@@ -155,7 +155,7 @@ func (c *connection) logIn(mechanism, response string) error {
 	life, release := c.server.Access.Hold(c.life, identity, access.SignedIn, "")
 	stop := context.AfterFunc(life, func() {
 		if c.life.Err() != nil {
-			return // the connection has ended, and not the user's right to it
+			return // the connection ended; access was not revoked
 		}
 		f, _ := faultOf(context.Cause(life))
 		c.close(refuse(connectionForced, "%s", f.text))
@@ -172,7 +172,7 @@ func actorOf(user, client string, conn net.Conn) string {
 	if user != "" {
 		client = user + "/" + client
 	}
-	for len(client) > eventstore.MaxLabel { // the name is for people only
+	for len(client) > eventstore.MaxLabel { // the name is only informational, so truncate it
 		_, size := utf8.DecodeLastRuneInString(client)
 		client = client[:len(client)-size]
 	}

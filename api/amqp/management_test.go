@@ -16,7 +16,7 @@ import (
 	"leat/api/client"
 )
 
-// Tools of RabbitMQ see connections, and close them.
+// RabbitMQ's tools can list and close connections.
 func TestManagement(t *testing.T) {
 	t.Parallel()
 	b := start(t)
@@ -64,7 +64,7 @@ func TestManagement(t *testing.T) {
 	require.Equal(t, http.StatusUnauthorized, status)
 }
 
-// People see through which connections a queue is consumed.
+// Operators can see which connections consume a queue.
 func TestConnectedConsumers(t *testing.T) {
 	t.Parallel()
 	b := start(t)

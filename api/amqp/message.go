@@ -18,15 +18,15 @@ import (
 	"leat/commands"
 )
 
-// Headers of Leat for properties of AMQP.
+// Leat headers that store AMQP properties.
 const (
-	rawHeader       = "amqp-properties" // the whole list in base64, if JSON would lose something
-	keysHeader      = "amqp-keys"       // more routing keys: those of CC and BCC
-	valuesHeader    = "amqp-values"     // headers that a headers exchange compares in another form than JSON shows
+	rawHeader       = "amqp-properties" // all properties in base64, if JSON would be lossy
+	keysHeader      = "amqp-keys"       // additional routing keys from CC and BCC
+	valuesHeader    = "amqp-values"     // values for headers exchanges to match, if they differ from the JSON form
 	timestampHeader = "amqp-timestamp"
-	priorityHeader  = "amqp-priority"      // a queue may deliver the message with a lower one
-	modeHeader      = "amqp-delivery-mode" // unless it is persistent
-	flagsHeader     = "amqp-flags"         // which properties are present, if one is empty, or one with a default is absent
+	priorityHeader  = "amqp-priority"      // the published priority; a queue may apply a lower one
+	modeHeader      = "amqp-delivery-mode" // omitted for persistent messages
+	flagsHeader     = "amqp-flags"         // presence flags, if a property is empty or one with a default is absent
 )
 
 // textHeaders are the headers of the properties that textProperties returns.
@@ -57,7 +57,7 @@ const mostExpiration = 315_360_000_000
 // noContentType is what other protocols show for a message without a content type.
 const noContentType = "application/octet-stream"
 
-// messageOf makes a message of its properties. keys has its other routing keys.
+// messageOf builds a message from AMQP properties. keys are its CC and BCC routing keys.
 func messageOf(p *codec.Properties, keys []string) (m commands.Message, err error) {
 	m.Priority = int(p.Priority)
 	if p.Expiration != "" {
@@ -66,7 +66,7 @@ func messageOf(p *codec.Properties, keys []string) (m commands.Message, err erro
 			return m, refuse(preconditionFailed, "invalid expiration '%s': it must be a number of milliseconds up to ten years", p.Expiration)
 		}
 		m.TTL = max(time.Duration(ms)*time.Millisecond, time.Millisecond)
-		p.Expiration = strconv.FormatInt(ms, 10) // as RabbitMQ delivers it
+		p.Expiration = strconv.FormatInt(ms, 10) // normalize the number, as RabbitMQ does
 	}
 	if m.CausedBy, err = takeCauses(p); err != nil {
 		return m, err
@@ -86,7 +86,7 @@ func messageOf(p *codec.Properties, keys []string) (m commands.Message, err erro
 	return m, err
 }
 
-// contentTypeOf returns the content type to store, and whether it loses the real one.
+// contentTypeOf returns the content type to store, and whether the conversion is lossy.
 func contentTypeOf(p *codec.Properties) (contentType string, lossy bool) {
 	if storable(p.ContentType) != p.ContentType {
 		return noContentType, true
@@ -189,7 +189,7 @@ func storedHeaders(text []byte) (codec.Table, error) {
 	}
 	d, _ := decoders.Get().(*jsontext.Decoder)
 	defer decoders.Put(d)
-	d.Reset(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true)) // jsonb has none, and the check is costly
+	d.Reset(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true)) // jsonb has no duplicates, and the check is costly
 	value, err := fromJSON(d)
 	table, _ := value.(codec.Table)
 	return table, err
@@ -202,7 +202,7 @@ func (c *connection) encodeProperties(m *outgoing) ([]byte, error) {
 		return nil, err
 	}
 	p := decodeProperties(m, table)
-	p.Headers.Delete(api.CausedByHeader) // an ordinary header must not pass for recorded causes
+	p.Headers.Delete(api.CausedByHeader) // a user's header of this name must not be mistaken for recorded causes
 	c.addDeaths(&p, table, m)
 	if m.quorum {
 		addDeliveryCount(&p, table, m)
@@ -213,7 +213,7 @@ func (c *connection) encodeProperties(m *outgoing) ([]byte, error) {
 	return p.Append(make([]byte, 0, len(m.headers)+len(m.contentType)+16))
 }
 
-// shownProperties puts JSON headers into the properties to which they belong.
+// shownProperties maps a message's JSON headers back to AMQP properties.
 func shownProperties(contentType string, priority uint8, table codec.Table) codec.Properties {
 	p := codec.Properties{ContentType: contentType, DeliveryMode: persistent, Priority: priority}
 	var present uint16

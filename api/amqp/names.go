@@ -13,7 +13,7 @@ import (
 
 const (
 	nowhere     = ".."   // stands for a missing queue; no channel can have this name
-	mostTargets = 10_000 // that a connection caches
+	mostTargets = 10_000 // capacity of a connection's target cache
 )
 
 func (c *connection) queueAt(name string) rabbitmq.Address {
@@ -24,8 +24,8 @@ func (c *connection) exchangeAt(name string) rabbitmq.Address {
 	return rabbitmq.Address{VHost: c.vhost, Name: name, Exchange: true}
 }
 
-// resolve finds a queue or an exchange that the user may see. With the fault notFound, the result has the channel name for a
-// new one. A user who would not see that one either is refused, and so does not learn whether it exists.
+// resolve looks up a queue or exchange that the user may see. With a notFound error, the result has the channel name to
+// create it under. A user who could not see that channel is denied access instead, so that existence is not revealed.
 func (c *connection) resolve(ctx context.Context, at rabbitmq.Address) (found commands.Declared, err error) {
 	found, err = c.server.Commands.Resolve(ctx, at)
 	vhost := attributesOf(found.AMQP).VHost
@@ -100,7 +100,7 @@ func (c *connection) exchangeOf(channel, queue string) string {
 	return name
 }
 
-// stripNames removes line breaks from the names in the methods in which RabbitMQ does.
+// stripNames removes line breaks from names, in the same methods as RabbitMQ.
 func stripNames(m codec.Method) {
 	var names []*string
 	switch m := m.(type) {

@@ -60,10 +60,11 @@ func wavesOf(batch []*publishing, apart map[target]bool) []wave {
 	return waves
 }
 
-// fewWaves cost less than a look at the bindings.
+// fewWaves is the number of waves that are cheaper to write than to merge by querying the bindings.
 const fewWaves = 2
 
-// plan returns the waves of a batch. If the bindings cannot be read, it assumes that all exchanges share queues.
+// plan splits a batch into waves, which are stored one after another. If the bindings cannot be read, it assumes that
+// all exchanges share queues.
 func (c *connection) plan(batch []*publishing) []wave {
 	waves := wavesOf(batch, nil)
 	if len(waves) <= fewWaves {
@@ -95,7 +96,7 @@ func (c *connection) plan(batch []*publishing) []wave {
 // publish stores messages, and confirms them.
 func (c *connection) publish(batch []*publishing) {
 	waves := c.plan(batch)
-	originals := map[*publishing]*publishing{} // of carbon copies, which have outcomes of their own
+	originals := map[*publishing]*publishing{} // maps each CC or BCC copy, which has its own outcome, to its original
 	for _, w := range waves {
 		for t, group := range w {
 			for i, p := range group {

@@ -9,8 +9,8 @@ import (
 	"leat/api/amqp/internal/codec"
 )
 
-// output writes frames to a client. Frames that come while others are written go together in the next write. So a busy
-// connection needs few system calls, and an idle one no goroutine.
+// output writes frames to a client. Frames queued during a write are coalesced into the next, so a busy connection
+// needs few system calls and an idle one needs no goroutine.
 type output struct {
 	conn net.Conn
 	last atomic.Int64 // time of the last write
@@ -24,7 +24,7 @@ type output struct {
 }
 
 const (
-	maxUnsent = 1 << 20  // bytes that may wait for a slow client
+	maxUnsent = 1 << 20  // maximum bytes buffered for a slow client
 	maxKept   = 16 << 10 // capacity of a buffer that an idle connection keeps
 )
 
@@ -34,7 +34,7 @@ func newOutput(conn net.Conn) *output {
 	return o
 }
 
-// send appends frames. It waits while more than most bytes are unsent.
+// send queues frames. It blocks while the unsent bytes exceed the limit most.
 func (o *output) send(most int, frames func(b []byte) []byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -54,7 +54,8 @@ func (o *output) send(most int, frames func(b []byte) []byte) {
 	}
 }
 
-// drain writes what came while its caller wrote. There may be no end of it, so the caller does not do that itself.
+// drain writes the frames that were queued during a sender's write. It may never run out of frames, so it has its own
+// goroutine.
 func (o *output) drain() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -62,7 +63,7 @@ func (o *output) drain() {
 	}
 }
 
-// write writes the frames that are there, and reports whether there are more. The caller holds mu.
+// write writes the queued frames, and reports whether more were queued meanwhile. The caller holds mu.
 func (o *output) write() (more bool) {
 	b := o.next
 	o.next, o.spare = o.spare[:0], nil
@@ -84,7 +85,7 @@ func (o *output) write() (more bool) {
 	return false
 }
 
-// beat sends a heartbeat, unless the client does not even read what was sent before.
+// beat sends a heartbeat, unless earlier output is still unsent.
 func (o *output) beat() {
 	if o.mu.TryLock() {
 		idle := !o.writing && !o.closed

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// busy is a client for which there is more with every write.
+// busy is a connection for which more frames are queued during every write.
 type busy struct {
 	net.Conn
 	out  *output

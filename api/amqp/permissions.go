@@ -25,7 +25,7 @@ func (c *connection) permit(need access.Right, channel string, op rabbitmq.Opera
 	switch {
 	case err == nil || !guard.Member(user, c.vhost):
 		return err
-	case !at.Exchange && strings.HasPrefix(at.Name, directReplies+"."): // RabbitMQ has no such queue to protect
+	case !at.Exchange && strings.HasPrefix(at.Name, directReplies+"."): // direct reply-to needs no permission, as it has no queue in RabbitMQ
 		return nil
 	}
 	at.Name = cmp.Or(at.Name, "amq.default")
@@ -38,7 +38,7 @@ func (c *connection) allowConsume(channel string) error {
 }
 
 func (c *connection) allowPublish(t target, channel string) error {
-	if channel == nowhere { // channelOf has checked
+	if channel == nowhere { // channelOf has already checked access
 		return nil
 	}
 	return c.permit(access.Publish, channel, rabbitmq.Write, c.exchangeAt(t.exchange))
@@ -49,7 +49,7 @@ func (c *connection) allowChange(op rabbitmq.Operation, found commands.Declared)
 	return c.permit(access.Configure, found.Name, op, rabbitmq.AddressOf(c.vhost, found.Name, found.Kind == commands.Exchange))
 }
 
-// enter checks that the user may be in the virtual host.
+// enter checks that the user has access to the virtual host.
 func (c *connection) enter() error {
 	if user := c.user(); c.server.Access.Excluded(user, c.vhost) {
 		return refuse(notAllowed, "access to vhost '%s' refused for user '%s'", c.vhost, user.User)

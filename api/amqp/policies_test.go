@@ -54,7 +54,7 @@ func TestHeadersBindingsDifferByKey(t *testing.T) {
 	require.NoError(t, ch.QueueUnbind("q", "a", "amq.headers", match))
 	require.Equal(t, 1, routed())
 
-	// Release 1.1.0 stored the binding with the key a as the one that is left.
+	// Simulate release 1.1.0, in which the remaining link also stood for the binding with the key "a".
 	_, err := pool.Exec(t.Context(), `update leat.channels set amqp = amqp - 'keyed' where kind = 'exchange'`)
 	require.NoError(t, err)
 	require.NoError(t, ch.QueueBind("q", "a", "amq.headers", false, match))

@@ -123,7 +123,7 @@ func TestManagementKeepsNamesApart(t *testing.T) {
 		200 GET queues/%2F/%2F`)
 }
 
-// A browser sends the password of an earlier login by itself, and a broker without users needs none.
+// CSRF protection: a browser resends cached credentials automatically, and a broker without users requires none.
 func TestManagementRefusesChangesFromOtherSites(t *testing.T) {
 	t.Parallel()
 	u := tenant{broker: start(t), t: t}

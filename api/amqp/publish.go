@@ -13,35 +13,35 @@ import (
 )
 
 const (
-	mostBody  = 16<<20 - 64<<10 // bytes of a message: with its headers, it fits into a request of 16 MiB
-	mostBatch = mostBody        // bytes that go into one request
+	mostBody  = 16<<20 - 64<<10 // maximum body size, leaving room for headers in a request of 16 MiB
+	mostBatch = mostBody        // maximum bytes per publish request
 
-	mostMessages = 10_000 // of one request
+	mostMessages = 10_000 // maximum messages per publish request
 )
 
 // publishing is a message on its way from a client.
 type publishing struct {
 	channel       *channel
-	tag           uint64 // for the confirm; 0: the client wants none
+	tag           uint64 // publisher confirm tag; 0 without confirms
 	exchange, key string
 	mandatory     bool
 	message       commands.Message
-	properties    []byte        // as they came
-	copies        []string      // more routing keys: those of CC and BCC
+	properties    []byte        // encoded properties, as received
+	copies        []string      // additional routing keys from CC and BCC
 	delay         time.Duration // x-delay, which only a delayed exchange heeds
-	size          int           // of the body
-	begun         bool          // the header has come
+	size          int           // body size in bytes
+	begun         bool          // the content header has arrived
 
-	done     bool // stored, or refused
+	done     bool // the message was stored or rejected
 	unrouted bool
-	refused  bool // by a full queue
+	refused  bool // rejected by a full queue
 	fault    error
 }
 
 // bytes returns what the message counts towards the size of a request.
 func (p *publishing) bytes() int { return p.size + len(p.message.Headers) + len(p.key) }
 
-// lastContent saves work if the next message has the same properties.
+// lastContent caches the decoded properties, in case the next message has the same.
 type lastContent struct {
 	properties []byte
 	message    commands.Message
@@ -99,7 +99,7 @@ func (ch *channel) receive(frame codec.Frame) error {
 	}
 	if ch.tx != nil {
 		if n := len(ch.tx.published); n == 0 || ch.tx.published[n-1].exchange != p.exchange {
-			ch.connection.forgetExchange(p.exchange) // a missing one ends the channel now, not when the transaction commits
+			ch.connection.forgetExchange(p.exchange) // a missing exchange closes the channel now, not at tx.commit
 		}
 		err := ch.connection.patiently(func(ctx context.Context) error {
 			_, err := ch.connection.channelOf(ctx, target{p.exchange, p.key})
@@ -232,8 +232,8 @@ func (c *connection) storeOnce(ctx context.Context, t target, group []*publishin
 	return wait
 }
 
-// lostContact handles messages that may have been stored or not, because the database did not answer. Clients that want
-// confirms learn that, and decide. For the others, it is better to store a message twice than never.
+// lostContact handles messages whose outcome is unknown because the database did not respond. In confirm mode the
+// client is told and decides. Otherwise the publish is retried, since a duplicate is better than a loss.
 func (c *connection) lostContact(err error, left []*publishing) error {
 	if e, ok := errors.AsType[*eventstore.Error](err); !ok || !e.Uncertain {
 		return err
@@ -254,7 +254,7 @@ func (c *connection) lostContact(err error, left []*publishing) error {
 // missing handles messages whose target does not exist. A queue that is missing is no error: the messages go nowhere.
 func (c *connection) missing(ctx context.Context, t target, left []*publishing) error {
 	if t.exchange != "" {
-		c.forgetExchange(t.exchange) // it may have been declared again as another channel
+		c.forgetExchange(t.exchange) // the exchange may have been redeclared under another channel name
 		if _, err := c.channelOf(ctx, t); err != nil {
 			return err
 		}
@@ -269,12 +269,12 @@ func (c *connection) missing(ctx context.Context, t target, left []*publishing) 
 	return nil
 }
 
-// answer returns messages without a route, and confirms the others. One confirm stands for all messages of a channel, which
-// were published before or are in the batch. It must not stand for a refused one: some clients would take that as stored.
+// answer returns unroutable messages and sends publisher confirms. One cumulative ack covers a channel's messages in
+// the batch and all earlier ones. It must not cover a rejected message, which some clients would then consider stored.
 func (c *connection) answer(batch []*publishing) {
-	last := map[*channel]*publishing{} // to confirm
+	last := map[*channel]*publishing{} // last message to confirm on each channel
 	count := map[*channel]int{}
-	failed := map[*channel]bool{} // a confirm would also be for the message that was refused
+	failed := map[*channel]bool{} // a cumulative ack would cover the rejected message too
 	confirm := func(b []byte, ch *channel) []byte {
 		if count[ch] == 0 {
 			return b

@@ -31,7 +31,7 @@ func (ch *channel) findQueue(ctx context.Context, name string) (found commands.D
 	c := ch.connection
 	found, err = c.resolve(ctx, c.queueAt(name))
 	if err == nil && found.Orphan {
-		// Its broker may come back before the deletion, and then the queue stays locked.
+		// The owner's broker may come back before the deletion, in which case the queue stays locked.
 		if err := c.deleteChannel(found.Name, commands.Precondition{ID: found.ID, Idle: true}); err == nil {
 			return ch.findQueue(ctx, name)
 		} else if !isCode(err, eventstore.ChannelInUse) {
@@ -63,8 +63,8 @@ type exclusiveQueue struct {
 	arguments map[string]any
 }
 
-// keepExclusive notes a use of an exclusive queue, so that it lasts as long as the connection. One with x-expires has to be
-// used by the client instead, and is forgotten when it has expired.
+// keepExclusive marks an exclusive queue as used, so that it lives as long as the connection. A queue with x-expires
+// must be used by the client instead, and is no longer tracked once it expires.
 func (c *connection) keepExclusive(channel string, queue exclusiveQueue) error {
 	d := rabbitmq.Declaration{Address: c.queueAt(c.queueName(channel)), Arguments: queue.arguments}
 	if d.Arguments["x-expires"] == nil && c.server.Access.VHost(c.vhost).Definition(d)["expires"] == nil {
@@ -104,7 +104,7 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 		return ch.reply(m.NoWait, answer)
 	}
 	err := c.patiently(func(ctx context.Context) error {
-		// The use comes first, so that the queue cannot expire between the lookup and the response.
+		// Mark the queue as used first, so that it cannot expire between the lookup and the response.
 		found, err := c.resolve(ctx, c.queueAt(name))
 		if err == nil {
 			err = c.server.Commands.Touch(ctx, found.Name, 0)
@@ -124,7 +124,7 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 		}
 		consumers, err := c.server.Commands.Consumers(ctx, found.Name)
 		if isCode(err, eventstore.ChannelNotFound) {
-			return nil // the declaration has succeeded, and a very short x-expires has ended since
+			return nil // the queue was declared, but a very short x-expires has already deleted it
 		}
 		answer.ConsumerCount = uint32(consumers)
 		return err
@@ -136,7 +136,8 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 	return ch.reply(m.NoWait, answer)
 }
 
-// findRequester checks that the client behind an address for direct replies still waits. Responders ask that by declaring it.
+// findRequester checks that the client behind a direct reply-to address is still waiting. RPC servers test this by
+// declaring the address.
 func (c *connection) findRequester(address string) error {
 	if address == directReplies {
 		return nil
@@ -227,7 +228,8 @@ func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
 	return ch.reply(m.NoWait, answer)
 }
 
-// consumeReplies gives the channel a queue for replies. RabbitMQ has no such queue, and loses replies without a consumer.
+// consumeReplies implements direct reply-to with an exclusive, auto-delete queue. RabbitMQ uses no queue, and drops
+// replies that have no consumer.
 func (ch *channel) consumeReplies(m *codec.BasicConsume) error {
 	if !m.NoAck {
 		return refuse(preconditionFailed, "reply consumer cannot acknowledge")

@@ -15,17 +15,17 @@ import (
 	"leat/queries"
 )
 
-// Config has the parts of a Server. All fields but Logger, Budget, Readiness and Version are required.
+// Config holds the dependencies of a Server. All fields but Logger, Budget, Readiness and Version are required.
 type Config struct {
 	Commands *commands.Broker
 	Queries  *queries.Queries
 	Access   *access.Guard
 	Streams  api.Streams
 	Logger   *slog.Logger // default: slog.Default()
-	Budget   *budget.Pool // for messages that are not stored yet; default: its own
-	ID       string       // of the broker, as in leat.brokers
-	Version  string       // of the broker
-	// Readiness decides the health checks of Management; default: it has none.
+	Budget   *budget.Pool // memory for messages not stored yet; default: a private pool
+	ID       string       // the broker's id in leat.brokers
+	Version  string       // the broker's version
+	// Readiness backs the health checks of the management API. Default: no checks.
 	Readiness interface {
 		Ready(ctx context.Context) []api.Check
 	}
@@ -96,7 +96,7 @@ func (s *Server) start(conn net.Conn) {
 	})
 }
 
-// list returns the connections of this moment.
+// list returns a snapshot of the open connections.
 func (s *Server) list() []*connection {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -107,7 +107,7 @@ func (s *Server) list() []*connection {
 	return list
 }
 
-// watch sends heartbeats, and ends connections without a sign of life. One goroutine does this for all.
+// watch sends heartbeats and closes connections that miss theirs. One goroutine serves all connections.
 func (s *Server) watch(ended <-chan struct{}) {
 	ticks := time.NewTicker(time.Second)
 	defer ticks.Stop()
@@ -123,8 +123,7 @@ func (s *Server) watch(ended <-chan struct{}) {
 	}
 }
 
-// Shutdown ends all connections. The messages that their consumers have not settled go back. When ctx ends, Shutdown
-// waits no more.
+// Shutdown closes all connections and requeues their unsettled messages. It stops waiting when ctx ends.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.stopping = true

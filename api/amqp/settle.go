@@ -12,12 +12,12 @@ import (
 	"leat/eventstore"
 )
 
-// how a client settles a delivery.
+// how is the kind of a settlement: ack, requeue or reject.
 type how int
 
 const (
 	acked    how = iota
-	requeued     // the message goes back to its place, and the attempt counts
+	requeued     // requeued at its original position; the attempt counts
 	rejected     // the message becomes a dead letter
 )
 
@@ -32,7 +32,7 @@ func howOf(requeue bool) how {
 type delivered struct {
 	from    *source
 	receipt eventstore.Receipt
-	offset  eventstore.Offset // of a stream
+	offset  eventstore.Offset // only for stream messages
 }
 
 // settling is a settlement of a delivery.
@@ -47,29 +47,29 @@ type settled struct {
 	tag uint64
 }
 
-// source is where a channel gets messages: a consumer, or basic.get from a queue. It settles them in the background, all that
-// have come meanwhile together.
+// source supplies a channel with messages: a consumer, or basic.get on a queue. It stores their settlements in the
+// background, in batches.
 type source struct {
 	connection *connection
-	queue      string // name in Leat
-	handle     handle // nil: basic.get
+	queue      string // Leat's channel name for the queue
+	handle     handle // nil for basic.get
 	causes     bool   // the consumer has causesArgument
 
 	// The channel's mu guards these fields.
-	unsettled   int  // messages that the client has
-	uncommitted int  // messages that it has settled in an open transaction; they still count against its prefetch
-	returned    bool // the client has given a message back, which comes before those that were taken ahead
+	unsettled   int  // unacked messages
+	uncommitted int  // messages settled in an open transaction, which still count against prefetch
+	returned    bool // the client requeued a message, which must precede the read-ahead messages
 
 	mu      sync.Mutex
 	pending []settling
-	working chan struct{} // closed when nothing is pending any more; nil: nothing is
-	linger  int           // so many acks may wait for others
-	hurry   chan struct{} // closed to end that wait; nil: no ack waits
+	working chan struct{} // closed when pending is drained; nil while idle
+	linger  int           // how many acks may be held back for batching
+	hurry   chan struct{} // closed to flush held-back acks; nil if there are none
 }
 
 // handle is a consumer of Leat, or a subscription to a stream.
 type handle interface {
-	free(d delivered) // makes room for another message
+	free(d delivered) // frees a prefetch slot
 	settle(ctx context.Context, how how, list []settling) error
 	hold(ctx context.Context) error
 	close()
@@ -95,7 +95,7 @@ func (s *source) add(one settling) {
 // ackTick is how often lingering acks are stored. All connections use the same ticks, so their acks share a transaction.
 const ackTick = 20 * time.Millisecond
 
-// hasten ends the wait for the next tick. The caller holds mu.
+// hasten flushes the held-back acks without waiting for the next tick. The caller holds mu.
 func (s *source) hasten() {
 	if s.hurry != nil {
 		close(s.hurry)
@@ -103,7 +103,8 @@ func (s *source) hasten() {
 	}
 }
 
-// gather waits for more acks. The client gets no response to them, and has its room already. The caller holds mu.
+// gather waits for more acks to batch. That does not delay the client: acks have no response, and their prefetch slots
+// are already free. The caller holds mu.
 func (s *source) gather() {
 	hurry := s.hurry
 	if hurry == nil {
@@ -146,13 +147,13 @@ func (s *source) finish() {
 	}
 }
 
-// keep notes a message that the client has now. The caller holds mu.
+// keep records a delivery as unacked. The caller holds mu.
 func (ch *channel) keep(tag uint64, d delivered) {
 	ch.unacked[tag] = d
 	d.from.unsettled++
 }
 
-// take takes a message back into the books. The caller holds mu.
+// take removes a delivery from unacked and returns it. The caller holds mu.
 func (ch *channel) take(tag uint64) delivered {
 	d := ch.unacked[tag]
 	delete(ch.unacked, tag)
@@ -160,9 +161,9 @@ func (ch *channel) take(tag uint64) delivered {
 	return d
 }
 
-// upTo returns the tags in unacked up to the last one, in order. The caller holds mu, and takes all of them.
+// upTo returns the unacked tags up to last, in order. The caller holds mu, and must remove all of them.
 func (ch *channel) upTo(last uint64) (tags []uint64) {
-	if first := ch.first; last-first > 4*uint64(len(ch.unacked)) && last > first { // most of them are settled
+	if first := ch.first; last-first > 4*uint64(len(ch.unacked)) && last > first { // the range is sparse
 		for tag := range ch.unacked {
 			if tag <= last {
 				tags = append(tags, tag)
@@ -221,7 +222,7 @@ func (ch *channel) takeAll() (list []delivered) {
 	return list
 }
 
-// giveBack gives back what the client has not settled.
+// giveBack requeues the client's unsettled messages.
 func (ch *channel) giveBack() {
 	by := map[*source][]settling{}
 	for _, d := range ch.takeAll() {
@@ -235,16 +236,16 @@ func (ch *channel) giveBack() {
 // mostReceipts is how many receipts a request may have.
 const mostReceipts = 10_000
 
-// settle carries out settlements, each kind together.
+// settle stores settlements, batched by kind.
 func (s *source) settle(all []settling) {
 	by := map[how][]settling{}
 	for _, one := range all {
 		by[one.how] = append(by[one.how], one)
 	}
-	for _, how := range []how{requeued, acked, rejected} { // a dead letter may come back to the queue, behind the requeued
+	for _, how := range []how{requeued, acked, rejected} { // a dead letter may reenter the queue, after requeued messages
 		list := by[how]
 		retry := s.connection.retrySettle
-		if how == acked { // their batch has a deadline of its own
+		if how == acked { // a batch of acks has its own deadline
 			retry = s.connection.patiently
 		}
 		for len(list) > 0 {
@@ -259,8 +260,8 @@ func (s *source) settle(all []settling) {
 	}
 }
 
-// retrySettle is patiently with a deadline for each attempt. A settlement that hung on a silent database connection
-// would keep its messages in flight for ever, because their leases are still being extended.
+// retrySettle retries while the database is unavailable, with a deadline for each attempt. A settlement that hung on an
+// unresponsive connection would keep its messages in flight forever, because their leases are still being extended.
 func (c *connection) retrySettle(settle func(context.Context) error) error {
 	return c.patiently(func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, workWithin)
@@ -316,8 +317,8 @@ func (h queueHandle) free(d delivered)               { h.Free(d.receipt) }
 func (h queueHandle) hold(ctx context.Context) error { return h.Hold(ctx) }
 func (h queueHandle) close()                         { h.Close() }
 
-// hold extends the leases of what the client has not settled, and keeps its exclusive queues. It also expires the cached
-// exchanges, which a client of another broker may have declared again as internal.
+// hold extends the leases of unsettled messages and keeps exclusive queues alive. It also expires the cached exchanges,
+// which a client of another broker may have redeclared as internal.
 func (c *connection) hold() {
 	c.mu.Lock()
 	maps.DeleteFunc(c.targets, func(t target, _ string) bool { return t.exchange != "" })
@@ -346,7 +347,7 @@ func (c *connection) hold() {
 	}
 }
 
-// taken returns what the client has taken with basic.get and not settled, or only in an open transaction.
+// taken returns the basic.get deliveries that are unsettled, or settled only in an open transaction.
 func (ch *channel) taken(from *source) (list []settling) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()

@@ -18,7 +18,7 @@ func TestMain(m *testing.M) { os.Exit(dbtest.Main(m, server.Functions()...)) }
 
 // broker is a broker with its own database.
 type broker struct {
-	address string // of AMQP
+	address string // address of the AMQP listener
 	*client.Client
 }
 

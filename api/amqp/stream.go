@@ -12,7 +12,7 @@ import (
 	"leat/eventstore"
 )
 
-// subscribe makes a consumer of a stream. Its acks only say that the client can take more.
+// subscribe starts a stream consumer. Its acks only serve flow control.
 func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() error, err error) {
 	start, err := startOf(m.Arguments.Get("x-stream-offset"))
 	switch at := c.connection.queueAt(m.Queue); {
@@ -59,7 +59,7 @@ func (c *consumer) subscribe(m *codec.BasicConsume, window int) (run func() erro
 	}, nil
 }
 
-// sourcesOf returns the channels to which the origins of copies were published.
+// sourcesOf returns the channels to which routed copies were originally published.
 func (c *consumer) sourcesOf(messages []*eventstore.StreamMessage) (sources map[eventstore.MessageID]string, err error) {
 	var origins []eventstore.MessageID
 	for _, m := range messages {
@@ -93,7 +93,7 @@ func startOf(value any) (eventstore.Start, error) {
 		switch v {
 		case "first":
 			return eventstore.Start{Kind: eventstore.StartEarliest}, nil
-		case "last": // a chunk is one message here
+		case "last": // RabbitMQ starts at the last chunk, which in Leat is one message
 			return eventstore.Start{Kind: eventstore.StartOffset, Offset: lastOffset}, nil
 		case "next":
 			return eventstore.Start{}, nil
@@ -108,14 +108,14 @@ func startOf(value any) (eventstore.Start, error) {
 // streamHandle is a subscription to a stream.
 type streamHandle struct {
 	connection *connection
-	request    eventstore.SubscribeRequest // its Start follows the deliveries
+	request    eventstore.SubscribeRequest // Start advances with each delivery
 
 	mu      sync.Mutex
 	current api.Subscription
 	closed  bool
 }
 
-// begin subscribes for the first time. As in RabbitMQ, an offset outside the stream means its nearer end.
+// begin opens the first subscription. As in RabbitMQ, an offset out of range is clamped to the stream.
 func (h *streamHandle) begin() error {
 	wanted := h.request.Start
 	if wanted.Kind != eventstore.StartOffset {
@@ -171,7 +171,7 @@ func (h *streamHandle) next(ctx context.Context) (eventstore.StreamBatch, error)
 func (h *streamHandle) free(d delivered) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	_ = h.current.Ack(eventstore.Lease{}, d.offset) // after its end, it needs no room
+	_ = h.current.Ack(eventstore.Lease{}, d.offset) // a closed subscription needs no credit
 }
 
 func (h *streamHandle) close() {
@@ -181,6 +181,6 @@ func (h *streamHandle) close() {
 	h.current.Close()
 }
 
-// A stream keeps its messages, whatever the client says of them.
+// settle does nothing, because a stream keeps its messages however the client settles them.
 func (h *streamHandle) settle(context.Context, how, []settling) error { return nil }
 func (h *streamHandle) hold(context.Context) error                    { return nil }

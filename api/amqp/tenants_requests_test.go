@@ -28,10 +28,10 @@ type response struct {
 	body   string
 }
 
-// absentName turns the names of payroll's channels into names that nothing has.
+// absentName turns the names of payroll's channels into names that do not exist.
 var absentName = strings.NewReplacer("salaries", "SALARIES", "raises", "RAISES", "taxes", "TAXES", "ledger", "LEDGER")
 
-// absent returns the request for something that does not exist, if its path names something foreign.
+// absent returns the same request for a nonexistent resource, if its path names another tenant's.
 func (r request) absent() request {
 	if strings.Contains(r.path, "payroll") && !strings.Contains(r.path, "?") {
 		r.path = absentName.Replace(r.path)
@@ -73,7 +73,7 @@ type document struct {
 
 type schema struct {
 	Ref        string `json:"$ref"`
-	Type       any    // a name, or a list of names
+	Type       any    // a JSON Schema type name, or a list of them
 	Format     string
 	Enum       []any
 	Required   []string
@@ -95,8 +95,8 @@ func (u tenant) document() (doc document) {
 	return doc
 }
 
-// bodies returns a value with the required fields, which name the channel own, and then a variant for each text in the schema,
-// which names the channel foreign.
+// bodies returns a minimal body whose required fields name the user's own channel, followed by one variant per string
+// field that names the other tenant's channel.
 func (doc document) bodies(s schema, name, own, foreign string) []any {
 	if s.Ref != "" {
 		s = doc.Components.Schemas[path.Base(s.Ref)]
@@ -122,7 +122,7 @@ func (doc document) bodies(s schema, name, own, foreign string) []any {
 	least, variants := map[string]any{}, map[string][]any{}
 	for name, property := range s.Properties {
 		variants[name] = doc.bodies(property, name, own, foreign)
-		if slices.Contains(s.Required, name) || name == "payload" || name == "all" { // the last two have alternatives
+		if slices.Contains(s.Required, name) || name == "payload" || name == "all" { // one of several alternatives is required
 			least[name] = variants[name][0]
 		}
 	}
@@ -139,7 +139,8 @@ func (doc document) bodies(s schema, name, own, foreign string) []any {
 
 var parameter = regexp.MustCompile(`\{\w+\}`)
 
-// pathsOf returns the paths of a route with all combinations of values. Parameters without values get those of "".
+// pathsOf expands a route with all combinations of parameter values. values[""] is the default for parameters without
+// an entry.
 func pathsOf(route string, values map[string][]string) (paths []string) {
 	name := parameter.FindString(route)
 	if name == "" {
@@ -155,8 +156,8 @@ func pathsOf(route string, values map[string][]string) (paths []string) {
 	return paths
 }
 
-// requests returns calls of all routes for a user who is at home in a virtual host: first reads, and last deletions. With
-// allBodies, each text in a body names a foreign channel once.
+// requests returns calls of all routes for a member of the virtual host home, with reads first and deletions last. With
+// allBodies, each string field of a body names another tenant's channel once.
 func (doc document) requests(home string, ids []string, allBodies bool) (all []request) {
 	prefix := strings.TrimPrefix(home+".", "/.")
 	queues, streams := []string{prefix + "salaries", "payroll.salaries"}, []string{prefix + "ledger", "payroll.ledger"}
@@ -194,7 +195,8 @@ func (doc document) requests(home string, ids []string, allBodies bool) (all []r
 
 var namelessParameters = []string{"asOf", "cursor", "from", "since", "ticket", "until"}
 
-// variants returns the requests for a path. Unless the path is foreign itself, they have names in each parameter and field.
+// variants returns the requests for a path. Unless the path itself belongs to another tenant, they try the names in
+// each parameter and field.
 func (doc document) variants(method, route, path string, names []string, allBodies bool) (all []request) {
 	op := doc.Paths[route][method]
 	r, bodies := request{strings.ToUpper(method), route, path, "", op.Responses["101"] != nil}, []string{""}

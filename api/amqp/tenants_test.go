@@ -42,7 +42,8 @@ vhosts:
   classified: {policies: {p: {pattern: '', definition: {max-length: 9}}}}
 channels: {payroll.inbox: {}, orders: {}}`
 
-// furnish gives a virtual host one of everything, with a text in it. It returns the ids of a message and a link.
+// furnish creates one resource of each kind in a virtual host, each containing text. It returns the ids of a message
+// and a link.
 func (u tenant) furnish(vhost, text string) []string {
 	u.t.Helper()
 	ch, prefix := u.in(vhost), strings.TrimPrefix(vhost+".", "/.")
@@ -53,7 +54,7 @@ func (u tenant) furnish(vhost, text string) []string {
 	publish(u.t, ch, "raises", text, message, message, message)
 	require.NoError(u.t, scene{ch, u.t}.get("salaries").Reject(false))
 
-	// These record no virtual host, and so can be named from /.
+	// Channels declared over HTTP record no virtual host, so clients of the virtual host / can address them.
 	u.expect(201, "PUT /v1/channels/"+prefix+"taxes", "")
 	u.expect(201, "PUT /v1/channels/"+prefix+"ledger", `{"kind":"stream"}`)
 	u.expect(201, "PUT /v1/streams/"+prefix+"ledger/points/"+text, "")
@@ -61,7 +62,7 @@ func (u tenant) furnish(vhost, text string) []string {
 	u.expect(201, "PUT /v1/schedules/"+prefix+"salaries", fmt.Sprintf(`{"cron":"0 0 29 2 *","payload":%q,"channel":"%staxes"}`, text, prefix))
 	must(u.in("/").Consume(prefix+"taxes", text, false, false, false, false, nil))
 
-	must(ch.QueueDeclarePassive("salaries", true, false, false, false, nil)) // the rejection is stored
+	must(ch.QueueDeclarePassive("salaries", true, false, false, false, nil)) // waits until the rejection is stored
 	waiting := must(u.Messages(u.t.Context(), prefix+"salaries", client.MessagesFilter{})).Messages
 	link := must(u.Links(u.t.Context(), client.LinksFilter{Target: prefix + "salaries"})).Links[0]
 	return []string{waiting[0].MessageID.String(), link.ID.String()}
@@ -112,9 +113,9 @@ func TestTenantsStayApart(t *testing.T) {
 		}
 		u.tryMethods(name)
 		u.trySockets(doc, name)
-		for _, r := range doc.requests(home, ids[home], name == "owner") { // the others are refused whatever the body says
+		for _, r := range doc.requests(home, ids[home], name == "owner") { // only the owner tries all bodies; other users are denied regardless
 			if name == "scraper" && r.route == "/metrics" {
-				continue // this is what it is for
+				continue // a scraper is meant to see all metrics
 			}
 			got := u.send(r)
 			if at := strings.Index(got.body, marker); at >= 0 {
@@ -141,7 +142,8 @@ func methods() (all []codec.Method) {
 	return all
 }
 
-// tryMethods puts foreign names into each text of each method. The broker must refuse, or reply as for a name that nothing has.
+// tryMethods puts another tenant's names into each string field of each method. The broker must deny access, or reply
+// as for a nonexistent name.
 func (u tenant) tryMethods(user string) {
 	u.t.Helper()
 	targets := [][2]string{{"payroll", "salaries"}, {"payroll", "raises"}, {"/", "payroll.salaries"}, {"/", "payroll.raises"}, {"/", "payroll.taxes"}}
@@ -178,7 +180,7 @@ func (u tenant) tryMethods(user string) {
 	}
 }
 
-// fillOwn makes a method name what every virtual host of the test has.
+// fillOwn fills a method with names that exist in every virtual host of the test.
 func fillOwn(m codec.Method) {
 	own := map[string]string{"Queue": "salaries", "Exchange": "raises", "Source": "raises", "Destination": "raises", "Type": "topic", "ConsumerTag": "tag"}
 	if _, publishes := m.(*codec.BasicPublish); publishes {

@@ -28,7 +28,7 @@ func TestHungConsumers(t *testing.T) {
 		limit := func(ms int) {
 			tenant{broker: b, t: t}.expect(204, "PUT /api/policies/%2F/raised", fmt.Sprintf(`{"pattern": "^raised$", "definition": {"consumer-timeout": %d}}`, ms))
 		}
-		limit(9000) // less than the interval of regular extensions
+		limit(9000) // a timeout shorter than the interval of lease extensions
 		declare(t, ch, "raised", nil)
 		publish(t, ch, "", "raised", texts("1")...)
 		next(t, consume(t, ch, "raised"))
@@ -57,7 +57,7 @@ func TestHungConsumers(t *testing.T) {
 			return n
 		}
 		before := releases()
-		require.NoError(t, first.Ack(false)) // ends its time away, and leaves room for one
+		require.NoError(t, first.Ack(false)) // makes the consumer active again, with one free prefetch slot
 		require.Equal(t, "1", string(next(t, deliveries).Body))
 		for end := time.Now().Add(time.Second); time.Now().Before(end); <-time.After(50 * time.Millisecond) {
 			require.LessOrEqual(t, releases(), before+1, "only the claim that was waiting takes too much")

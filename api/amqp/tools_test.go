@@ -23,7 +23,7 @@ func (u tenant) hole() *rabbithole.Client {
 	return hole
 }
 
-// must fails the test that calls it, through a panic.
+// must returns the value, or panics on an error, which fails the test.
 func must[T any](value T, err error) T {
 	if err != nil {
 		panic(err)

@@ -13,14 +13,14 @@ import (
 	"leat/eventstore"
 )
 
-// beginTransaction takes mu, because hold reads the settlements.
+// beginTransaction takes mu, because connection.hold reads the settlements concurrently.
 func (ch *channel) beginTransaction() {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	ch.tx = &transaction{}
 }
 
-// commit stores the publishes and acks of the transaction atomically. Its rejections follow.
+// commit stores the publishes and acks of the transaction atomically, and applies its rejections afterwards.
 func (ch *channel) commit() error {
 	if ch.tx == nil {
 		return refuse(preconditionFailed, "channel is not transactional")
@@ -42,8 +42,8 @@ func (ch *channel) commit() error {
 	return ch.reply(false, &codec.TxCommitOK{})
 }
 
-// settleCommitted makes room for the consumers, and carries out the rejections of a transaction. As in RabbitMQ, a requeued
-// message is back before a dead letter arrives.
+// settleCommitted frees the prefetch slots of a committed transaction and applies its rejections. As in RabbitMQ,
+// requeues come before dead-lettering.
 func (ch *channel) settleCommitted(list []settled) {
 	var dead []settling
 	ch.mu.Lock()
@@ -82,8 +82,8 @@ func (ch *channel) endUncommitted(list []settled) {
 	ch.uncommitted -= len(list)
 }
 
-// markReturned gives a requeued message precedence over waiting ones if its consumer has had no room before the requeue.
-// The caller holds mu.
+// markReturned gives a requeued message precedence over waiting messages if its consumer's prefetch window was full
+// before the requeue. The caller holds mu.
 func (ch *channel) markReturned(list []settled) {
 	first, count := map[*source]how{}, map[*source]int{}
 	for _, s := range list {
@@ -98,7 +98,7 @@ func (ch *channel) markReturned(list []settled) {
 	}
 }
 
-// unit is what a transaction stores atomically.
+// unit holds the publishes and acks that an AMQP transaction stores atomically.
 type unit struct {
 	parts     []*txPart
 	acks      []commands.SettleRequest
@@ -117,10 +117,10 @@ func (c *connection) partsOf(published []*publishing) (parts []*txPart) {
 		byName := func(a, b target) int {
 			return cmp.Or(cmp.Compare(a.exchange, b.exchange), cmp.Compare(a.queue, b.queue))
 		}
-		for _, t := range slices.SortedFunc(maps.Keys(w), byName) { // transactions lock in the same order where they can
+		for _, t := range slices.SortedFunc(maps.Keys(w), byName) { // keep the lock order consistent where possible
 			var part *txPart
 			for _, p := range w[t] {
-				p.unrouted = true // until a part arrives somewhere
+				p.unrouted = true // cleared once one of its targets routes the message
 				if part == nil || len(part.of) == mostMessages || part.bytes+p.bytes() > mostBatch {
 					part = &txPart{target: t}
 					parts = append(parts, part)
@@ -196,7 +196,8 @@ func (c *connection) requestsOf(ctx context.Context, parts []*txPart) ([]command
 	return requests, nil
 }
 
-// gonePart returns the index in a list of the part whose channel was deleted, or declared again.
+// gonePart reports whether err means that the channel of a transaction's part was deleted or redeclared, and returns
+// that part's index in the named list.
 func gonePart(err error, list string) (i int, gone bool) {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || e.Code != eventstore.ChannelNotFound && e.Code != eventstore.ReceiptUnknown {

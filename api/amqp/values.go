@@ -12,10 +12,10 @@ import (
 	"leat/api/amqp/internal/codec"
 )
 
-// object writes a JSON object. Usual values need no reflection.
+// object builds a JSON object, without reflection for common types.
 type object struct {
 	text  []byte
-	lossy bool // reading the text would not give all names and values back
+	lossy bool // some name or value does not survive a JSON round trip
 	err   error
 }
 
@@ -78,7 +78,7 @@ func storable(s string) string {
 	return strings.ReplaceAll(strings.ToValidUTF8(s, "\uFFFD"), "\x00", "\uFFFD")
 }
 
-// toJSON returns a value for JSON. same says that fromJSON gives the value back with its type.
+// toJSON converts an AMQP value for JSON. same reports whether fromJSON restores both value and type.
 func toJSON(value any) (as any, same bool) {
 	switch v := value.(type) {
 	case nil, bool, int32:
@@ -88,7 +88,7 @@ func toJSON(value any) (as any, same bool) {
 	case string:
 		return storable(v), storable(v) == v
 	case float64:
-		if size := math.Abs(v); size != 0 && !(size > 1e-15 && size < 1e15) { // also infinite, or not a number
+		if size := math.Abs(v); size != 0 && !(size > 1e-15 && size < 1e15) { // includes infinity and NaN
 			return strconv.FormatFloat(v, 'g', -1, 64), false
 		}
 		text := strconv.FormatFloat(v, 'f', -1, 64)
@@ -125,8 +125,8 @@ func toJSON(value any) (as any, same bool) {
 	}
 }
 
-// comparedAs returns the value that a headers exchange compares, and whether toJSON shows another one. RabbitMQ does not
-// tell bytes from a string, nor one size of a float from the other.
+// comparedAs normalizes a value for matching in a headers exchange, and reports whether the result differs from
+// toJSON's. RabbitMQ treats bytes and strings alike, and both float sizes.
 func comparedAs(value any) (as any, differs bool) {
 	switch v := value.(type) {
 	case []byte:
@@ -143,7 +143,8 @@ func comparedAs(value any) (as any, differs bool) {
 	return value, false
 }
 
-// mostCompared keeps a large binary header from being stored once more. A longer one only matches a binding of its own type.
+// mostCompared limits the size of a binary header that is stored a second time for matching. A larger header only
+// matches a binding of the same type.
 const mostCompared = 4 << 10
 
 // fromJSON reads a value for a table.
@@ -194,7 +195,7 @@ func numberOf(text string) any {
 	n, err := strconv.ParseInt(text, 10, 64)
 	switch {
 	case err != nil:
-		float, _ := strconv.ParseFloat(text, 64) // out of range, it is infinite
+		float, _ := strconv.ParseFloat(text, 64) // a number out of range becomes infinity
 		return float
 	case n == int64(int32(n)):
 		return int32(n)

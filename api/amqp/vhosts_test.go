@@ -111,7 +111,7 @@ func TestVHostsAreNamespaces(t *testing.T) {
 	publish(t, shop, "", "orders", texts("shop")...)
 	require.Equal(t, []string{"root"}, bodiesOf(t, root, "shop.orders"))
 
-	// Others come first, but do not get the dead letters.
+	// Channels with colliding names are declared first, but must not get the dead letters.
 	require.NoError(t, root.ExchangeDeclare("shop.dlx", "fanout", true, false, false, false, nil))
 	declare(t, shop, "dlx.exchange", nil)
 	require.NoError(t, shop.ExchangeDeclare("dlx", "fanout", true, false, false, false, nil))
@@ -125,7 +125,8 @@ func TestVHostsAreNamespaces(t *testing.T) {
 	dead := next(t, consume(t, shop, "dlx.exchange"))
 	require.Equal(t, []any{"shop", "dlx", "orders"}, []any{string(dead.Body), dead.Exchange, dead.Headers["x-first-death-queue"]})
 
-	// The name that a publisher has cached stays in its virtual host.
+	// A publisher's cached target must not reach a queue of another virtual host that later takes the same channel
+	// name.
 	declare(t, shop, "brief", nil)
 	publish(t, shop, "", "brief", texts("a")...)
 	_, err := shop.QueueDelete("brief", false, false, false)

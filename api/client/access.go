@@ -56,7 +56,7 @@ func (c *Client) RevokeToken(ctx context.Context, id string) error {
 	return err
 }
 
-// Session returns the user that the client is for the broker.
+// Session returns the user that the client is authenticated as.
 func (c *Client) Session(ctx context.Context) (api.Session, error) {
 	return call[api.Session](ctx, c, request{method: http.MethodGet, path: []string{"v1", "session"}})
 }

@@ -63,15 +63,14 @@ func (c *Client) StreamEvents(ctx context.Context, f EventsFilter) iter.Seq2[api
 
 // CopyConfig configures CopyEvents.
 type CopyConfig struct {
-	// CopyEvents calls OnLost after a lost connection, with the time until the next
-	// attempt, and OnResumed after it has connected again. Both only happen with Follow.
+	// CopyEvents calls OnLost after a lost connection, with the time until the next attempt, and OnResumed after it has
+	// reconnected. Both only happen with Follow.
 	OnLost    func(err error, retryIn time.Duration)
 	OnResumed func(from domain.Position)
 }
 
-// CopyEvents writes all selected events as NDJSON. It writes only complete lines, and
-// returns the position of the last one. With Follow, it connects again after a lost
-// connection, and continues after this position.
+// CopyEvents writes all selected events as NDJSON. It writes only complete lines, and returns the position of the last
+// one. With Follow, it reconnects after a lost connection, and continues after this position.
 func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, config CopyConfig) (last domain.Position, err error) {
 	copied := &lineCopy{to: w}
 	var wait backoff
@@ -105,8 +104,8 @@ func (c *Client) CopyEvents(ctx context.Context, w io.Writer, f EventsFilter, co
 	}
 }
 
-// canResume reports whether reading the log may continue after the error. It may not after a refusal,
-// or if the first connection failed.
+// canResume reports whether reading the log can resume after err. It cannot if the server rejected the request or the
+// first connection failed.
 func canResume(err error, resumed bool) bool {
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		return p.Status >= http.StatusInternalServerError
@@ -126,12 +125,12 @@ func (e *brokenAnswerError) Unwrap() error { return e.err }
 type lineCopy struct {
 	to     io.Writer
 	buffer []byte
-	last   domain.Position // of the last line
+	last   domain.Position // position of the last event copied
 	lines  int
 	broken bool // the writer has failed
 }
 
-// all copies an answer completely.
+// all copies a whole response body.
 func (l *lineCopy) all(from io.Reader) error {
 	rest := 0 // length of an incomplete line
 	for {
@@ -206,7 +205,7 @@ func endOfAnswer(line []byte) error {
 	return end.Error
 }
 
-// positionOf reads the first field of an event.
+// positionOf parses the position that begins an event's JSON line. If there is none, it returns otherwise.
 func positionOf(line []byte, otherwise domain.Position) domain.Position {
 	digits, ok := bytes.CutPrefix(line, []byte(`{"position":`))
 	if n := bytes.IndexByte(digits, ','); ok && n > 0 {

@@ -59,7 +59,8 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 	case !refusedWith(err, domain.VersionConflict):
 		return result, &UnansweredError{err}
 	}
-	// The conflict may be with the lost request, if the stream has forgotten its dedup IDs.
+	// If the stream's dedup window has passed, the conflict may come from our own earlier attempt, whose response was
+	// lost.
 	ch, _, failed := untilAnswered(ctx, func() (api.Channel, error) { return c.Channel(ctx, stream) })
 	if failed != nil || ch.Policy == nil || time.Since(began) >= time.Duration(ch.Policy.DedupWindow) {
 		return result, &UnansweredError{lost}
@@ -72,8 +73,8 @@ const (
 	repeatFor     = time.Minute
 )
 
-// untilAnswered makes an idempotent call. If its outcome is unknown, which is the error lost, it repeats the call until
-// it succeeds or fails for good.
+// untilAnswered makes an idempotent call. If the outcome is unknown, it retries until the call succeeds or fails
+// permanently. lost is the error that left the outcome unknown.
 func untilAnswered[T any](ctx context.Context, call func() (T, error)) (result T, lost, err error) {
 	if err := ctx.Err(); err != nil {
 		return result, nil, err
@@ -92,7 +93,7 @@ func untilAnswered[T any](ctx context.Context, call func() (T, error)) (result T
 	}
 }
 
-// unsent reports whether a mistake in the client's options, its token file or its authorities, has kept a request back.
+// unsent reports whether a request was never sent because the client's options, token file or CAs are wrong.
 func unsent(err error) bool {
 	return errors.As(err, new(*fs.PathError)) || errors.As(err, new(*tls.CertificateVerificationError))
 }
@@ -104,7 +105,7 @@ var ErrHistoryTrimmed = errors.New("retention has removed a part of the key's hi
 type UpdateConfig struct {
 	// Snapshot saves loading the messages up to its version. See LoadAfter.
 	Snapshot *Snapshot
-	// AllowTrimmed decides also on a history from which retention has removed messages.
+	// AllowTrimmed calls decide even if retention has removed part of the history.
 	AllowTrimmed bool
 	// DedupID names the command, so that it is stored once within the dedupWindow of the stream. Repeating it returns the
 	// first result, marked as Duplicate, without calling decide. It replaces the dedup IDs of the messages.
@@ -146,7 +147,7 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 			}
 		}
 		result, err := c.Append(ctx, stream, key, history.Version, messages...)
-		// A conflict at an unchanged version would repeat for ever: only some of the messages were duplicates.
+		// A conflict at an unchanged version would repeat forever: only some of the messages were duplicates.
 		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Current == nil || p.Current.Version == history.Version {
 			return result, err
 		}

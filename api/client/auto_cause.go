@@ -25,7 +25,7 @@ type causesKey struct{}
 // contextCauses are the causes that a context gives to messages.
 type contextCauses struct {
 	ids      []domain.MessageID
-	received *identity // who received the message of a handler; nil if the caller has named the ids
+	received *identity // the client that received the handled message; nil for explicit ids
 }
 
 // WithCauses returns a context that gives these causes to the messages that are published with it, unless they have a
@@ -34,9 +34,9 @@ func WithCauses(ctx context.Context, ids ...domain.MessageID) context.Context {
 	return context.WithValue(ctx, causesKey{}, contextCauses{ids: slices.Clone(ids)})
 }
 
-// Causes returns what a message without a CausedBy gets if this client publishes it with ctx: the ids of WithCauses, or
-// the message that Consume or Subscribe has passed to a handler together with ctx. The latter requires that the client
-// that received it has the same URL and credentials, and that the broker records causes.
+// Causes returns the default CausedBy of messages that this client publishes with ctx: the ids from WithCauses, or the
+// message that Consume or Subscribe passed to a handler with ctx. The latter requires that the receiving client has the
+// same URL and credentials, and that the broker records causes.
 func (c *Client) Causes(ctx context.Context) []domain.MessageID {
 	causes, _ := ctx.Value(causesKey{}).(contextCauses)
 	if causes.received != nil && (c.options.NoAutoCause || *causes.received != c.identity) {
@@ -53,7 +53,7 @@ func (c *Client) handling(ctx context.Context, id domain.MessageID) context.Cont
 	return context.WithValue(ctx, causesKey{}, contextCauses{[]domain.MessageID{id}, &c.identity})
 }
 
-// withoutAutoCause removes the message of a handler from ctx, and keeps the ids of WithCauses.
+// withoutAutoCause removes a handler's automatic cause from ctx, but keeps the ids from WithCauses.
 func withoutAutoCause(ctx context.Context) context.Context {
 	if causes, _ := ctx.Value(causesKey{}).(contextCauses); causes.received != nil {
 		return WithCauses(ctx)
@@ -61,7 +61,7 @@ func withoutAutoCause(ctx context.Context) context.Context {
 	return ctx
 }
 
-// withCauses returns messages that have the causes of ctx. It does not change the caller's.
+// withCauses returns the messages with the causes from ctx added. It does not modify the caller's slice.
 func (c *Client) withCauses(ctx context.Context, messages []api.Message) []api.Message {
 	causes := c.Causes(ctx)
 	if len(causes) == 0 {

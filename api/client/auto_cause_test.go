@@ -13,7 +13,8 @@ import (
 	"leat/eventstore"
 )
 
-// The fake queue opens a connection as brokers before 1.3.0 do, which refuse causedBy. The contract's scenarios test the others.
+// The fake queue behaves like a broker before 1.3.0, which rejects causedBy. The contract scenarios cover newer
+// brokers.
 func TestNoAutomaticCauseWithAnOlderBroker(t *testing.T) {
 	t.Parallel()
 	q, server := newFakeQueue(t, "standard", time.Minute)

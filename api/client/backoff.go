@@ -6,20 +6,19 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// firstWait and maxWait bound the pause before another attempt.
+// firstWait and maxWait are the initial and the maximum retry backoff.
 const (
 	firstWait = 50 * time.Millisecond
 	maxWait   = 10 * time.Second
 )
 
-// backoff computes pauses that get longer. They are random, so that clients which lost
-// their connections together do not all connect together again.
+// backoff computes exponential backoff with jitter, so that clients that were disconnected together do not all
+// reconnect together.
 type backoff struct {
 	last time.Duration
 }
 
-// next returns a random time between half of the present pause and all of it. The pause
-// doubles each time.
+// next returns a random delay between half of the current backoff and all of it. The backoff doubles each time.
 func (b *backoff) next() time.Duration {
 	b.last = supervise.Backoff{Min: firstWait, Max: maxWait}.Next(b.last)
 	return supervise.Jitter(b.last)

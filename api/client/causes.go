@@ -14,7 +14,7 @@ import (
 type FlowFilter struct {
 	Scope  string // ancestors, descendants, or direct for both; "" is all: the ancestors, and everything that descends from them
 	Cursor string // NextCursor of the previous page
-	Limit  int    // 1 to 1000; 0 is the server's default
+	Limit  int    // page size, 1 to 1000; 0 is the server's default
 }
 
 // Flow returns a page of the messages that are connected to a message by causes and copies. Pages go outward: first the message,
@@ -33,7 +33,7 @@ type ObservedFlowsFilter struct {
 	Since   time.Time // counts from the beginning of this day in UTC; zero is 7 days ago
 }
 
-// ObservedFlows returns between which channels messages have caused others.
+// ObservedFlows returns the pairs of channels that are connected by message causes.
 func (c *Client) ObservedFlows(ctx context.Context, f ObservedFlowsFilter) (api.ObservedFlows, error) {
 	v := url.Values{}
 	set(v, "channel", f.Channel)

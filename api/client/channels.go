@@ -20,7 +20,7 @@ type ChannelsFilter struct {
 	Kind   string // queue, stream or exchange; "" is all
 	Sort   string // dead, ready, oldest or name; "" is by name
 	Cursor string // NextCursor of the previous page
-	Limit  int    // 1 to 1000; 0 is the server's default
+	Limit  int    // page size, 1 to 1000; 0 is the server's default
 }
 
 // ChannelPage returns a page of channels, with their number and the sum of their counts. With

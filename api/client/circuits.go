@@ -14,7 +14,7 @@ type CircuitsFilter struct {
 	RoutingKey *string
 	State      string // open, halfOpen or closing
 	Cursor     string // NextCursor of the previous page
-	Limit      int    // 1 to 1000
+	Limit      int    // page size, 1 to 1000
 }
 
 // Circuits returns a page of the circuits that are not closed, ordered by queue and routing

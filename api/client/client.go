@@ -37,17 +37,16 @@ type Options struct {
 	// TokenFile has the token instead. The client reads it again for each request and connection, so
 	// that another program can replace a token before it expires.
 	TokenFile string
-	// TLS configures the default HTTP client for https: the authorities that it trusts, and its own
-	// certificate. Default: the authorities of the system.
+	// TLS configures the default HTTP client for https: the trusted CAs and the client certificate. Default: the
+	// system's CAs.
 	TLS *tls.Config
 	// HTTP sends the requests. By default, the client makes its own http.Client, which has
 	// no timeout: only the context of a call ends it.
 	HTTP *http.Client
-	// MaxConnections bounds the idle connections that the default HTTP client keeps.
-	// Default: 256.
+	// MaxConnections limits the idle connections that the default HTTP client keeps. Default: 256.
 	MaxConnections int
-	// NoAutoCause keeps the client from naming the message of a handler as the cause of what is
-	// published with the handler's context. See Client.Causes.
+	// NoAutoCause disables automatic causes: messages published with a handler's context no longer name the handled
+	// message as their cause. See Client.Causes.
 	NoAutoCause bool
 }
 
@@ -59,10 +58,10 @@ type Client struct {
 	asOf           string
 	maxAge         time.Duration
 	replies        *sync.Map     // the reply queues that this client has declared
-	acksApartUntil *atomic.Int64 // Unix time until which polls carry no acks, because the broker has refused them
+	acksApartUntil *atomic.Int64 // Unix time until which acks are sent separately from polls, for an older broker
 
 	identity      identity
-	recordsCauses *atomic.Bool // what the broker said at the last connection of a consumer or subscription
+	recordsCauses *atomic.Bool // whether the broker records causes, as of the last consumer or subscription handshake
 }
 
 // errNotURL does not quote the URL, which may have a password.
@@ -120,17 +119,16 @@ func transport(options Options, socket string) *http.Transport {
 	return t
 }
 
-// AsOf returns a client that reads the past: at a position of the log, or at a time (RFC
-// 3339). This is possible for Channels, Channel, Messages, DeadLetters, Circuits and
-// Message. The server refuses other calls.
+// AsOf returns a client for point-in-time queries, at a log position or a time (RFC 3339). It supports Channels,
+// Channel, Messages, DeadLetters, Circuits and Message. The server rejects other calls.
 func (c *Client) AsOf(moment string) *Client {
 	past := *c
 	past.asOf = moment
 	return &past
 }
 
-// MaxAge returns a client that accepts answers about the state of the broker that others got
-// in the last seconds, up to a minute. So many programs that look often cost as much as one.
+// MaxAge returns a client that accepts cached responses about the broker's state up to the given age, at most a minute.
+// Many polling clients then cost no more than one.
 func (c *Client) MaxAge(age time.Duration) *Client {
 	other := *c
 	other.maxAge = age
@@ -263,10 +261,10 @@ func (c *Client) url(r request) string {
 	return u.String()
 }
 
-// maxProblem bounds how much of an error answer the client reads.
+// maxProblem is the maximum number of bytes read from an error response.
 const maxProblem = 1 << 20
 
-// problem reads a refusal. The answer may come from a proxy and have another form.
+// problem decodes an error response, which may come from a proxy in another format.
 func problem(response *http.Response) error {
 	data, err := io.ReadAll(io.LimitReader(response.Body, maxProblem))
 	if err != nil {

@@ -178,7 +178,7 @@ func TestExactBytes(t *testing.T) {
 	require.Equal(t, payload, string(deliveries[0].Payload))
 }
 
-// A proxy may answer in its own format.
+// A proxy may respond in its own format.
 func TestNoProblem(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -10,17 +10,16 @@ import (
 )
 
 const (
-	// settleWithin bounds the wait for the server's last answers.
+	// settleWithin is the timeout for outstanding responses at shutdown.
 	settleWithin = 5 * time.Second
-	// commitAgain is the pause before the client repeats a commit that the server could not
-	// make.
+	// commitAgain is the delay before retrying a commit that failed on the server.
 	commitAgain = 500 * time.Millisecond
 	// A busy subscription commits when the wall clock passes a multiple of commitTick. So the commits of many
 	// subscriptions reach the server together, and share a transaction.
 	commitTick = 25 * time.Millisecond
 	// ackGap is the least time between acks that count as commits, so that a busy subscription sends one for many messages.
 	ackGap = 5 * time.Millisecond
-	// longTime is the value of a timer that is not needed.
+	// longTime is the duration given to an idle timer.
 	longTime = time.Hour
 )
 
@@ -33,20 +32,20 @@ type commitWriter struct {
 	s    *subscription
 	sock *socket
 	gone chan struct{} // closed when the connection has ended
-	auto bool          // the server commits what is acked, so only the last commit needs a frame
+	auto bool          // auto-commit: acks count as commits, so only the final commit needs a frame
 
 	// The subscription's mu protects these fields.
-	seen       domain.Offset // after the last offset of this connection
+	seen       domain.Offset // offset after the last message received on this connection
 	frames     []any         // frames to write
 	unanswered offsets       // commits that wait for an answer
 	committed  offsets
-	acked      offsets // the last acks
+	acked      offsets // last acked offset of each lease
 	ackedAt    time.Time
 	settled    int       // number of handled messages at the last commit
 	at         time.Time // time of the last commit
 	busy       bool      // the last commit covered several messages
-	again      bool      // repeat a refused commit,
-	notBefore  time.Time // but not before this time
+	again      bool      // a rejected commit must be retried
+	notBefore  time.Time // earliest time of the retry
 }
 
 func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) *commitWriter {
@@ -82,7 +81,7 @@ func (p *commitWriter) run(running context.Context) {
 		frame, wait := p.write(last)
 		if frame != nil {
 			if err := p.sock.write(frame); err != nil {
-				p.sock.drop() // the reader returns the error
+				p.sock.drop() // the reading goroutine reports the error
 				return
 			}
 			continue
@@ -158,8 +157,7 @@ func (p *commitWriter) commit(last bool) (wait time.Duration) {
 	return longTime
 }
 
-// beyond returns the offsets that handlers have reached on this connection, if they are
-// greater than the others.
+// beyond yields each lease whose handled offset on this connection is greater than its offset in others.
 func (p *commitWriter) beyond(others offsets) iter.Seq2[domain.Lease, domain.Offset] {
 	return func(yield func(domain.Lease, domain.Offset) bool) {
 		for by, next := range p.s.done {
@@ -192,7 +190,7 @@ func (p *commitWriter) due(last bool) time.Duration {
 	}
 }
 
-// quiet reports whether the server has answered all commits.
+// quiet reports whether the server has responded to all commits.
 func (p *commitWriter) quiet() bool {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
@@ -205,7 +203,7 @@ func (p *commitWriter) quiet() bool {
 	return len(p.unanswered) == 0
 }
 
-// saw notes the offset after a frame.
+// saw records the offset that follows a received frame.
 func (p *commitWriter) saw(next domain.Offset) {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()

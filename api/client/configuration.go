@@ -9,10 +9,10 @@ import (
 	"leat/api"
 )
 
-// ConfigurationOptions says how far a configuration may go.
+// ConfigurationOptions controls which destructive changes a configuration may make.
 type ConfigurationOptions struct {
 	Prune bool // delete what earlier configurations have declared, and this one does not list
-	Force bool // do so even if messages are lost
+	Force bool // delete even if messages are lost
 }
 
 // Configuration returns a configuration that declares everything as it is now, or at the moment of AsOf.
@@ -27,7 +27,7 @@ type RevisionsFilter struct {
 	Kind    string // channel, link, relay, mirror, schedule, user, token or config
 	Actor   string // a user or client
 	Cursor  string // NextCursor of the previous page
-	Limit   int    // 1 to 1000
+	Limit   int    // page size, 1 to 1000
 }
 
 // ConfigurationHistory returns who changed what, newest first. Only administrators get users and tokens.
@@ -46,8 +46,8 @@ func (c *Client) PlanConfiguration(ctx context.Context, file []byte, options Con
 	return c.configure(ctx, "plan", file, options)
 }
 
-// ApplyConfiguration declares, alters and deletes everything that a configuration says, or nothing. file is an
-// api.Configuration in YAML or JSON. If it is nil, it is the configuration that was applied last.
+// ApplyConfiguration applies a configuration atomically, declaring, altering and deleting as needed. file is an
+// api.Configuration in YAML or JSON. If it is nil, the last applied configuration is used.
 func (c *Client) ApplyConfiguration(ctx context.Context, file []byte, options ConfigurationOptions) (api.Plan, error) {
 	return c.configure(ctx, "apply", file, options)
 }

@@ -21,12 +21,10 @@ type ConsumeConfig struct {
 	// FIFO queue, messages of the same routing key are still processed one after another.
 	// Default: 1.
 	Concurrency int
-	// Prefetch bounds the messages that the consumer has taken and not settled, 1 to 1,000.
-	// Messages that wait for a handler longer than a lease go back to the queue. Default: twice
-	// as many as the handlers can have, and at least 20.
+	// Prefetch limits the consumer's unsettled messages, 1 to 1,000. Messages that wait for a handler longer than a
+	// lease go back to the queue. Default: twice as many as the handlers can process at once, and at least 20.
 	Prefetch int
-	// MaxBatch bounds the messages that ConsumeBatches gives to a handler at once. Default:
-	// 100.
+	// MaxBatch is the maximum batch size of ConsumeBatches. Default: 100.
 	MaxBatch int
 	// Lease is the lease time of each message. The client extends the lease while the
 	// message waits or is processed. Default: the lease time of the queue.
@@ -37,7 +35,8 @@ type ConsumeConfig struct {
 	// Exclusive keeps all other consumers away from the queue. While the queue has another one, the
 	// client tries again, unless FailFast is set.
 	Exclusive bool
-	// Single gives the consumer messages only when all Single consumers that came earlier have left.
+	// Single requests single active consumer mode: the consumer gets messages only after all earlier Single consumers
+	// have left.
 	Single bool
 	// Priority decides which waiting consumers get messages first: those with the highest one.
 	// Default: 0.
@@ -90,25 +89,23 @@ type snoozeError time.Duration
 func (e snoozeError) Error() string { return "snooze for " + time.Duration(e).String() }
 func (snoozeError) Unwrap() error   { return ErrRelease }
 
-// Consume takes messages from a queue and calls handle for each of them. The result of
-// handle decides what happens to the message:
+// Consume takes messages from a queue and calls handle for each of them. The result of handle decides what happens to
+// the message:
 //
 //   - nil acks the message.
 //   - ErrStop acks it and ends the consumer.
 //   - ErrRelease returns it to the queue, and Snooze does so after a delay.
 //   - A NackError contains the decision.
-//   - After any other error, or a panic, the message comes again as the queue's retry policy says.
+//   - After any other error, or a panic, the message is redelivered as the queue's retry policy says.
 //
-// Consume connects again after a lost connection. When ctx ends, it waits for the running
-// handlers and returns nil. It returns the remaining messages to the queue, and their
-// attempts do not count. It returns an *api.Problem if it cannot continue, for example
-// after the queue was deleted, or an operator has disconnected the consumer.
+// Consume reconnects after a lost connection. When ctx ends, it waits for the running handlers and returns nil. It
+// returns the remaining messages to the queue, and their attempts do not count. It returns an *api.Problem if it cannot
+// continue, for example after the queue was deleted, or an operator has disconnected the consumer.
 //
 // What handle publishes with its context gets the message as its cause. See Client.Causes.
 //
-// A message comes again if its settlement did not reach the server. If the lease of a
-// message is lost, the context of its handler ends. If the process dies or the connection
-// breaks, the messages in handlers count a failed attempt.
+// A message is redelivered if its settlement did not reach the server. If the lease of a message is lost, the context
+// of its handler ends. If the process dies or the connection breaks, the messages in handlers count a failed attempt.
 func (c *Client) Consume(ctx context.Context, queue string, config ConsumeConfig,
 	handle func(context.Context, api.Delivery) error,
 ) error {

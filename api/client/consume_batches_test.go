@@ -63,7 +63,7 @@ func TestConsumeBatches(t *testing.T) {
 		results := make(client.BatchError, len(batch))
 		for i, d := range batch {
 			n := number(d)
-			if n == 100 { // only this message dies
+			if n == 100 { // only this message is dead-lettered
 				results[i] = client.DeadLetter(bad)
 			} else {
 				require.GreaterOrEqual(t, n, last[d.RoutingKey], "the order of a key")

@@ -235,7 +235,7 @@ func TestConsumeReconnects(t *testing.T) {
 	}
 }
 
-// If the server cannot make a settlement now, the client repeats it.
+// The client retries a settlement that fails with a temporary error.
 func TestConsumeSettlesAgain(t *testing.T) {
 	t.Parallel()
 	q, server := newFakeQueue(t, "standard", time.Minute)
@@ -315,7 +315,7 @@ func TestConsumeStops(t *testing.T) {
 	}, patience, time.Millisecond, "no attempt counts")
 }
 
-// A broker that knows no snooze gets a retry after that delay, and no stack. The logger gets the errors of handlers.
+// With an older broker, a snooze becomes a delayed retry, and nacks carry no stack trace. Handler errors are logged.
 func TestConsumeAtAnOlderBroker(t *testing.T) {
 	t.Parallel()
 	q, server := newFakeQueue(t, "standard", time.Minute)
@@ -334,7 +334,7 @@ func TestConsumeAtAnOlderBroker(t *testing.T) {
 	require.NotContains(t, log.String(), "snooze")
 }
 
-// A consumer that cannot reach the broker says so.
+// A consumer logs that it cannot reach the broker.
 func TestConsumeLogsLostConnections(t *testing.T) {
 	t.Parallel()
 	_, server := newFakeQueue(t, "standard", time.Minute)

@@ -20,43 +20,44 @@ type consumer struct {
 	config ConsumeConfig
 	handle func(context.Context, []api.Delivery) error
 	lanes  *lanes[*held]
-	// recordsCauses is that of the client.
+	// recordsCauses is shared with the Client.
 	recordsCauses *atomic.Bool
-	// changed gets a token when there are new settlements.
+	// changed is signaled when there are new settlements.
 	changed chan struct{}
 	idle    chan struct{} // closed after all handlers have ended
 	stall   *stall
 	// urgent says that a lease has to be extended before the next tick.
 	urgent atomic.Bool
-	// stage is shared by running handlers, but a message that has to be handled alone has it to itself.
+	// stage is read-locked by running handlers, and write-locked for a message that must be handled alone.
 	stage sync.RWMutex
-	// reporting keeps WorkingFrames in order. It comes before mu.
+	// reporting keeps WorkingFrames in order. Lock it before mu.
 	reporting sync.Mutex
 
 	mu       sync.Mutex
 	sessions int
 	fifo     bool             // the queue keeps the order of each routing key
-	held     map[string]*held // by receipt
+	held     map[string]*held // unsettled messages, by receipt
 	outbox   []settlement     // settlements that the client has not sent yet
 	reports  reports
 	// failedKeys are the FIFO keys that failed in the latest delivery, more of which may come in later frames.
 	failedKeys map[string]bool
 	delivery   string
-	returning  int // messages of returnWaiting whose release is not confirmed yet
+	returning  int // releases by returnWaiting that are not confirmed yet
 }
 
 // held is a message that the consumer has taken and not settled.
 type held struct {
 	delivery api.Delivery
 	session  int
-	lost     bool // another consumer may have the message
+	lost     bool // the lease is lost, so another consumer may have the message
 	reported bool // the server knows that a handler has the message
-	waiting  bool // for a handler
-	returned bool // it counts in consumer.returning
+	waiting  bool // no handler has started on it yet
+	returned bool // released by returnWaiting, and counted in consumer.returning
 	received time.Time
 	renewed  time.Time
-	// until is when the lease may end, in Unix nanoseconds: the monotonic clock stops while a machine is suspended. From then
-	// on no handler begins, unless the broker confirms an extension. So a wrong clock costs only that round trip.
+	// until is when the lease may expire, in Unix nanoseconds, because the monotonic clock stops while a machine is
+	// suspended. After that, a handler starts only once the broker confirms an extension, so a wrong clock costs just
+	// that round trip.
 	until  atomic.Int64
 	cancel context.CancelCauseFunc // cancels the handler's context; nil before the handler runs
 }
@@ -64,17 +65,17 @@ type held struct {
 // unsure reports whether the lease may be over.
 func (h *held) unsure() bool { return time.Now().UnixNano() >= h.until.Load() }
 
-// settlement is the decision about one or more messages.
+// settlement is an ack, nack or release of one or more messages.
 type settlement struct {
 	held  []*held
 	nack  *api.NackFrame // nil for an ack or a release
 	back  bool           // this is a release
-	delay time.Duration  // of a release
+	delay time.Duration  // makes a release a snooze
 }
 
 func (s settlement) ack() bool { return s.nack == nil && !s.back }
 
-// asRetry returns the closest to a snooze for a broker that refuses it. It counts an attempt.
+// asRetry converts a snooze to a delayed retry, for brokers that do not support snoozing. The retry counts an attempt.
 func (s settlement) asRetry() settlement {
 	nack := nackOf(RetryAfter(s.delay, Snooze(s.delay)))
 	nack.Stack = ""
@@ -185,8 +186,8 @@ func (k *consumer) conclude(batch []*held, err error, ending bool) {
 	}
 }
 
-// open returns the messages of a batch that the consumer still has, and whether a report is due. If the lease
-// of one is lost, cancel is called.
+// open returns the messages of a batch that are still leased, and whether a WorkingFrame is due. cancel is called if
+// any of their leases is lost.
 func (k *consumer) open(batch []*held, cancel context.CancelCauseFunc) (ours []*held, deliveries []api.Delivery, due bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -216,7 +217,7 @@ func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
 		signal(k.changed)
 		return false
 	case h.lost || h.session != k.sessions:
-		k.forget(h) // the message was returned already
+		k.forget(h) // the server has already requeued the message
 		return false
 	case ending || errors.Is(err, ErrRelease):
 		snooze, _ := errors.AsType[snoozeError](err)
@@ -234,8 +235,8 @@ func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
 	return s.nack != nil
 }
 
-// giveBack releases the waiting messages of a routing key. They must not overtake an
-// earlier message that comes again. giveBack needs the mu.
+// giveBack releases the waiting messages of a routing key, so that they do not overtake an earlier message that will be
+// redelivered. The caller holds mu.
 func (k *consumer) giveBack(key string) {
 	waiting := k.lanes.drop(func(h *held) bool { return h.delivery.RoutingKey == key })
 	for _, h := range waiting {
@@ -246,7 +247,7 @@ func (k *consumer) giveBack(key string) {
 	}
 }
 
-// forget removes a message that is settled or lost. It needs the mu.
+// forget removes a message that is settled or lost. The caller holds mu.
 func (k *consumer) forget(h *held) {
 	if k.held[h.delivery.Receipt] == h {
 		delete(k.held, h.delivery.Receipt)
@@ -257,8 +258,8 @@ func (k *consumer) forget(h *held) {
 	}
 }
 
-// begin starts a new connection. Acks that the client could not send may still be in time, and
-// so may extensions for the messages that the previous connection has spared.
+// begin adopts a new connection. Unsent acks and the leases that survived the previous connection carry over to it,
+// because the server may still accept them.
 func (k *consumer) begin(sock *socket, frame *api.ConsumingFrame) int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -277,8 +278,8 @@ func (k *consumer) begin(sock *socket, frame *api.ConsumingFrame) int {
 	return k.sessions
 }
 
-// end handles the end of a connection. The server releases its messages. But if the server has announced
-// the end, it spares those that it knows to be in handlers, until their leases end.
+// end handles a closed connection, whose messages the server releases. If the server announced the close, messages that
+// it knows to be in handlers keep their leases until these expire.
 func (k *consumer) end(announced bool, lease time.Duration) {
 	waiting := k.lanes.drop(func(*held) bool { return true })
 	k.mu.Lock()
@@ -307,7 +308,7 @@ func (k *consumer) end(announced bool, lease time.Duration) {
 	k.outbox = kept
 }
 
-// spare keeps a message until its lease ends, unless a new connection takes it over. It needs the mu.
+// spare keeps a message until its lease ends, unless a new connection takes it over. The caller holds mu.
 func (k *consumer) spare(h *held, lease time.Duration) {
 	session := h.session
 	time.AfterFunc(time.Until(h.renewed.Add(lease)), func() {
@@ -319,7 +320,7 @@ func (k *consumer) spare(h *held, lease time.Duration) {
 	})
 }
 
-// lose tells the handler that the lease of its message is lost. It needs the mu.
+// lose tells the handler that the lease of its message is lost. The caller holds mu.
 func (k *consumer) lose(h *held) {
 	h.lost = true
 	if h.cancel != nil {
@@ -335,7 +336,7 @@ func (k *consumer) accept(deliveries []api.Delivery, session int, lease time.Dur
 	for i := range deliveries {
 		h := &held{delivery: deliveries[i], session: session, received: now, renewed: now}
 		left := lease
-		if !h.delivery.LeaseUntil.IsZero() { // the frame may have waited in the network, or for a frozen process
+		if !h.delivery.LeaseUntil.IsZero() { // the network or a suspended process may have delayed the frame
 			left = min(left, h.delivery.LeaseUntil.Sub(now))
 		}
 		if h.until.Store(now.Add(left).UnixNano()); left < lease/2 {
@@ -378,7 +379,7 @@ func (k *consumer) stale(session int, age time.Duration) (list []*held) {
 	return list
 }
 
-// failed handles receipts that the server did not accept. It needs the mu.
+// failed handles receipts that the server did not accept. The caller holds mu.
 func (k *consumer) failed(failed []api.FailedReceipt, settling bool) {
 	var lost []string
 	for _, f := range failed {

@@ -84,7 +84,7 @@ func (k *consumer) listen(sock *socket, c *settlementWriter) error {
 			if frame.Close == 0 && frame.ID != nil {
 				c.refused(*frame.ID, frame.Problem)
 			}
-		default: // a heartbeat, or a frame of a later version
+		default: // ignore heartbeats and unknown frames from newer servers
 		}
 	}
 }

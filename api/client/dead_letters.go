@@ -19,7 +19,7 @@ import (
 type DeadLettersFilter struct {
 	MessagesFilter         // State is not used
 	Detail         *string // reason that the last consumer gave, or "" for none; nil is all
-	ErrorClass     *string // the same for its error class
+	ErrorClass     *string // matches the error class of the last failure
 	DiedAfter      time.Time
 	DiedBefore     time.Time
 }
@@ -91,7 +91,7 @@ func deadLetters(queue, verb string, body any) request {
 	return request{method: http.MethodPost, path: []string{"v1", "queues", queue, "dead-letters", verb}, body: body}
 }
 
-// inSteps reads an answer that has one line for each step. The last line is the result.
+// inSteps reads a streamed response with one progress line per step. The last line is the result.
 func inSteps[T any](ctx context.Context, c *Client, r request, progress func(T)) (result T, err error) {
 	if progress == nil {
 		return call[T](ctx, c, r)

@@ -11,7 +11,7 @@ import (
 	"leat/eventstore/domain"
 )
 
-// Message returns a message and its present state.
+// Message returns a message and its current state.
 func (c *Client) Message(ctx context.Context, id domain.MessageID) (api.StoredMessage, error) {
 	return call[api.StoredMessage](ctx, c, request{method: http.MethodGet, path: []string{"v1", "messages", id.String()}})
 }
@@ -35,10 +35,9 @@ func (c *Client) History(ctx context.Context, id domain.MessageID) ([]api.Event,
 	}
 }
 
-// Lineage returns the copies and the origin of a message. limit bounds their number, but
-// the line from the origin to the message is always complete; 0 means the server's default.
-// With a cursor (NextCopies of an earlier answer), it returns the message with further
-// copies.
+// Lineage returns the origin and the copies of a message. limit caps their number, but the path from the origin to the
+// message is always complete; 0 means the server's default. With a cursor (NextCopies of an earlier response), it
+// returns the message with further copies.
 func (c *Client) Lineage(ctx context.Context, id domain.MessageID, cursor string, limit int) (api.Lineage, error) {
 	query := url.Values{}
 	set(query, "cursor", cursor)
@@ -48,15 +47,15 @@ func (c *Client) Lineage(ctx context.Context, id domain.MessageID, cursor string
 
 // EventsFilter selects events of the log. An event has to match all fields.
 type EventsFilter struct {
-	From, To     domain.Position // inclusive
+	From, To     domain.Position // range of log positions, both inclusive
 	Since, Until time.Time       // Since inclusive, Until exclusive
 	Channel      string
 	Kinds        []domain.Kind
 	MessageID    domain.MessageID
 	Actor        string
 	RoutingKey   *string // for message.published and other events with a routing key; nil means any key
-	DedupID      string  // for message.published
-	Kept         bool    // also events that retention has kept before the log's beginning
+	DedupID      string  // selects message.published events with this dedup id
+	Kept         bool    // include events that retention has preserved from before the log's start
 	Backwards    bool    // newest events first
 	Follow       bool    // for StreamEvents and CopyEvents: continue with new events
 	Cursor       string  // NextCursor of the previous page, in the same direction

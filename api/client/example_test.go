@@ -60,7 +60,7 @@ func ExampleClient_Consume() {
 		case string(mail.Payload) == `"to nobody"`:
 			return client.DeadLetter(errors.New("no such address"))
 		case string(mail.Payload) == `"to Bob"` && mail.Attempt == 1:
-			return errors.New("the server is busy") // the message comes again, as the queue's retry policy says
+			return errors.New("the server is busy") // the message is redelivered, as the queue's retry policy says
 		case mail.Attempt == 2:
 			return client.ErrStop // an ack, and the end of the example
 		default:

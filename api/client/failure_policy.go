@@ -35,7 +35,7 @@ func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Mess
 }
 
 func (c *Client) sendFailure(ctx context.Context, stream, point string, m Message, reason string, id int64) (api.PointOutcome, error) {
-	if m.Offset > 0 { // only the next message of a point can fail
+	if m.Offset > 0 { // commit earlier messages first: only the point's next message can fail
 		commit := m.PointCommit()
 		commit.Offset = new(m.Offset - 1)
 		if _, err := c.CommitPoint(ctx, stream, point, commit); err != nil && !refusedWith(err, domain.CommitBehind) {
@@ -50,16 +50,17 @@ func (c *Client) sendFailure(ctx context.Context, stream, point string, m Messag
 	return result, err
 }
 
-// failurePolicy is a handler that reports the failures of another one to the point.
+// failurePolicy wraps a handler and reports its failures to the replication point.
 type failurePolicy struct {
 	s      *subscription
 	handle batchHandler
 	ending <-chan struct{}
-	// revoked has what the server has refused. More messages of it may wait, and must not overtake the one that failed.
+	// revoked holds the assignments that the server has rejected. Their buffered messages must not overtake the failed
+	// one.
 	revoked map[tenure]bool
 }
 
-// tenure is the time for which a reader has a point or a partition.
+// tenure identifies one assignment of a point or partition to a reader.
 type tenure struct {
 	lease      domain.Lease
 	generation domain.Position
@@ -68,7 +69,7 @@ type tenure struct {
 // batch handles a failed batch again message by message, to find the one that fails.
 func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 	withdrawn := p.s.withdrawal()
-	defer delete(p.revoked, tenure{}) // an older server does not tell the next tenure from this one
+	defer delete(p.revoked, tenure{}) // an older server does not distinguish successive assignments
 	if len(p.revoked) > 0 {
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
 	}
@@ -85,7 +86,7 @@ func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 		switch err := p.one(ctx, m, withdrawn); {
 		case errors.Is(err, errNotOurs):
 		case errors.Is(err, ErrStop):
-			stop = err // the whole batch counts as handled, so the rest follows first
+			stop = err // the whole batch counts as handled, so finish it before stopping
 		case err != nil:
 			return err
 		}
@@ -108,7 +109,7 @@ func (p failurePolicy) one(ctx context.Context, m Message, withdrawn <-chan stru
 			return failure
 		}
 		select {
-		case <-p.ending: // that may be the cause
+		case <-p.ending: // the shutdown may have caused the error
 			return failure
 		default:
 		}

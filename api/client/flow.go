@@ -46,7 +46,8 @@ func (s *stall) leave() {
 
 func (s *stall) stalled() bool { return s.overdue.Load() && s.busy.Load() == s.handlers }
 
-// flowFrame returns the frame that pauses or resumes deliveries, or nil if the server is up to date. It needs the mu.
+// flowFrame returns the frame that pauses or resumes deliveries, or nil if the server is up to date. The caller holds
+// mu.
 func (c *settlementWriter) flowFrame() any {
 	paused := c.k.stall.stalled() || c.k.returning > 0
 	if !c.flow || c.paused != nil && *c.paused == paused {
@@ -74,7 +75,7 @@ func (k *consumer) returnWaiting(patience time.Duration) {
 		return
 	}
 	for _, h := range waiting {
-		h.waiting, h.lost, h.returned = false, true, true // lost also stops a worker that has it, but no turn yet
+		h.waiting, h.lost, h.returned = false, true, true // lost also stops a worker that is about to start on it
 		k.blockKey(h)
 	}
 	k.returning += len(waiting)
@@ -82,8 +83,8 @@ func (k *consumer) returnWaiting(patience time.Duration) {
 	k.outbox = append(k.outbox, settlement{held: waiting, back: true})
 }
 
-// revoke handles messages that the consumer has lost. In a FIFO queue they come again, so it releases those that
-// wait behind them. It needs the mu.
+// revoke handles messages whose leases were lost. They will be redelivered, so in a FIFO queue it releases the messages
+// waiting behind them. The caller holds mu.
 func (k *consumer) revoke(receipts []string) {
 	type lane struct{ delivery, key string }
 	broken := map[lane]bool{}
@@ -107,7 +108,7 @@ func (k *consumer) revoke(receipts []string) {
 	signal(k.changed)
 }
 
-// blockKey keeps later frames of a FIFO delivery from overtaking a message that comes again. It needs the mu.
+// blockKey keeps later frames of a FIFO delivery from overtaking a message that is redelivered. The caller holds mu.
 func (k *consumer) blockKey(h *held) {
 	if k.fifo && deliveryOf(h) == k.delivery {
 		k.failedKeys[h.delivery.RoutingKey] = true

@@ -12,12 +12,12 @@ import (
 	"leat/eventstore/domain"
 )
 
-// flowPoll bounds one request of WaitForFlow, to stay below the timeouts of proxies.
+// flowPoll is the long-poll timeout of WaitForFlow, chosen to stay below the timeouts of proxies.
 const flowPoll = 20 * time.Second
 
 // FlowError says that a flow has failed, or was not finished in time. Only the latter is a context.DeadlineExceeded.
 type FlowError struct {
-	Flow api.Flow // its Unfinished has the messages, with their errors
+	Flow api.Flow // Flow.Unfinished lists the failed or pending messages, with their errors
 }
 
 // Error names the message that has failed or is pending.

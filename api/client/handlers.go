@@ -18,7 +18,7 @@ func (e *panicError) Error() string { return fmt.Sprintf("panic: %v", e.value) }
 // errExited is the result of a handler that did not return.
 var errExited = errors.New("the handler called runtime.Goexit")
 
-// safely returns a panic as an error. That includes a panic of the error itself, such as a nil pointer.
+// safely converts a panic to an error, including a panic in the returned error's own methods, as with a nil pointer.
 func safely(do func() error) (err error) {
 	defer func() {
 		if value := recover(); value != nil {

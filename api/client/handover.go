@@ -40,7 +40,7 @@ func (s *subscription) assign(leases []domain.Lease) {
 	maps.DeleteFunc(s.done, func(by domain.Lease, _ domain.Offset) bool { return !slices.Contains(leases, by) })
 }
 
-// reach returns the offset after the last message that handlers have got by a lease. It needs the mu.
+// reach returns the offset after the last message passed to a handler under a lease. The caller holds mu.
 func (s *subscription) reach(by domain.Lease) domain.Offset {
 	for _, e := range slices.Backward(s.entries) {
 		if !e.mark && e.message.Lease == by {
@@ -50,7 +50,7 @@ func (s *subscription) reach(by domain.Lease) domain.Offset {
 	return s.done[by]
 }
 
-// appendHandovers adds a frame for each lost partition on which no handler works. It needs the mu.
+// appendHandovers adds a handover frame for each revoked partition that has no running handler. The caller holds mu.
 func (s *subscription) appendHandovers(frames []any) []any {
 	for by, next := range s.handovers {
 		if slices.ContainsFunc(s.entries, func(e entry) bool {

@@ -27,7 +27,7 @@ type KeyHistory struct {
 	Snapshot *Snapshot
 }
 
-// Load returns all messages of a key that the stream keeps, as one page. Its Gaps has the other versions.
+// Load returns all retained messages of a key as one page. Gaps lists the missing versions.
 func (c *Client) Load(ctx context.Context, stream, key string) (api.KeyPage, error) {
 	history, err := c.LoadAfter(ctx, stream, key, nil)
 	return history.KeyPage, err
@@ -60,7 +60,7 @@ func (c *Client) loadPages(ctx context.Context, stream, key string, version int6
 		switch {
 		case first:
 			all = page
-		case page.First > from || page.Version < from: // retention or an erasure has overtaken the earlier pages
+		case page.First > from || page.Version < from: // retention or erasure has invalidated the earlier pages
 			from = version
 			continue
 		default:
@@ -112,7 +112,7 @@ func (c *Client) loadAfter(ctx context.Context, stream, key string, snapshot *Sn
 func (c *Client) loadFromOlderBroker(ctx context.Context, stream, key string, snapshot *Snapshot) (KeyHistory, error) {
 	if snapshot != nil {
 		last := snapshot.Version
-		page, err := c.LoadFrom(ctx, stream, key, last) // a restore may have undone that very version
+		page, err := c.LoadFrom(ctx, stream, key, last) // include the snapshot's version, which a restore may have undone
 		if err != nil {
 			return KeyHistory{}, err
 		}

@@ -9,12 +9,13 @@ import (
 // after another.
 type lanes[T any] struct {
 	mu     sync.Mutex
-	more   sync.Cond // uses mu; signals a new item or the end
+	more   sync.Cond // uses mu; signaled on a new item and on close
 	ready  []lane[T]
 	behind map[string][]T // waiting items by key; a key exists while one of its items is ready or in process
 	closed bool
 	alone  func(T) bool // reports whether an item needs a batch of its own; may be nil
-	// unsure reports whether an item has to wait, and with it those behind it; may be nil. Call wake when that ends.
+	// unsure reports whether an item is blocked, which also blocks the items behind it; may be nil. Call wake when it
+	// is unblocked.
 	unsure func(T) bool
 }
 
@@ -86,7 +87,7 @@ func (l *lanes[T]) next(most int) (items []T) {
 	return items
 }
 
-// available reports whether a worker may take the first item. It needs the mu.
+// available reports whether a worker may take the first item. The caller holds mu.
 func (l *lanes[T]) available() bool {
 	return len(l.ready) > 0 && (l.unsure == nil || !l.unsure(l.ready[0].item))
 }
@@ -105,7 +106,7 @@ func (l *lanes[T]) finish(key string) {
 	l.follow(key)
 }
 
-// follow makes the next item of a key ready. It needs the mu.
+// follow makes the next item of a key ready. The caller holds mu.
 func (l *lanes[T]) follow(key string) {
 	behind := l.behind[key]
 	if len(behind) == 0 {
@@ -145,11 +146,11 @@ func (l *lanes[T]) drop(match func(T) bool) (dropped []T) {
 			l.follow(first.key)
 		}
 	}
-	l.more.Broadcast() // an unsure item may have left the front
+	l.more.Broadcast() // a blocked item may have been removed from the front
 	return dropped
 }
 
-// close ends next for all workers.
+// close makes next return in all workers.
 func (l *lanes[T]) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

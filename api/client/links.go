@@ -14,7 +14,7 @@ type LinksFilter struct {
 	Source string // name of the source channel
 	Target string // name of the target channel
 	Cursor string // NextCursor of the previous page
-	Limit  int    // 1 to 1000
+	Limit  int    // page size, 1 to 1000
 }
 
 // Links returns a page of links, ordered by id.

@@ -34,7 +34,7 @@ func (s *scanner) frame() (frame api.MessagesFrame, ok bool) {
 		if n > 0 && !s.literal(`,`) {
 			return frame, false
 		}
-		if n == 1 { // messages often have similar lengths
+		if n == 1 { // estimate the count from the first message's size
 			frame.Messages = slices.Grow(frame.Messages, len(s.rest)/(began-len(s.rest))+1)
 		}
 		frame.Messages = append(frame.Messages, api.StreamMessage{})
@@ -170,7 +170,7 @@ func (s *scanner) value() ([]byte, bool) {
 		case '}', ']':
 			depth--
 		case ',':
-			if depth == 0 { // after a number or a word
+			if depth == 0 { // end of a number or literal
 				return s.cut(i)
 			}
 			continue

@@ -23,7 +23,7 @@ func (c *Client) DeclareMirror(ctx context.Context, name string, spec api.Mirror
 	return call[api.Mirror](ctx, c, request{method: http.MethodPut, path: []string{"v1", "mirrors", name}, body: spec})
 }
 
-// DeleteMirror stops a mirror for good.
+// DeleteMirror stops a mirror permanently.
 func (c *Client) DeleteMirror(ctx context.Context, name string) error {
 	_, err := call[struct{}](ctx, c, request{method: http.MethodDelete, path: []string{"v1", "mirrors", name}})
 	return err

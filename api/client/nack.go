@@ -24,7 +24,7 @@ type NackError struct {
 	Err error
 }
 
-// Error returns the text of the reason.
+// Error returns the text of Err.
 func (e *NackError) Error() string {
 	if e.Err == nil {
 		return e.action()
@@ -80,8 +80,8 @@ func nackError(err error) *NackError {
 	return &NackError{Err: err}
 }
 
-// maxReason bounds the reason in a request. The broker stores less and marks a text that it
-// has cut.
+// maxReason limits the length of a nack's reason in a request. The broker truncates it further, and marks the
+// truncation.
 const maxReason = 16 << 10
 
 // nackOf returns the frame for a handler's error.

@@ -35,7 +35,7 @@ func (o *order) check(m *api.StreamMessage) error {
 // directly.
 func (o *order) end(next domain.Offset) error {
 	if o.group {
-		return nil // the offset may go back after the group has got another partition
+		return nil // the offset may go back when the member is assigned another partition
 	}
 	if want := o.next[domain.Lease{}]; next < want || (next > want && !o.sparse) {
 		return &GapError{Want: want, Got: next}

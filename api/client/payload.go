@@ -24,7 +24,7 @@ const textHeader = "leat-text"
 func Encode(value any, contentType string) (api.Message, error) {
 	m := api.Message{ContentType: contentType}
 	if data, ok := value.([]byte); ok {
-		m.PayloadBase64 = append([]byte{}, data...) // nil would be no payload
+		m.PayloadBase64 = append([]byte{}, data...) // never nil, which would mean a missing payload
 		return m, nil
 	}
 	if text, ok := value.(string); ok && !api.IsJSON(contentType) {

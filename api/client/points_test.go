@@ -74,7 +74,8 @@ func TestSubscribeAfterLateConnection(t *testing.T) {
 	require.NoError(t, <-ended)
 }
 
-// A subscription acks each message, and the broker commits seldom. But it has stored everything for a waiter, and at the end.
+// A subscription acks each message, but the broker rarely commits. It flushes when a client waits for the point, and at
+// the end.
 func TestAutomaticCommitsAreFew(t *testing.T) {
 	t.Parallel()
 	c := setup(t)

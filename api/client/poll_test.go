@@ -22,7 +22,7 @@ func TestAckAndPoll(t *testing.T) {
 	broker, err := url.Parse(startBroker(t))
 	require.NoError(t, err)
 	forward := httputil.NewSingleHostReverseProxy(broker)
-	// An older broker refuses ack as this one refuses an unknown name.
+	// An older broker rejects the ack field in the same way as this broker rejects any unknown field.
 	for name, c := range map[string]struct {
 		field    string
 		requests int64

@@ -19,7 +19,7 @@ func (p *proxy) url() string { return "http://" + p.Addr() }
 
 func (p *proxy) cut() { p.Cut() }
 
-// stall silences the present connections.
+// stall makes the current connections hang without closing them.
 func (p *proxy) stall() {
 	p.Silence()
 	p.Speak()

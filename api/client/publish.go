@@ -75,8 +75,8 @@ func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, 
 	return c.publishPatiently(ctx, r, channel, 0)
 }
 
-// publishPatiently sends a publish, and again while the server asks for patience and the context has time. Each attempt
-// ends after silence, unless that is 0.
+// publishPatiently sends a publish, and retries on backpressure while the context's deadline allows. silence is the
+// timeout of each attempt, or 0 for none.
 func (c *Client) publishPatiently(ctx context.Context, r request, channel string, silence time.Duration) (api.PublishResult, error) {
 	r.method, r.path = http.MethodPost, []string{"v1", "channels", channel, "messages"}
 	attempt := func(ctx context.Context) (api.PublishResult, error) {
@@ -98,7 +98,7 @@ func (c *Client) publishPatiently(ctx context.Context, r request, channel string
 	}
 }
 
-// refusedWith reports whether an error is a refusal with this code.
+// refusedWith reports whether err is a server error with this code.
 func refusedWith(err error, code domain.Code) bool {
 	problem, ok := errors.AsType[*api.Problem](err)
 	return ok && problem.Code == code

@@ -18,19 +18,18 @@ import (
 
 // PublisherConfig configures a publisher. The zero value is valid.
 type PublisherConfig struct {
-	// BatchMessages bounds the messages in a request, at most 10,000. Default: 1,000.
+	// BatchMessages is the maximum number of messages per request, at most 10,000. Default: 1,000.
 	BatchMessages int
-	// BatchBytes bounds the payloads and headers in a request. A larger message gets its
-	// own request. Default: 1 MiB.
+	// BatchBytes limits the size of the payloads and headers in a request. A larger message gets its own request.
+	// Default: 1 MiB.
 	BatchBytes int
-	// Flights bounds the parallel requests. The first request starts at once, and each
-	// further request needs a full batch. Default: 4.
+	// Flights is the maximum number of concurrent requests. The first request starts immediately, and each further one
+	// needs a full batch. Default: 4.
 	Flights int
-	// PendingBytes bounds the memory of messages without a result. Publish waits until
-	// there is room. Default: 64 MiB.
+	// PendingBytes limits the memory of unconfirmed messages. Publish blocks until there is room. Default: 64 MiB.
 	PendingBytes int
-	// RetryFor is how long the publisher repeats a failed message, if a repetition is safe.
-	// A negative value switches this off. Default: 1 min.
+	// RetryFor is how long the publisher retries a failed message, if retrying is safe. A negative value disables
+	// retries. Default: 1 min.
 	RetryFor time.Duration
 }
 
@@ -71,17 +70,16 @@ func (e *UnansweredError) Error() string {
 // Unwrap returns the reason for the missing answer.
 func (e *UnansweredError) Unwrap() error { return e.Err }
 
-// Publisher puts the messages of many callers into few requests. New messages gather while
-// a request is running, and the next request contains all of them. So a single message has
-// no delay, and batches grow with the load.
+// Publisher batches the messages of many callers into few requests. New messages accumulate while a request is in
+// flight, and the next request contains all of them. So a single message has no delay, and batches grow with the load.
 //
-// The messages of a routing key are stored in the order of the calls. While a key waits for a full
-// queue or an open transaction, the other keys go on.
+// The messages of a routing key are stored in the order of the calls. A key that waits for a full queue or an open
+// transaction does not block other keys.
 type Publisher struct {
 	client   *Client
 	channel  string
 	config   PublisherConfig
-	room     *semaphore.Weighted                                         // for PendingBytes
+	room     *semaphore.Weighted                                         // enforces PendingBytes
 	launch   func()                                                      // starts a goroutine that sends batches
 	stop     context.CancelFunc                                          // cancels all requests
 	joined   func(context.Context) (context.Context, context.CancelFunc) // returns a context that stop cancels, too
@@ -89,25 +87,25 @@ type Publisher struct {
 
 	mu      sync.Mutex
 	queue   []*publication
-	bytes   int // size of the queue
+	bytes   int // total size of the queued messages
 	running int
 	closed  bool
-	flying  map[string]*flight // the keys that are in a request
+	flying  map[string]*flight // the in-flight batch of each routing key
 	paused  map[string]bool    // the keys that wait for their next attempt
-	pause   time.Duration      // the last of their pauses; 0 after one of them has got on
+	pause   time.Duration      // current backoff of the paused keys; reset when one makes progress
 }
 
 // publication is a message that has no result yet.
 type publication struct {
 	message api.Message
-	weight  int64     // its part of PendingBytes
-	until   time.Time // no attempt begins later
-	ordered bool      // it must not travel beside other requests with its key
+	weight  int64     // bytes counted against PendingBytes
+	until   time.Time // retry deadline
+	ordered bool      // must not be in flight concurrently with another request for its key
 
 	// The publisher's mu protects these fields until done is closed.
 	state  publicationState
 	unsure bool // an earlier attempt may have stored the message
-	paused bool // its key had to pause for it
+	paused bool // this message caused its routing key to back off
 	done   chan struct{}
 	result api.Published
 	err    error
@@ -116,9 +114,9 @@ type publication struct {
 type publicationState int
 
 const (
-	waiting   publicationState = iota // in the queue, or before the next attempt
-	sent                              // in a request
-	withdrawn                         // its caller has given up
+	waiting   publicationState = iota // queued, or waiting for a retry
+	sent                              // part of an in-flight request
+	withdrawn                         // cancelled by its caller
 )
 
 // NewPublisher returns a publisher for one channel. Its owner must call Close.
@@ -140,15 +138,14 @@ func NewPublisher(c *Client, channel string, config PublisherConfig) *Publisher 
 	return p
 }
 
-// Publish stores one message, and returns when the server has stored it. An *api.Problem is
-// a refusal. Within RetryFor, Publish repeats the message after a temporary refusal. After
-// a lost answer, it repeats the message only if it has a dedupId. Without one, it returns
-// an *UnansweredError.
+// Publish stores one message, and returns when the server has stored it. An *api.Problem means that the server rejected
+// it. Publish retries temporary errors for up to RetryFor. After a lost response, it retries only if the message has a
+// dedupId, and otherwise returns an *UnansweredError.
 //
-// If the context ends before the message was sent, the publisher does not send it. If the
-// context ends later, the error is an *UnansweredError.
+// If the context ends before the message was sent, the publisher does not send it. If the context ends later, the error
+// is an *UnansweredError.
 func (p *Publisher) Publish(ctx context.Context, m api.Message) (api.Published, error) {
-	// Calls that block have no order among each other, so those without a key may use all Flights.
+	// Concurrent blocking calls have no defined order, so messages without a key may be sent in parallel.
 	mine, err := p.submit(ctx, m, m.RoutingKey != "")
 	if err != nil {
 		return api.Published{}, err
@@ -156,8 +153,8 @@ func (p *Publisher) Publish(ctx context.Context, m api.Message) (api.Published, 
 	return p.await(ctx, mine)
 }
 
-// PublishAsync does the same as Publish, but returns as soon as the message has its place in the order.
-// wait returns the result, and has to be called for the end of ctx to withdraw the message.
+// PublishAsync is like Publish, but returns as soon as the message is queued in order. wait returns the result.
+// Cancelling ctx withdraws the message only if wait is called.
 func (p *Publisher) PublishAsync(ctx context.Context, m api.Message) (wait func() (api.Published, error)) {
 	mine, err := p.submit(ctx, m, true)
 	if err != nil {
@@ -267,7 +264,7 @@ func (m *publication) ended() bool {
 	}
 }
 
-// end gives the result to the caller. It needs the publisher's mu.
+// end gives the result to the caller. The caller holds the publisher's mu.
 func (p *Publisher) end(m *publication, result api.Published, err error) {
 	p.room.Release(m.weight)
 	if m.paused {

@@ -35,7 +35,7 @@ func (p *Publisher) PublishAll(ctx context.Context, messages []api.Message) ([]a
 	return p.repeat(ctx, messages, deduplicated)
 }
 
-// beginRequest counts a request. It reports false after Close.
+// beginRequest registers an in-flight request. It returns false after Close.
 func (p *Publisher) beginRequest() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// deliver sends a batch until each of its messages has a result, or waits for a pause of its key.
+// deliver retries a batch until each message has a result or is postponed while its key backs off.
 func (p *Publisher) deliver(ctx context.Context, f *flight, batch []*publication, partial bool) {
 	var wait backoff
 	for {
@@ -71,7 +71,7 @@ func (p *Publisher) send(ctx context.Context, f *flight, batch []*publication, p
 		request.Messages[i] = m.message
 	}
 	var headers http.Header
-	if p.config.RetryFor > 0 { // the publisher does the waiting, key by key
+	if p.config.RetryFor > 0 { // the publisher backs off itself, per key
 		headers = http.Header{"Prefer": {api.PreferNoWait}}
 	}
 	result, err := p.client.publishBatch(ctx, p.channel, request, headers)
@@ -94,7 +94,7 @@ func (p *Publisher) send(ctx context.Context, f *flight, batch []*publication, p
 	}
 }
 
-// concernsKey reports whether a temporary refusal may spare messages with other keys.
+// concernsKey reports whether a temporary error may affect only some routing keys.
 func concernsKey(err error) bool {
 	return refusedWith(err, domain.QueueFull) || refusedWith(err, domain.Busy)
 }
@@ -133,7 +133,7 @@ func separable(err error) bool {
 	}
 }
 
-// answer gives the results to the callers, and postpones the messages that were refused for now.
+// answer passes the results to the callers, and postpones the messages that failed with a temporary error.
 func (p *Publisher) answer(f *flight, batch []*publication, results []api.Published) {
 	p.mu.Lock()
 	for i, m := range batch {
@@ -156,7 +156,7 @@ func itemError(item *api.ProblemItem) error {
 	return problem
 }
 
-// failed ends the messages that the client must not send again, and returns the others.
+// failed fails the messages that must not be retried, and returns the others.
 func (p *Publisher) failed(batch []*publication, err error) (again []*publication) {
 	f := outcomeOf(err)
 	p.mu.Lock()

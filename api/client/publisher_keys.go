@@ -8,14 +8,14 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// flight is a batch on its way. Until it ends, no other batch has its ordered keys.
+// flight is an in-flight batch. Until it completes, no other batch may contain its ordered keys.
 type flight struct {
 	batch     []*publication
-	postponed []*publication  // they return to the queue at the end
-	blocked   map[string]bool // their keys
+	postponed []*publication  // requeued when the batch completes
+	blocked   map[string]bool // routing keys of the postponed messages
 }
 
-// postpone keeps messages for an attempt after a pause, during which other keys go on.
+// postpone sets messages aside for a retry after a backoff, during which other keys proceed.
 func (f *flight) postpone(batch []*publication) {
 	for _, m := range batch {
 		if f.blocked == nil {
@@ -71,7 +71,7 @@ func (p *Publisher) take() *flight {
 	return f
 }
 
-// land ends a flight, and pauses the keys of its postponed messages.
+// land completes an in-flight batch, and pauses the keys of its postponed messages.
 func (p *Publisher) land(ctx context.Context, f *flight) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -25,7 +25,7 @@ type publishServer struct {
 	*httptest.Server
 	requests atomic.Int64
 	messages atomic.Int64
-	// before may answer the request itself, and then returns true.
+	// before may handle the request itself, and then returns true.
 	before func(w http.ResponseWriter, request int64, body api.PublishRequest) bool
 }
 
@@ -57,7 +57,7 @@ func writeJSON(w http.ResponseWriter, status int, v any) {
 		w.Header().Set("Content-Type", api.ContentProblem)
 	}
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(v) // the client notices an error
+	_ = json.NewEncoder(w).Encode(v) // a write error surfaces in the client
 }
 
 func refuse(w http.ResponseWriter, problem *api.Problem) bool {
@@ -73,7 +73,7 @@ func publisher(t *testing.T, url string, config client.PublisherConfig) *client.
 	return p
 }
 
-// patience bounds the wait for an expected event, on a machine with other load.
+// patience is the longest wait for an expected event, on a machine with other load.
 const patience = time.Minute
 
 func message(n int) api.Message { return api.Message{Payload: fmt.Appendf(nil, "%d", n)} }
@@ -315,7 +315,7 @@ func TestPublishAll(t *testing.T) {
 	require.ErrorIs(t, err, client.ErrClosed)
 }
 
-// A full queue slows publishers down, and refuses none of their messages for good.
+// A full queue slows publishers down, and refuses none of their messages permanently.
 func TestPublishersWaitForRoom(t *testing.T) {
 	t.Parallel()
 	c := setup(t)

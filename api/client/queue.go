@@ -88,9 +88,9 @@ func post(queue, verb string, body any) request {
 type MessagesFilter struct {
 	State      string  // ready, delayed, inFlight or dead; "" is all; not for dead letters
 	Reason     string  // for dead letters only; "" is all
-	RoutingKey *string // nil is all
+	RoutingKey *string // nil matches every routing key
 	Cursor     string  // NextCursor of the previous page
-	Limit      int     // 1 to 1000; 0 is the server's default
+	Limit      int     // page size, 1 to 1000; 0 is the server's default
 	NoPayload  bool
 }
 

@@ -29,8 +29,8 @@ type work struct {
 const (
 	workMessages = 300
 	workDelay    = 300 * time.Millisecond
-	workLease    = 6 * time.Second // only for workLong
-	workLong     = 0               // messages that need more time than their lease
+	workLease    = 6 * time.Second // the lease while workLong is handled
+	workLong     = 0               // payload of the message whose handler outlasts its lease
 )
 
 // handle fails for every tenth message once, and for another tenth permanently.
@@ -71,9 +71,9 @@ func (w *work) handled() int {
 	return len(w.done)
 }
 
-// This test covers the whole path, from the client to the log. A nacked message comes
-// again, but not too early. A rejected message becomes a dead letter with its reason. A
-// slow handler keeps its lease. Broken connections lose no message.
+// This test covers the whole path, from the client to the log. A nacked message is redelivered, but not too early. A
+// rejected message becomes a dead letter with its reason. A slow handler keeps its lease. Broken connections lose no
+// message.
 func TestConsumeWhole(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)

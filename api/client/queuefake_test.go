@@ -30,7 +30,7 @@ type fakeQueue struct {
 	acked    []int
 	released int
 	extended int
-	refuse   *api.Problem // the answer to settlements
+	refuse   *api.Problem // if set, settlements fail with this error
 	changed  chan struct{}
 	delivery int
 }
@@ -40,7 +40,7 @@ type fakeMessage struct {
 	key      string
 	attempt  int
 	receipt  string    // "" means ready
-	expires  time.Time // of the lease
+	expires  time.Time // when the lease expires
 	consumer *websocket.Conn
 }
 

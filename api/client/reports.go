@@ -9,9 +9,10 @@ import (
 )
 
 const (
-	// reportBurst is how many handler calls in quick succession are reported.
+	// reportBurst is the burst size of the rate limit on WorkingFrames.
 	reportBurst = 100
-	// reportEvery is how often a busy consumer earns another report, and reports its running handlers.
+	// reportEvery is the refill interval of that rate limit, and how often a busy consumer reports its running
+	// handlers.
 	reportEvery = 100 * time.Millisecond
 )
 
@@ -35,7 +36,7 @@ func (r *reports) finish(h *held) {
 	}
 }
 
-// reportDue decides whether a report has to precede the handler of a batch. It needs the mu.
+// reportDue reports whether a WorkingFrame must be sent before handling a batch. The caller holds mu.
 func (k *consumer) reportDue(batch []*held) bool {
 	if k.reports.sock == nil {
 		return false
@@ -46,7 +47,8 @@ func (k *consumer) reportDue(batch []*held) bool {
 
 func suspect(h *held) bool { return h.delivery.Suspect || h.delivery.Attempt > 1 }
 
-// report precedes a handler. Without credit, it only clears the messages that are finished.
+// report sends a WorkingFrame before a handler starts. If the rate limit is exhausted, the frame only clears finished
+// messages.
 func (k *consumer) report(batch []*held) {
 	k.sendReport(func() []*held {
 		if k.reports.credit == 0 && !slices.ContainsFunc(batch, suspect) {
@@ -57,7 +59,7 @@ func (k *consumer) report(batch []*held) {
 	})
 }
 
-// watch reports the handlers that are running a moment later. It needs the mu.
+// watch schedules a report of the handlers that are still running after a short delay. The caller holds mu.
 func (k *consumer) watch() {
 	if k.reports.watching {
 		return
@@ -71,7 +73,7 @@ func (k *consumer) watch() {
 	})
 }
 
-// sendReport writes a WorkingFrame for those candidates that are in handlers. It calls candidates with the mu.
+// sendReport writes a WorkingFrame for the candidates that are in handlers. It calls candidates with mu held.
 func (k *consumer) sendReport(candidates func() []*held) {
 	k.reporting.Lock()
 	defer k.reporting.Unlock()

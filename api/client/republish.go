@@ -10,10 +10,9 @@ import (
 	"leat/eventstore/domain"
 )
 
-// Republish publishes messages again that a channel contained in a range of the past. If
-// progress is not nil, Republish calls it at the start and after each step with the counts
-// so far. After an error or the end of the context, ResumeRepublish can continue with the
-// republish's id.
+// Republish publishes a range of a channel's past messages again. If progress is not nil, Republish calls it at the
+// start and after each step with the counts so far. After an error or the end of the context, ResumeRepublish can
+// continue with the republish's id.
 func (c *Client) Republish(ctx context.Context, r api.RepublishRequest, progress func(api.Republish)) (api.Republish, error) {
 	return inSteps(ctx, c, request{method: http.MethodPost, path: []string{"v1", "republishes"}, body: r}, progress)
 }
@@ -23,8 +22,8 @@ func (c *Client) ResumeRepublish(ctx context.Context, id domain.Position, progre
 	return inSteps(ctx, c, request{method: http.MethodPost, path: []string{"v1", "republishes", id.String(), "resume"}}, progress)
 }
 
-// Republishes returns a page of republishes, newest first. cursor is "" for the first page. limit
-// bounds the page; 0 means 100.
+// Republishes returns a page of republishes, newest first. cursor is "" for the first page. limit is the page size; 0
+// means 100.
 func (c *Client) Republishes(ctx context.Context, cursor string, limit int) (api.RepublishPage, error) {
 	v := url.Values{}
 	if cursor != "" {

@@ -18,14 +18,14 @@ const (
 	correlationHeader = "correlation-id"
 	// replyTTL removes replies for which nobody waits any more.
 	replyTTL = 10 * time.Minute
-	// replyLease is how soon a reply comes again if the response to its poll was lost.
+	// replyLease is how soon a reply is redelivered if the response to its poll was lost.
 	replyLease = 2 * time.Second
 	replyPoll  = 20 * time.Second
 )
 
 // RequestConfig configures a request. The zero value is valid.
 type RequestConfig struct {
-	// Timeout bounds the wait for the reply. A request that no consumer has taken by then expires. Default: 30 s.
+	// Timeout is how long to wait for the reply. A request that no consumer has taken by then expires. Default: 30 s.
 	Timeout time.Duration
 	// ReplyTo is the queue for the reply, which any number of requesters can share. The client declares it.
 	// Default: the channel's name with the suffix ".replies".
@@ -90,7 +90,7 @@ func (c *Client) awaitReply(ctx context.Context, queue, id string) (api.Delivery
 			return api.Delivery{}, err
 		}
 	}
-	_, _ = c.Ack(ctx, queue, replies[0].Receipt) // otherwise the reply expires
+	_, _ = c.Ack(ctx, queue, replies[0].Receipt) // if the ack fails, the reply expires anyway
 	return replies[0], nil
 }
 

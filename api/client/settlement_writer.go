@@ -10,12 +10,11 @@ import (
 )
 
 const (
-	// maxReceipts bounds the receipts in a frame.
+	// maxReceipts is the maximum number of receipts per frame.
 	maxReceipts = 500
-	// maxUnanswered bounds the settlements that wait for an answer.
+	// maxUnanswered is the maximum number of settlements that await a response.
 	maxUnanswered = 8
-	// settleAgain is the pause before the client repeats a settlement that the server could
-	// not make.
+	// settleAgain is the delay before retrying a settlement that failed on the server.
 	settleAgain = 250 * time.Millisecond
 )
 
@@ -28,19 +27,19 @@ type settlementWriter struct {
 	session int
 	lease   time.Duration
 	flow    bool          // the server accepts FlowFrames
-	snooze  bool          // and a delay in a release
-	stacks  bool          // and a stack in a nack
+	snooze  bool          // the server accepts a delay in a release
+	stacks  bool          // the server accepts a stack trace in a nack
 	gone    chan struct{} // closed when the connection has ended
 
 	// The consumer's mu protects these fields.
 	last       int64                // id of the last frame
 	unanswered map[int64]settlement // waiting for an answer, by frame id
-	extensions map[int64]extension  // likewise
-	notBefore  time.Time            // the pause after a refused settlement
-	paused     *bool                // as in the last FlowFrame; nil before the first
+	extensions map[int64]extension  // waiting for a response, by frame id
+	notBefore  time.Time            // earliest retry of a rejected settlement
+	paused     *bool                // the state sent in the last FlowFrame; nil before the first
 }
 
-// extension is a request for new leases, which last at least until a time if the server grants them.
+// extension is a pending request to extend leases, with their earliest expiry if the server grants it.
 type extension struct {
 	held  []*held
 	until time.Time
@@ -66,15 +65,15 @@ func (c *settlementWriter) run(running context.Context) {
 		deadline <-chan time.Time
 		last     bool
 	)
-	// An empty report says that the processing timeout begins with the handlers. The extension is for messages of the
-	// previous connection.
+	// An empty WorkingFrame tells the server to start the processing timeout only when a handler starts. The extension
+	// covers the messages of the previous connection.
 	if c.flow && c.sock.write(api.WorkingFrame{Type: api.FrameWorking}) != nil || !c.extend() {
 		c.sock.drop()
 		return
 	}
 	for {
 		if c.k.urgent.Swap(false) && !c.extend() || !c.write() {
-			c.sock.drop() // the reader returns the error
+			c.sock.drop() // the reading goroutine reports the error
 			return
 		}
 		if last && c.quiet() {
@@ -150,8 +149,8 @@ func (c *settlementWriter) next() any {
 	}
 }
 
-// gather takes the first settlement from the outbox, together with later ones of the same
-// kind, until the frame is full. It needs the mu.
+// gather takes the first settlement from the outbox, together with later ones of the same kind, until the frame is
+// full. The caller holds mu.
 func (c *settlementWriter) gather() settlement {
 	first := c.k.outbox[0]
 	if first.nack != nil {
@@ -203,7 +202,7 @@ func (c *settlementWriter) wait() time.Duration {
 	return max(time.Until(c.notBefore), time.Millisecond)
 }
 
-// quiet reports whether the server has answered all settlements.
+// quiet reports whether the server has responded to all settlements.
 func (c *settlementWriter) quiet() bool {
 	c.k.mu.Lock()
 	defer c.k.mu.Unlock()
@@ -219,7 +218,7 @@ func (c *settlementWriter) settled(frame api.SettledFrame) {
 	c.k.failed(frame.Failed, settling)
 	if e, ok := c.extensions[frame.ID]; ok {
 		delete(c.extensions, frame.ID)
-		for _, h := range e.held { // those that have failed are lost by now
+		for _, h := range e.held { // failed extensions were marked as lost above
 			h.until.Store(e.until.UnixNano())
 		}
 		c.k.lanes.wake()
@@ -239,15 +238,15 @@ func (c *settlementWriter) refused(id int64, problem *api.Problem) {
 	delete(c.unanswered, id)
 	delete(c.extensions, id)
 	if !settling {
-		return // an extension, which is repeated anyway
+		return // a lease extension failed; the next tick retries it
 	}
 	switch code := problem.Code; {
 	case code.Temporary(), code == domain.ShuttingDown, code == domain.Internal:
 		c.notBefore = time.Now().Add(settleAgain)
 		c.k.outbox = append(c.k.outbox, s)
-	case s.delay > 0: // the retry is refused as well, and then counts as a failure
+	case s.delay > 0: // fall back to a delayed retry; if that is rejected too, the next case applies
 		c.k.outbox = append(c.k.outbox, s.asRetry())
-	case s.nack != nil && (s.nack.Action != "retry" || s.nack.Delay != nil): // the handler's decision is invalid
+	case s.nack != nil && (s.nack.Action != "retry" || s.nack.Delay != nil): // the handler's NackError is invalid
 		s.nack.Action, s.nack.Delay, s.nack.Reason = "retry", nil, s.nack.Reason+" ("+problem.Error()+")"
 		c.k.outbox = append(c.k.outbox, s)
 	default:
@@ -260,7 +259,7 @@ func (c *settlementWriter) refused(id int64, problem *api.Problem) {
 	signal(c.k.changed)
 }
 
-// abandon keeps the unanswered acks for the next connection.
+// abandon keeps the unconfirmed acks for the next connection.
 func (c *settlementWriter) abandon() {
 	c.k.mu.Lock()
 	defer c.k.mu.Unlock()

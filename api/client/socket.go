@@ -18,9 +18,9 @@ import (
 )
 
 const (
-	// handshakeWithin bounds the time until the first answer.
+	// handshakeWithin is the timeout for the server's first response.
 	handshakeWithin = 10 * time.Second
-	// writeWithin bounds the time for writing a frame.
+	// writeWithin is the timeout for writing a frame.
 	writeWithin = 10 * time.Second
 	// defaultSilence is longer than two intervals between the server's pings.
 	defaultSilence = 45 * time.Second
@@ -38,11 +38,11 @@ type socket struct {
 	conn    *websocket.Conn
 	silence *time.Timer // ends the connection if no frame arrives in time
 	after   time.Duration
-	said    *api.Problem // the problem with which the server announced the end
+	said    *api.Problem // the error that the server sent before closing
 	frame   bytes.Buffer // buffer for the next frame
 }
 
-// keptBuffer bounds the buffer that a socket keeps for its next frame.
+// keptBuffer is the largest read buffer that a socket reuses for its next frame.
 const keptBuffer = 1 << 20
 
 // dial opens a connection. The connection ends when the server has been silent for this
@@ -51,7 +51,7 @@ func (c *Client) dial(ctx context.Context, r request, silence time.Duration) (*s
 	ctx, cancel := context.WithTimeout(ctx, handshakeWithin)
 	defer cancel()
 	s := &socket{after: positive(silence, defaultSilence)}
-	alive := make(chan struct{}) // closed when s is complete
+	alive := make(chan struct{}) // closed once s is initialized
 	header := http.Header{}
 	if err := c.sign(header); err != nil {
 		return nil, err
@@ -206,12 +206,12 @@ func (s *socket) opening(want string) ([]byte, error) {
 				return nil, err
 			}
 			s.said = frame.Problem
-		default: // a frame of a later version, which may come first
+		default: // skip unknown frames from newer servers
 		}
 	}
 }
 
-// line describes a connection that hold keeps open.
+// line describes a connection that Client.hold keeps open by reconnecting.
 type line struct {
 	request  func() request // returns the request for the next connection
 	failFast bool
@@ -220,11 +220,10 @@ type line struct {
 	// the request.
 	session func(s *socket) (began bool, err error)
 	lost    func(err error, retryIn time.Duration)
-	logger  *slog.Logger // gets the lost connections if lost is nil
+	logger  *slog.Logger // logs disconnects if the lost callback is nil
 }
 
-// hold connects again after each lost connection. It returns nil when the context ends, or
-// a final error.
+// hold reconnects after each lost connection. It returns nil when the context ends, or a non-retryable error.
 func (c *Client) hold(ctx context.Context, l line) error {
 	var wait backoff
 	for first := true; ; {
@@ -245,7 +244,7 @@ func (c *Client) hold(ctx context.Context, l line) error {
 		if first && l.failFast {
 			return err
 		}
-		// The connection was stable, so the pauses start again from the shortest.
+		// The connection was stable, so reset the backoff.
 		if began && time.Since(dialled) > wait.last {
 			wait.reset()
 		}

@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	maxStack  = 8 << 10 // what the broker keeps
+	maxStack  = 8 << 10 // maximum size of a stack trace that the broker stores, in bytes
 	maxCauses = 20
 )
 
@@ -19,7 +19,7 @@ func stackOf(err error) string {
 		cause := todo[0]
 		todo = append(causesOf(cause), todo[1:]...)
 		switch cause := cause.(type) { //nolint:errorlint // this loop unwraps the chain itself
-		case nil, *NackError: // only a decision
+		case nil, *NackError: // a NackError only selects the action
 		case *panicError:
 			lines, detailed = append(lines, fmt.Sprintf("%v\n\n%s", cause, cause.stack)), true
 		default:
@@ -33,7 +33,7 @@ func stackOf(err error) string {
 	return shortStack(strings.Join(lines, "\ncaused by "))
 }
 
-// causesOf returns the errors that one wraps directly.
+// causesOf returns the errors that err wraps directly.
 func causesOf(err error) (causes []error) {
 	defer func() { _ = recover() }() // a cause may be a nil pointer
 	switch err := err.(type) {       //nolint:errorlint // one step of the chain

@@ -14,7 +14,7 @@ import (
 type StatisticsFilter struct {
 	Channel     string
 	From, To    time.Time       // default: the last hour
-	Step        time.Duration   // whole minutes; default: one interval for the whole time
+	Step        time.Duration   // interval length in whole minutes; default: one interval for the whole range
 	Total       bool            // one row for each interval, for all selected channels together
 	MinPosition domain.Position // wait until the statistics contain this position of the log
 }
@@ -42,7 +42,7 @@ func (c *Client) Statistics(ctx context.Context, f StatisticsFilter) (api.Statis
 // selection.
 type ActivityFilter struct {
 	Channel     string
-	Limit       int             // 1 to 1000; default: 100
+	Limit       int             // maximum number of results, 1 to 1000; default: 100
 	MinPosition domain.Position // wait until the statistics contain this position of the log
 }
 

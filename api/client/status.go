@@ -28,9 +28,8 @@ func (c *Client) Verify(ctx context.Context, fromCheckpoint bool, limit int) (ap
 	})
 }
 
-// Rebuild builds the queue tables again from the log. wait bounds the time for open
-// transactions that use the tables; 0 means the server's default. After this time, the
-// error names the session.
+// Rebuild rebuilds the queue tables from the log. wait is how long to wait for open transactions that use the tables; 0
+// means the server's default. On a timeout, the error names the blocking session.
 func (c *Client) Rebuild(ctx context.Context, wait time.Duration) (api.RebuildResult, error) {
 	query := url.Values{}
 	if wait > 0 {
@@ -41,13 +40,13 @@ func (c *Client) Rebuild(ctx context.Context, wait time.Duration) (api.RebuildRe
 	})
 }
 
-// Live returns an error if the server does not answer.
+// Live returns an error if the server does not respond.
 func (c *Client) Live(ctx context.Context) error {
 	_, err := call[api.Readiness](ctx, c, request{method: http.MethodGet, path: []string{"livez"}})
 	return err
 }
 
-// Examine looks for what is wrong with the database of the broker.
+// Examine runs the diagnostic checks of leat doctor on the broker's database.
 func (c *Client) Examine(ctx context.Context) (api.Examination, error) {
 	return call[api.Examination](ctx, c, request{method: http.MethodGet, path: []string{"v1", "doctor"}})
 }
@@ -57,11 +56,11 @@ func (c *Client) Overview(ctx context.Context) (api.Overview, error) {
 	return call[api.Overview](ctx, c, request{method: http.MethodGet, path: []string{"v1", "overview"}})
 }
 
-// TopologyOptions selects the channels from which a graph spreads. The zero value selects all.
+// TopologyOptions selects the starting channels of the graph. The zero value selects all.
 type TopologyOptions struct {
-	Search string // part of the name, in any case
-	Around string // a whole name
-	Limit  int    // of channels; 0 means the server's default
+	Search string // case-insensitive substring of the name
+	Around string // exact channel name
+	Limit  int    // maximum number of channels; 0 means the server's default
 }
 
 // Topology returns the selected channels, with those upstream and downstream of them.

@@ -15,7 +15,7 @@ type StreamFilter struct {
 	From  string          // earliest, latest, an offset, or a time (RFC 3339); "" means earliest
 	Epoch domain.Position // the epoch of the offset; the server refuses another epoch; 0 means any
 	Key   string          // a pattern for routing keys; "" means all
-	Limit int             // 1 to 1000; 0 is the server's default
+	Limit int             // page size, 1 to 1000; 0 is the server's default
 }
 
 // ReadStream returns a page of a stream. It does not wait for new messages. Next is the

@@ -49,10 +49,9 @@ type SubscribeConfig struct {
 	// word, and # any number of words. The members of a group must have the same one.
 	// Default: all messages.
 	Key string
-	// Window bounds the messages that the client has received and not handled. Default:
-	// 1,000.
+	// Window is the flow-control window: the maximum number of received but unhandled messages. Default: 1,000.
 	Window int
-	// MaxBatch bounds a batch of SubscribeBatches. Default: 100.
+	// MaxBatch is the maximum batch size of SubscribeBatches. Default: 100.
 	MaxBatch int
 	// Concurrency is the number of messages that handlers process at the same time.
 	// Messages with the same routing key are still processed one after another. Default: 1,
@@ -76,9 +75,9 @@ type SubscribeConfig struct {
 	OnAssigned   func(partitions []int)
 	OnLost       func(err error, retryIn time.Duration)
 
-	// ReportFailures applies the failure policy of the point to errors of the handler: it gets the
-	// message again after the point's backoff, until the point parks it or stops. Only the latter ends
-	// the subscription. This needs a point, commits, and a Concurrency of 1.
+	// ReportFailures applies the point's failure policy to handler errors: the message is retried after the point's
+	// backoff, until the point parks it or stops. Only a stop ends the subscription. It requires a point, commits, and
+	// a Concurrency of 1.
 	ReportFailures bool
 	// OnPaused gets the reason when the point is paused or stopped, and "" when it delivers again. It must
 	// return soon. Default: the client logs this with slog.Default().
@@ -129,8 +128,8 @@ func (e *GapError) Error() string {
 	return fmt.Sprintf("the stream is broken: offset %d came instead of %d", e.Got, e.Want)
 }
 
-// Subscribe calls handle for each message of a stream, in order. It connects again after a
-// lost connection, and continues with the first message that was not handled. It returns:
+// Subscribe calls handle for each message of a stream, in order. It reconnects after a lost connection, and continues
+// with the first message that was not handled. It returns:
 //
 //   - nil, when the context has ended or handle returned ErrStop. Before that, it commits the handled messages.
 //   - the error of handle.
@@ -138,8 +137,7 @@ func (e *GapError) Error() string {
 //
 // What handle publishes with its context gets the message as its cause. See Client.Causes.
 //
-// After a crash, messages come again that were handled but not committed. Committed
-// messages never come again.
+// After a crash, messages come again that were handled but not committed. Committed messages never come again.
 func (c *Client) Subscribe(ctx context.Context, stream string, config SubscribeConfig,
 	handle func(context.Context, Message) error,
 ) error {
@@ -209,7 +207,7 @@ func (s *subscription) request() request {
 	setNumber(query, "epoch", int64(s.config.Epoch))
 	if s.epoch != 0 {
 		setNumber(query, "epoch", int64(s.epoch))
-		query.Set("from", s.received.String()) // a point keeps its place, but the broker checks that no restore has lost this offset
+		query.Set("from", s.received.String()) // with a point, this only lets the broker check that no restore lost the offset
 	}
 	set(query, "point", s.config.Point)
 	setNumber(query, "partitions", int64(s.config.Partitions))

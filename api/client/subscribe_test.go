@@ -153,7 +153,7 @@ func TestSubscribe(t *testing.T) {
 	require.EqualValues(t, 15, r.stream.Committed("p"))
 }
 
-// Batches contain the available messages, up to their bound.
+// Batches contain the available messages, up to MaxBatch.
 func TestSubscribeBatches(t *testing.T) {
 	t.Parallel()
 	r := newRiver(t)

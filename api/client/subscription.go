@@ -21,30 +21,30 @@ type subscription struct {
 	stream string
 	config SubscribeConfig
 	handle batchHandler
-	// changed gets a token when there are new commits or acks.
+	// changed is signaled when there are new commits or acks.
 	changed chan struct{}
 	idle    chan struct{} // closed after all handlers have ended
-	lanes   *lanes[int]   // the numbers of entries; nil if all messages are processed in order
+	lanes   *lanes[int]   // queues entry numbers by key; nil if all messages are processed in order
 
 	mu         sync.Mutex
-	ready      sync.Cond // uses mu; signals new messages or the end
+	ready      sync.Cond // uses mu; signaled on new messages and on close
 	closed     bool
 	err        error           // the error of a handler
-	epoch      domain.Position // 0 before the first connection
+	epoch      domain.Position // the stream's epoch; 0 before the first connection
 	sessions   int             // number of connections so far
-	generation domain.Position // of the point
+	generation domain.Position // the point's generation, which a reset changes
 	reader     domain.Reader
 	paused     string // why the point is paused; only the connection's reader uses it
 	group      bool
 	member     string
-	leases     []domain.Lease // of a group's member
-	// handover says that the server waits for a HandoverFrame for each lost lease. handovers has
-	// these leases, with the offset that they reach when their running handlers have returned.
+	leases     []domain.Lease // partitions assigned to this group member
+	// handover is set if the server expects a HandoverFrame for each revoked lease. handovers holds those leases, each
+	// with the offset that it will reach once its running handlers return.
 	handover  bool
 	handovers offsets
 
-	// entries are the received messages in the order of their arrival. The first entry has
-	// the number first. The entries from number taken on wait for a handler.
+	// entries holds the received messages in arrival order. s.first is the number of entries[0], and entries numbered
+	// s.taken or higher are waiting for a handler.
 	entries      []entry
 	first, taken int
 	// received is the offset after the last received message, without a group.
@@ -55,22 +55,22 @@ type subscription struct {
 	done    map[domain.Lease]domain.Offset
 	handled int // number of handled messages
 	told    int // value of handled at the last ack or commit
-	// since is the first connection whose entries count; before it, the point was moved.
-	// confirmed is the offset after the last confirmed commit.
+	// since is the number of the first connection after the point was last reset; entries from earlier connections are
+	// ignored. confirmed is the offset after the last confirmed commit.
 	since     int
 	confirmed domain.Offset
-	withdrawn chan struct{} // closed when since grows
+	withdrawn chan struct{} // closed when a reset invalidates the received messages
 	moved     bool          // the server reported that the point was moved
 	marked    time.Time     // when a member of a group last added a mark
 }
 
-// entry is a message or a mark. A mark is the end of a frame that omitted messages.
+// entry is a received message or a mark. A mark records progress past filtered-out messages at the end of a frame.
 type entry struct {
 	message    *api.StreamMessage
 	epoch      domain.Position
 	generation domain.Position
 	reader     domain.Reader
-	next       domain.Offset // the offset after it
+	next       domain.Offset // the offset that follows this entry
 	session    int
 	done       bool
 	mark       bool           // this entry has no message
@@ -121,8 +121,7 @@ func (s *subscription) begin(frame *api.SubscribedFrame) error {
 	clear(s.handovers)
 	s.order = newOrder(s.config.Key != "" || frame.Filtered, s.group, frame.Next)
 	if s.group || moved {
-		// Other members have the received messages now, or they come again, or the reset
-		// skips them.
+		// The buffered messages are obsolete: reassigned, skipped by the reset, or about to be redelivered.
 		s.since = s.sessions
 		close(s.withdrawn)
 		s.withdrawn = make(chan struct{})
@@ -137,14 +136,14 @@ func (s *subscription) begin(frame *api.SubscribedFrame) error {
 	return nil
 }
 
-// withdrawal returns a channel that is closed when the messages received so far no longer count.
+// withdrawal returns a channel that is closed when the messages received so far become obsolete.
 func (s *subscription) withdrawal() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.withdrawn
 }
 
-// forget removes the waiting messages that match. It needs the mu.
+// forget removes the waiting messages that match. The caller holds mu.
 func (s *subscription) forget(match func(*entry) bool) {
 	drop := func(e *entry) { *e = entry{mark: true, done: true} }
 	if s.lanes != nil {
@@ -175,7 +174,7 @@ func (s *subscription) accept(messages []api.StreamMessage, next domain.Offset) 
 			return &finalError{err}
 		}
 		if !s.group && m.Offset < s.received {
-			continue // the message is here already, or was handled
+			continue // already buffered or handled
 		}
 		s.add(entry{message: m, epoch: s.epoch, generation: s.generation, reader: s.reader, next: m.Offset + 1, session: s.sessions})
 		s.received = max(s.received, m.Offset+1)
@@ -188,7 +187,7 @@ func (s *subscription) accept(messages []api.StreamMessage, next domain.Offset) 
 		s.add(entry{next: next, session: s.sessions, mark: true, done: true})
 		s.received = next
 	case s.group && s.config.Key != "" && time.Since(s.marked) > markEvery:
-		// Only the client can commit offsets that its pattern omits.
+		// The client must commit past the messages that its key pattern filters out.
 		s.add(entry{next: next, session: s.sessions, mark: true, done: true, leases: s.leases})
 		s.marked = time.Now()
 	}
@@ -206,7 +205,7 @@ func (s *subscription) add(e entry) {
 	}
 }
 
-// advance removes handled entries from the front. It needs the mu.
+// advance removes handled entries from the front. The caller holds mu.
 func (s *subscription) advance() {
 	n := 0
 	for n < len(s.entries) && s.entries[n].done {
@@ -236,10 +235,10 @@ func (s *subscription) advance() {
 
 func (s *subscription) commits() bool { return s.config.Point != "" && !s.config.NoCommit }
 
-// owesAck reports whether the server needs an ack to keep sending. It needs the mu.
+// owesAck reports whether the server needs an ack to keep sending. The caller holds mu.
 func (s *subscription) owesAck() bool { return s.handled-s.told >= max(1, s.config.Window/4) }
 
-// signal adds a token, unless the channel has one.
+// signal does a non-blocking send on a wake-up channel.
 func signal(tokens chan struct{}) {
 	select {
 	case tokens <- struct{}{}:
@@ -247,7 +246,7 @@ func signal(tokens chan struct{}) {
 	}
 }
 
-// markEvery is how often a member of a group commits offsets that its pattern omits.
+// markEvery is how often a group member commits past the messages that its key pattern filters out.
 const markEvery = time.Second
 
 // work starts the handlers. It calls stop when a handler returns an error.
@@ -353,7 +352,7 @@ func (s *subscription) close() {
 	s.shut()
 }
 
-// shut does the same as close, but needs the mu.
+// shut is close for callers that hold mu.
 func (s *subscription) shut() {
 	s.closed = true
 	s.ready.Broadcast()

@@ -48,7 +48,7 @@ func (s *subscription) session(running context.Context, sock *socket) (began boo
 		case problem.Code == domain.PointMoved:
 			s.movedAway()
 		case problem.Code == domain.PointTaken && s.tookItself(running):
-			err = problem // without finalError: the client connects again
+			err = problem // not a finalError, so the client reconnects
 		}
 	}
 	close(p.gone)
@@ -60,7 +60,7 @@ func (s *subscription) session(running context.Context, sock *socket) (began boo
 // connection was cut, and may still reach the broker after its successor.
 func (s *subscription) tookItself(ctx context.Context) bool {
 	if s.config.Member != "" {
-		return false // the other consumer may have the same name
+		return false // a configured name is not unique: another consumer may use it
 	}
 	point, err := s.client.Point(ctx, s.stream, s.config.Point)
 	return err == nil && !slices.ContainsFunc(point.Members, func(m api.PointMember) bool { return m.Member != s.member })
@@ -149,7 +149,7 @@ func (s *subscription) hear(sock *socket, p *commitWriter, kind string, data []b
 		if frame.Close == 0 && frame.Offset != nil {
 			return p.refused(frame.Lease, *frame.Offset, frame.Problem)
 		}
-	default: // a frame of a later version
+	default: // ignore unknown frames from newer servers
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 type KeyFilter struct {
 	From      int64 // version of the first message; 0: the oldest, or the newest if Backwards
 	Backwards bool
-	Limit     int // 1 to 1000; 0 is the server's default
+	Limit     int // page size, 1 to 1000; 0 is the server's default
 }
 
 // ReadKey returns a page of a routing key in a versioned stream.
@@ -30,7 +30,7 @@ func (c *Client) ReadKey(ctx context.Context, stream, key string, f KeyFilter) (
 }
 
 func (c *Client) keyPage(ctx context.Context, stream, key string, v url.Values) (api.KeyPage, error) {
-	v.Set("routingKey", key) // a path cannot hold every key
+	v.Set("routingKey", key) // in the query, because not every key is valid in a URL path
 	return call[api.KeyPage](ctx, c, request{method: http.MethodGet, path: []string{"v1", "streams", stream, "keys", "-"}, query: v})
 }
 
@@ -58,7 +58,8 @@ func (c *Client) Transact(ctx context.Context, t api.Transaction) (api.Transacti
 	return call[api.TransactionResult](ctx, c, request{method: http.MethodPost, path: []string{"v1", "transactions"}, body: t})
 }
 
-// WaitForPoint returns when a point has passed an offset. After wait, which is at most 30 s, the error is busy.
+// WaitForPoint returns when a point has passed an offset. After the timeout wait, at most 30 s, it fails with the code
+// busy.
 func (c *Client) WaitForPoint(ctx context.Context, stream, point string, offset domain.Offset, wait time.Duration) (api.Point, error) {
 	v := url.Values{"minOffset": {offset.String()}, "wait": {wait.String()}}
 	return call[api.Point](ctx, c, request{method: http.MethodGet, path: pointPath(stream, point), query: v})

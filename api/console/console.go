@@ -1,8 +1,8 @@
-// Package console has the pages that a broker shows to people. They are a client of the public HTTP API, and
-// have no route of their own.
+// Package console serves the web console. The console is a client of the public HTTP API, and has no API routes of its
+// own.
 //
-// The source is TypeScript, in src. The built pages are in dist, so that Go alone builds Leat; make console makes
-// them anew, and CI checks that they fit the source.
+// The TypeScript source is in src. The build output is committed in dist, so that Go alone can build Leat. make console
+// rebuilds it, and CI checks that it matches the source.
 package console
 
 import (
@@ -19,11 +19,11 @@ import (
 //go:embed dist
 var dist embed.FS
 
-// policy lets the pages load nothing from other sites, and run no script but their own.
+// policy is the Content-Security-Policy: no cross-origin resources, and only the console's own scripts.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// Wants reports whether a browser opens a page, or a file that belongs to the pages.
+// Wants reports whether a request is a browser navigation or asks for an asset of the console.
 func Wants(r *http.Request) bool {
 	if r.Method != http.MethodGet && r.Method != http.MethodHead || strings.HasPrefix(r.URL.Path, "/v1/") {
 		return false
@@ -31,11 +31,12 @@ func Wants(r *http.Request) bool {
 	return strings.HasPrefix(r.URL.Path, "/assets/") || strings.Contains(r.Header.Get("Accept"), "text/html")
 }
 
-// Handler serves the pages. One file is behind the addresses of all pages: its script reads the address.
+// Handler serves the console as a single-page application: every page URL gets the same HTML, and routing happens in
+// the browser.
 func Handler() http.Handler {
 	page, err := dist.ReadFile("dist/index.html")
 	if err != nil {
-		panic(err) // the name is constant
+		panic(err) // cannot fail: the name is a constant
 	}
 	return gzhttp.GzipHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		header := w.Header()
@@ -48,7 +49,7 @@ func Handler() http.Handler {
 				http.Error(w, "The console was updated. Reload the page.", http.StatusNotFound)
 				return
 			}
-			header.Set("Cache-Control", "public, max-age=31536000, immutable") // a new file gets a new name
+			header.Set("Cache-Control", "public, max-age=31536000, immutable") // asset names change with their content
 			http.ServeFileFS(w, r, dist, name)
 			return
 		}

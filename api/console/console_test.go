@@ -11,7 +11,7 @@ import (
 	"leat/api/console"
 )
 
-// Browsers get the pages at every address outside the API, and the files that the pages name. Programs get none.
+// Browsers get the console at every path outside the API, along with its assets. Other clients do not.
 func TestHandler(t *testing.T) {
 	t.Parallel()
 	get := func(path, accept string) *httptest.ResponseRecorder {

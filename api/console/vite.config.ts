@@ -1,10 +1,10 @@
 import { readFileSync } from 'node:fs'
 import { defineConfig } from 'vite'
 
-// npm run dev serves the pages, and passes the calls of the API on to a broker.
+// npm run dev serves the console and proxies API calls to a broker.
 const broker = process.env.LEAT_URL ?? 'http://127.0.0.1:8080'
 
-// The form of settings explains them in the words of the API. npm run types writes the file.
+// The settings form takes its help texts from the OpenAPI document, which npm run types writes.
 const { components, paths } = JSON.parse(readFileSync(new URL('../../bin/openapi.json', import.meta.url), 'utf8'))
 const { schemas } = components
 const kinds = paths['/v1/events'].get.parameters.find(({ name }: { name: string }) => name === 'kind').description

@@ -62,7 +62,7 @@ func (s *Server) publish(w http.ResponseWriter, r *Request, state *queries.Durab
 	return nil
 }
 
-// appendNumbered appends messages that the stream must not get twice, or closes it.
+// appendNumbered handles an append with a sequence number, which prevents duplicates, or one that closes the stream.
 func (s *Server) appendNumbered(w http.ResponseWriter, r *Request, state *queries.DurableStream, request commands.DurableAppend) error {
 	done, err := s.config.Commands.AppendDurable(r.Context(), request)
 	header := w.Header()
@@ -96,10 +96,10 @@ func (s *Server) appendNumbered(w http.ResponseWriter, r *Request, state *querie
 
 var wholeNumber = regexp.MustCompile(`\A(0|[1-9][0-9]{0,15})\z`)
 
-// maxNumber is the greatest whole number that JavaScript has.
+// maxNumber is JavaScript's Number.MAX_SAFE_INTEGER.
 const maxNumber = 1<<53 - 1
 
-// numberOf reads a header with a whole number that is not negative.
+// numberOf parses a header as a non-negative integer.
 func numberOf(r *Request, name string) (int64, error) {
 	text := r.Header.Get(name)
 	n, err := strconv.ParseInt(text, 10, 64)
@@ -109,7 +109,7 @@ func numberOf(r *Request, name string) (int64, error) {
 	return n, nil
 }
 
-// readProducer reads the three headers that number a request. It has all of them, or none.
+// readProducer reads the producer id, epoch and sequence headers. A request must have all three or none.
 func readProducer(r *Request, into *commands.DurableAppend) (err error) {
 	given := 0
 	for _, name := range []string{headerProducer, headerEpoch, headerNumber} {

@@ -58,7 +58,7 @@ func (s *Server) create(w http.ResponseWriter, r *Request) error {
 	return nil
 }
 
-// describe writes what HEAD tells of a stream into the headers.
+// describe sets the stream metadata headers of a HEAD response.
 func describe(header http.Header, state *queries.DurableStream) {
 	place(header, state, state.End, state.Closed)
 	header.Set("Content-Type", state.ContentType)
@@ -79,10 +79,10 @@ func addressOf(r *Request) string {
 	return scheme + "://" + r.Host + r.URL.EscapedPath()
 }
 
-// specification is what a request wants of a new stream.
+// specification holds the requested settings of a new stream.
 type specification struct {
 	commands.DurableSpec
-	from  eventstore.Start // of a fork: its place in the source; StartLatest is the end
+	from  eventstore.Start // fork point in the source stream; StartLatest is its end
 	first []commands.Message
 }
 
@@ -91,7 +91,7 @@ func (s *Server) specOf(r *Request) (spec specification, err error) {
 	spec.DurableSpec = commands.DurableSpec{
 		Name: r.Name, MaxPayload: maxPayload, Closed: closes(r), Stream: eventstore.DurableStream{ContentType: r.Header.Get("Content-Type")},
 	}
-	if !eventstore.IsLabel(spec.Stream.ContentType) { // each message will have it
+	if !eventstore.IsLabel(spec.Stream.ContentType) { // the content type is stored with every message, so it must be a valid label
 		return spec, refuse("Content-Type", eventstore.LabelRule)
 	}
 	ttl, expires := r.Header.Get(headerTTL), r.Header.Get(headerExpiresAt)
@@ -103,10 +103,10 @@ func (s *Server) specOf(r *Request) (spec specification, err error) {
 		if err != nil || n > maxTTL {
 			return spec, refuse(headerTTL, "must be a whole number of seconds from 0 to %d, not %.100q", maxTTL, ttl)
 		}
-		spec.DeleteAfter = new(max(time.Duration(n)*time.Second, time.Microsecond)) // 0 would be for ever
+		spec.DeleteAfter = new(max(time.Duration(n)*time.Second, time.Microsecond)) // 0 would mean no expiry
 	case expires != "":
 		at, err := time.Parse(time.RFC3339Nano, expires)
-		if at = at.UTC(); err != nil || at.Year() < 1 || at.Year() > 9999 { // PostgreSQL has to read it, too
+		if at = at.UTC(); err != nil || at.Year() < 1 || at.Year() > 9999 { // keep it within what PostgreSQL can parse
 			return spec, refuse(headerExpiresAt, "must be a time as in RFC 3339, not %.100q", expires)
 		}
 		spec.Stream.ExpiresAt = &at

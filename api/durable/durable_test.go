@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 
 const patience = time.Minute
 
-// broker is a broker whose streams the test uses in both ways.
+// broker is a broker that the test uses through both Durable Streams and Leat's own API.
 type broker struct {
 	url string
 	*client.Client
@@ -86,7 +86,7 @@ func numbers(epoch, seq int) []string {
 	return []string{"Content-Type: text/plain", "Producer-Id: shop", "Producer-Epoch: " + strconv.Itoa(epoch), "Producer-Seq: " + strconv.Itoa(seq)}
 }
 
-// What one client appends, all others read, whatever they speak.
+// What one client appends, all others can read, whichever protocol they use.
 func TestOneStreamForAll(t *testing.T) {
 	t.Parallel()
 	pool, url := dbtest.NewURL(t)
@@ -108,7 +108,7 @@ func TestOneStreamForAll(t *testing.T) {
 	require.Len(t, page.Messages, 6)
 	require.JSONEq(t, `{"a": 2}`, string(page.Messages[1].Payload))
 
-	// The end of the stream is its end for everybody.
+	// Closing the stream closes it for every protocol.
 	b.must(t, http.StatusNoContent, http.MethodPost, "shop/prices", "", "Stream-Closed: true")
 	for _, publish := range []func() error{
 		func() error {
@@ -124,7 +124,7 @@ func TestOneStreamForAll(t *testing.T) {
 	}
 	requireSound(t, pool)
 
-	// A stream of Leat is a stream here, and the queue is not.
+	// A stream declared through Leat's API is visible over Durable Streams, but a queue is not.
 	_, err = b.DeclareChannel(t.Context(), "events", api.ChannelSpec{Kind: commands.Stream})
 	require.NoError(t, err)
 	_, err = b.DeclareChannel(t.Context(), "orders", api.ChannelSpec{})
@@ -138,7 +138,7 @@ func TestOneStreamForAll(t *testing.T) {
 	b.must(t, http.StatusNotFound, http.MethodGet, "events", "")
 }
 
-// requireSound checks that the log has all that the tables have.
+// requireSound checks that the views agree with the log.
 func requireSound(t *testing.T, pool *pgxpool.Pool) {
 	t.Helper()
 	differences, err := projections.New(pool, slog.New(slog.DiscardHandler)).Verify(t.Context(), false, 10)
@@ -146,7 +146,7 @@ func requireSound(t *testing.T, pool *pgxpool.Pool) {
 	require.Empty(t, differences)
 }
 
-// A request that is repeated changes nothing, whichever broker gets it.
+// Producer requests are idempotent across brokers.
 func TestProducersAtTwoBrokers(t *testing.T) {
 	t.Parallel()
 	_, url := dbtest.NewURL(t)
@@ -185,7 +185,7 @@ func TestProducersAtTwoBrokers(t *testing.T) {
 	require.Equal(t, "0 1 2 3 4 5 6 7 8 9 end", b.must(t, http.StatusOK, http.MethodGet, "log", "").body)
 }
 
-// A fork begins where its source begins, and the places of the source are valid in it.
+// A fork begins where its source begins, and the source's offsets are valid in it.
 func TestForkOfTrimmedStream(t *testing.T) {
 	t.Parallel()
 	servertest.Periodic(t)
@@ -204,7 +204,7 @@ func TestForkOfTrimmedStream(t *testing.T) {
 	b.must(t, http.StatusCreated, http.MethodPut, "fork", "x", isText, "Stream-Forked-From: /ds/source", "Stream-Fork-Offset: "+places[3])
 	require.Equal(t, "cdx", b.must(t, http.StatusOK, http.MethodGet, "fork", "").body)
 	require.Equal(t, "dx", b.must(t, http.StatusOK, http.MethodGet, "fork?offset="+places[2], "").body)
-	b.must(t, http.StatusGone, http.MethodGet, "fork?offset="+places[4], "") // after the fork, it is a place of the source only
+	b.must(t, http.StatusGone, http.MethodGet, "fork?offset="+places[4], "") // an offset past the fork point is valid only in the source
 	b.must(t, http.StatusGone, http.MethodGet, "source?offset="+places[0], "").problem(t, eventstore.OffsetGone)
 	requireSound(t, pool)
 

@@ -9,7 +9,7 @@ import (
 	"leat/eventstore"
 )
 
-// control is the event that follows each event with data.
+// control is the SSE event that follows each data event.
 type control struct {
 	Next     string `json:"streamNextOffset"`
 	Cursor   string `json:"streamCursor,omitempty"`
@@ -19,16 +19,16 @@ type control struct {
 
 func appendControl(b []byte, c *control) []byte {
 	if c.Closed {
-		c.Cursor = "" // the client does not come again
+		c.Cursor = "" // the client will not reconnect
 	}
 	text, err := api.Marshal(c)
 	if err != nil {
-		panic(err) // a struct of texts always has a JSON form
+		panic(err) // marshaling this struct cannot fail
 	}
 	return appendEvent(b, "control", text)
 }
 
-// isText reports whether events can have the content as it is.
+// isText reports whether SSE events can carry this content type without base64.
 func isText(contentType string) bool {
 	return isJSON(contentType) || strings.HasPrefix(mediaOf(contentType), "text/")
 }
@@ -53,7 +53,7 @@ func appendEvent(b []byte, kind string, data []byte) []byte {
 	for line := range bytes.SplitSeq(data, []byte("\n")) {
 		b = append(b, "\ndata:"...)
 		if bytes.HasPrefix(line, []byte(" ")) {
-			b = append(b, ' ') // the client removes one space
+			b = append(b, ' ') // SSE clients strip one leading space
 		}
 		b = append(b, line...)
 	}

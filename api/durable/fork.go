@@ -10,7 +10,7 @@ import (
 	"leat/queries"
 )
 
-// seconds formats a time to live. "none" stands for 0, which is for ever.
+// seconds formats a time to live. "none" stands for 0, which is forever.
 func seconds(d time.Duration) string {
 	if d == 0 {
 		return "none"
@@ -43,7 +43,7 @@ func (spec *specification) readFork(r *Request) (err error) {
 	return nil
 }
 
-// fork finds the messages that the fork has from its source.
+// fork determines which messages a fork inherits from its source.
 func (s *Server) fork(r *Request, spec *specification) error {
 	fork := spec.Stream.Fork
 	source, err := s.config.Queries.DurableStream(r.Context(), fork.Source)
@@ -84,7 +84,7 @@ func (s *Server) fork(r *Request, spec *specification) error {
 	return nil
 }
 
-// cut takes so many messages more, or so many bytes of the next message, as the sub-offset says.
+// cut applies the fork's sub-offset, which counts either further messages or bytes of the next message.
 func (spec *specification) cut(page *queries.StreamPage, contentType string) error {
 	sub := spec.Stream.Fork.SubOffset
 	switch {
@@ -100,7 +100,7 @@ func (spec *specification) cut(page *queries.StreamPage, contentType string) err
 	return nil
 }
 
-// epochsOf returns the epochs of a fork that leaves its source at an offset.
+// epochsOf returns the epochs of a fork that branches off its source at an offset.
 func epochsOf(source *queries.DurableStream, end eventstore.Offset) map[eventstore.Position]eventstore.Offset {
 	epochs := map[eventstore.Position]eventstore.Offset{}
 	for i, epoch := range source.Epochs {

@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// pollFor is how long a long poll waits. The suite of the protocol waits 5 seconds for the answer.
+	// pollFor is the long-poll timeout. The protocol's conformance suite waits only 5 seconds for a response.
 	pollFor = 4 * time.Second
-	// followFor is how long events are sent. Then the client connects again.
+	// followFor is the duration of an SSE response, after which the client reconnects.
 	followFor = time.Minute
 	heartbeat = 15 * time.Second
 )
@@ -25,7 +25,7 @@ func (s *Server) subscribe(ctx context.Context, r *Request, start eventstore.Sta
 	return s.config.Streams.Subscribe(ctx, eventstore.SubscribeRequest{Stream: r.Name, Start: start, Actor: r.Actor})
 }
 
-// poll answers with the next messages, as soon as there are some.
+// poll serves a long poll, responding as soon as there are messages.
 func (s *Server) poll(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
 	subscription, err := s.subscribe(r.Context(), r, start)
 	if err != nil {
@@ -64,8 +64,8 @@ func (s *Server) poll(w http.ResponseWriter, r *Request, state *queries.DurableS
 	return nil
 }
 
-// follow sends messages as events for a while. It returns an error only if it has sent nothing. A client learns why the
-// events have ended when it connects again.
+// follow streams messages as Server-Sent Events for a limited time. It returns an error only if it has sent nothing.
+// Otherwise the client learns of the error when it reconnects.
 func (s *Server) follow(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
 	ctx, cancel := context.WithTimeout(r.Context(), followFor)
 	defer cancel()
@@ -115,8 +115,8 @@ func (s *Server) follow(w http.ResponseWriter, r *Request, state *queries.Durabl
 	}
 }
 
-// cursorAfter returns the number of the present 20 seconds. It differs from the cursor that the client has sent, so
-// that a cache between the two never answers the same request for ever.
+// cursorAfter returns a cache-busting cursor: the number of the current 20-second interval. It always differs from the
+// client's cursor, so that an HTTP cache cannot serve the same response forever.
 func cursorAfter(given string) string {
 	const length = 20 * time.Second
 	n := int64(time.Since(time.Date(2024, time.October, 9, 0, 0, 0, 0, time.UTC)) / length)
@@ -126,10 +126,10 @@ func cursorAfter(given string) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// slowestReader is how many bytes a second a client has to read.
+// slowestReader is the minimum read throughput of a client, in bytes per second.
 const slowestReader = 64 << 10
 
-// send sends a part of an answer at once.
+// send writes and flushes part of a response.
 func (s *Server) send(ctx context.Context, w http.ResponseWriter, data []byte) error {
 	to := http.NewResponseController(w)
 	patience := s.config.Stuck + time.Duration(len(data)/slowestReader)*time.Second

@@ -61,7 +61,7 @@ func elementsOf(array []byte) (elements []json.RawMessage, ok bool) {
 	return elements, err == nil && int(from.InputOffset()) == len(array)
 }
 
-// bodyOf returns what a reader gets of messages: an array, or their bytes.
+// bodyOf encodes messages as a response body: a JSON array, or their concatenated bytes.
 func bodyOf(messages []*eventstore.StreamMessage, contentType string) (b []byte) {
 	if !isJSON(contentType) {
 		for _, m := range messages {
@@ -79,8 +79,8 @@ func bodyOf(messages []*eventstore.StreamMessage, contentType string) (b []byte)
 	return append(b, ']')
 }
 
-// valueOf returns a message as JSON. Other clients may have published something else into the stream: text becomes a
-// string, other bytes become a string in base64, and nothing, as of an erased message, becomes null.
+// valueOf returns a message as JSON. Other clients may have published non-JSON payloads: text becomes a string, binary
+// data a base64 string, and an empty or erased payload null.
 func valueOf(m *eventstore.StreamMessage) []byte {
 	var value any
 	switch content := api.ResponseContent(m.Payload, m.ContentType, nil); {
@@ -92,6 +92,6 @@ func valueOf(m *eventstore.StreamMessage) []byte {
 	default:
 		value = m.Payload
 	}
-	text, _ := json.Marshal(value) // a string always has a JSON form
+	text, _ := json.Marshal(value) // marshaling a string cannot fail
 	return text
 }

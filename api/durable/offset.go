@@ -8,18 +8,18 @@ import (
 	"leat/eventstore"
 )
 
-// Names of places that the protocol fixes.
+// Special offsets that the protocol defines.
 const (
 	beginning = "-1"
 	now       = "now"
 )
 
-// nameOf returns the name of a place in a stream. Later places have greater names.
+// nameOf encodes a stream position as a protocol offset. These offsets sort lexicographically.
 func nameOf(p eventstore.StreamPosition) string { return fmt.Sprintf("%016d_%016d", p.Epoch, p.Offset) }
 
 var placeName = regexp.MustCompile(`\A(\d{16})_(\d{16})\z`)
 
-// startOf returns the place with a name. The name with zeros only is the offset 0 in any stream.
+// startOf parses a protocol offset. The all-zero value means offset 0 in any stream.
 func startOf(field, name string) (eventstore.Start, error) {
 	switch name {
 	case beginning:
@@ -31,7 +31,7 @@ func startOf(field, name string) (eventstore.Start, error) {
 	if parts == nil {
 		return eventstore.Start{}, refuse(field, "must be -1, now, or an offset that the broker gave, not %.100q", name)
 	}
-	epoch, _ := strconv.ParseInt(parts[1], 10, 64) // 16 digits always fit
+	epoch, _ := strconv.ParseInt(parts[1], 10, 64) // cannot fail: 16 digits fit into an int64
 	offset, _ := strconv.ParseInt(parts[2], 10, 64)
 	if epoch == 0 && offset != 0 {
 		return eventstore.Start{}, refuse(field, "is no offset that the broker gave: %s", name)

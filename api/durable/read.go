@@ -54,13 +54,13 @@ func (s *Server) read(w http.ResponseWriter, r *Request) error {
 	default:
 		err = refuse("live", "must be long-poll or sse, not %.100q", live)
 	}
-	if isCode(err, eventstore.EpochChanged) { // the protocol has one answer for all that is gone
+	if isCode(err, eventstore.EpochChanged) { // the protocol has a single status for data that is gone
 		return eventstore.NewError(eventstore.OffsetGone, "The stream %q has other messages now than when it gave the offset %s.", r.Name, offsets[0])
 	}
 	return err
 }
 
-// readPage answers with the messages that there are.
+// readPage responds with the available messages, without waiting.
 func (s *Server) readPage(w http.ResponseWriter, r *Request, state *queries.DurableStream, start eventstore.Start) error {
 	if start.Kind == eventstore.StartLatest {
 		place(w.Header(), state, state.End, state.Closed)
@@ -112,7 +112,7 @@ func erasedAmong(messages []*eventstore.StreamMessage) (n int) {
 	return n
 }
 
-// write writes a whole body. If the client has gone, it needs no answer.
+// write writes a whole response body. It ignores errors, which mean that the client has disconnected.
 func (s *Server) write(w http.ResponseWriter, r *Request, body []byte) {
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(http.StatusOK)

@@ -36,7 +36,7 @@ const (
 	headerReceived = "Producer-Received-Seq"
 )
 
-// exposed are the headers that pages of other sites may read.
+// exposed lists the response headers that CORS exposes to other origins.
 var exposed = strings.Join([]string{
 	headerNext, headerUpToDate, headerClosed, headerCursor, headerTTL, headerExpiresAt, headerEncoding,
 	headerEpoch, headerNumber, headerExpected, headerReceived, "ETag", "Location", "Retry-After", "X-Request-Id",
@@ -44,22 +44,22 @@ var exposed = strings.Join([]string{
 
 const isTrue = "true"
 
-// Root is where the addresses of streams begin.
+// Root is the URL path prefix of streams.
 const Root = "/ds/"
 
 // maxPayload is the greatest size of a message in bytes.
 const maxPayload = 16<<20 - 64<<10
 
-// Config has the parts of a Server. All fields are required, except Stuck.
+// Config holds the dependencies of a Server. All fields are required, except Stuck.
 type Config struct {
 	Commands *commands.Broker
 	Queries  *queries.Queries
 	Streams  api.Streams
 	Closed   func(eventstore.ChannelID) // tells the subscribers of this broker that a stream was closed
-	Stuck    time.Duration              // how long a client may read nothing of an answer; default 60 s
+	Stuck    time.Duration              // write timeout for a client that stops reading; default 60 s
 }
 
-// Server answers requests.
+// Server serves the Durable Streams protocol.
 type Server struct{ config Config }
 
 // New makes a Server.
@@ -71,17 +71,17 @@ func New(config Config) *Server {
 // Request is a request for a stream. Its body has been read.
 type Request struct {
 	*http.Request
-	Name  string // of the stream
-	Actor string // for the log
+	Name  string // name of the stream
+	Actor string // the caller, as recorded in events
 	Body  []byte
 }
 
-// Serve answers a request. If it returns an error, the caller has to send it, with the headers that Serve has set.
+// Serve handles a request. If it returns an error, the caller must send it, with the headers that Serve has set.
 func (s *Server) Serve(w http.ResponseWriter, r *Request) error {
 	header := w.Header()
 	header.Set("X-Content-Type-Options", "nosniff")
-	header.Set("Content-Security-Policy", "sandbox")          // a page in a stream must not act as the user who opens it
-	header.Set("Cross-Origin-Resource-Policy", "same-origin") // for those that read with CORS, it does not count
+	header.Set("Content-Security-Policy", "sandbox")          // stored HTML must not run with the viewer's credentials
+	header.Set("Cross-Origin-Resource-Policy", "same-origin") // does not affect CORS requests
 	header.Set("Cache-Control", "no-store")
 	header.Set("Access-Control-Expose-Headers", exposed)
 	switch r.Method {
@@ -112,7 +112,7 @@ func (s *Server) remove(w http.ResponseWriter, r *Request) error {
 // closes reports whether the request closes its stream.
 func closes(r *Request) bool { return strings.EqualFold(r.Header.Get(headerClosed), isTrue) }
 
-// place writes the end of an answer, or of a stream, into its headers.
+// place sets the response headers for the next offset and for a closed stream.
 func place(header http.Header, state *queries.DurableStream, next eventstore.Offset, closed bool) {
 	header.Set(headerNext, nameOf(state.Place(next)))
 	if closed {
@@ -120,7 +120,7 @@ func place(header http.Header, state *queries.DurableStream, next eventstore.Off
 	}
 }
 
-// Source returns the stream of which the request wants a fork, or "". Its address may leave out Root.
+// Source returns the stream that the request forks, or "". The path in the header may omit Root.
 func Source(r *http.Request) string {
 	path := r.Header.Get(headerSource)
 	if inner, ok := strings.CutPrefix(path, Root); ok {
@@ -128,12 +128,12 @@ func Source(r *http.Request) string {
 	}
 	name, err := url.PathUnescape(strings.TrimPrefix(path, "/"))
 	if err != nil {
-		return path // there is no such stream
+		return path // the lookup will report it as not found
 	}
 	return name
 }
 
-// refuse makes the error for a request that is wrong whatever the stream is.
+// refuse returns a validation error, for a request that is invalid regardless of the stream.
 func refuse(field, format string, args ...any) error {
 	e := eventstore.NewError(eventstore.InvalidRequest, format, args...)
 	e.Field = field

@@ -75,13 +75,13 @@ func (s *server) allowFound(c *call, need access.Right, channels ...string) erro
 	return err
 }
 
-// note writes a refusal for lack of credentials or rights to the log.
+// note records an authentication or authorization failure in the event log.
 func (s *server) note(c *call, r route, err error) {
 	s.Access.Note(c.r, err, c.identity, c.actor, access.Denied{Route: strings.TrimSpace(r.method + " " + r.path), Channel: c.channel})
 }
 
-// endless returns a context for an answer without an end. It ends when the broker stops, and when the caller
-// loses the right. Then hurry is called, too.
+// endless returns the context for a streaming response. At shutdown, or when the caller's access is revoked, the
+// context is cancelled and hurry is called.
 func (s *server) endless(c *call, hurry func()) (context.Context, func()) {
 	held, end := s.Access.Hold(c.ctx(), c.identity, c.need, c.channel)
 	hurried := make(chan struct{})
@@ -92,7 +92,7 @@ func (s *server) endless(c *call, hurry func()) (context.Context, func()) {
 	ctx, forget := s.open.context(held, hurry)
 	return ctx, func() {
 		if !stop() {
-			<-hurried // it uses the answer, which must not outlive its request
+			<-hurried // hurry uses the ResponseWriter, which must not outlive the request
 		}
 		forget()
 		end()

@@ -183,8 +183,7 @@ GET /metrics: operator auditor configure publish consume recover read
 GET /openapi.json: operator auditor configure publish consume recover read
 `
 
-// Each user may call exactly the routes of its role or its right. Without credentials, only the health checks
-// answer.
+// Each user may call exactly the routes of its role or right. Without credentials, only the health checks are served.
 func TestRolesAndRoutes(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)
@@ -250,7 +249,7 @@ func TestChannelsInBodies(t *testing.T) {
 	link := read[api.Link](shop.must(201, "PUT", "/v1/links", `{"source":"orders.new","target":"orders.old"}`)).ID.String()
 	other := read[api.Link](admin.must(201, "PUT", "/v1/links", `{"source":"orders.new","target":"secret"}`)).ID.String()
 	shop.must(204, "DELETE", "/v1/links/"+link, "")
-	copied := admin.publish("orders.new", `{"payload":3}`).String() // to secret, too
+	copied := admin.publish("orders.new", `{"payload":3}`).String() // also routed to the channel "secret"
 	require.NotContains(t, string(shop.must(200, "GET", "/v1/messages/"+copied+"/lineage", "").body), "secret")
 	for _, c := range []struct{ method, path, body string }{
 		{"GET", "/v1/messages/" + theirs, ""},
@@ -309,7 +308,7 @@ func TestPatternsOfPermissions(t *testing.T) {
 	require.Equal(t, 404, auditor.call("POST", "/v1/channels/orders.new/messages", `{"messages":[{"payload":1}]}`).status, "permissions add to the role")
 	auditor.must(403, "POST", "/v1/channels/orders.old/messages", `{"messages":[{"payload":1}]}`)
 	admin.must(422, "POST", "/v1/users", `{"name":"a/b"}`)
-	for _, pattern := range []string{"", "..", "orders.* ", strings.Repeat("x", 256)} { // they match no name
+	for _, pattern := range []string{"", "..", "orders.* ", strings.Repeat("x", 256)} { // invalid: these patterns can match no channel name
 		admin.must(422, "POST", "/v1/users", `{"name":"x","permissions":[{"channels":"`+pattern+`","rights":["read"]}]}`)
 	}
 	admin.must(422, "POST", "/v1/users", `{"name":"x","permissions":[{"channels":"a","rights":["write"]}]}`)
@@ -408,8 +407,8 @@ func TestHugeAuthorization(t *testing.T) {
 	s.must(200, "GET", "/v1/session", "")
 }
 
-// After some wrong passwords, a user has to wait. Tokens and passwords that are already known go on.
-func TestWrongPasswords(t *testing.T) { // not parallel: guesses have to be faster than the limit
+// After several wrong passwords, a user is throttled. Tokens and cached passwords keep working.
+func TestWrongPasswords(t *testing.T) { // not parallel: guesses must outpace the rate limit
 	s := setupUsers(t)
 	s.must(200, "PATCH", "/v1/users/ann", `{"password":"correct horse"}`)
 	anonymous := s
@@ -463,7 +462,7 @@ func TestLastAdministrator(t *testing.T) {
 	s.must(200, "GET", "/v1/users", "", basic("bob", "correct horse"))
 }
 
-// soon bounds the time until a change of users counts everywhere. The machine may be loaded.
+// soon is how long a change to users may take to reach all brokers, on a loaded machine.
 const soon = 5 * time.Second
 
 // Connections and waiting polls end soon after their user has lost the right, and say why.
@@ -493,7 +492,7 @@ func TestConnectionsEnd(t *testing.T) {
 			user := admin.user(name, "application", may("#", "consume"))
 			user.t = t
 			if name == "expired" {
-				user.as = bearer(read[api.Token](admin.must(201, "POST", "/v1/users/expired/tokens", `{"ttl":"8s"}`)).Token) // it has to outlast three connects
+				user.as = bearer(read[api.Token](admin.must(201, "POST", "/v1/users/expired/tokens", `{"ttl":"8s"}`)).Token) // the token must stay valid for three connects
 			}
 			if name == "changed" {
 				admin.must(200, "PATCH", "/v1/users/changed", `{"password":"correct horse"}`)
@@ -512,7 +511,7 @@ func TestConnectionsEnd(t *testing.T) {
 			defer lines.Body.Close()
 			polled := make(chan reply, 1)
 			go func() { polled <- user.call("POST", "/v1/queues/q/poll", `{"wait":"50s"}`) }()
-			<-time.After(200 * time.Millisecond) // the poll may wait now; if it comes later, it is refused at once
+			<-time.After(200 * time.Millisecond) // let the poll start waiting; if it starts later, it is rejected anyway
 
 			c.lose(user)
 			began := time.Now()
@@ -544,7 +543,7 @@ func TestFirstUserEndsOpenConnections(t *testing.T) {
 	require.Equal(t, api.CloseNoAccess, readFrame[api.ErrorFrame](t, conn).Close)
 }
 
-// A change at one broker counts at the other one. New tokens count there at once.
+// A change made at one broker takes effect at the other. New tokens work there immediately.
 func TestTwoBrokers(t *testing.T) {
 	t.Parallel()
 	one := setupUsers(t)
@@ -684,7 +683,7 @@ func TestAuditedChannels(t *testing.T) {
 	app.must(200, "GET", "/v1/messages/"+id, "", client)
 	require.Len(t, reads(), 8, "the whole log has the messages of both channels")
 
-	// The history of a copy also has the family.
+	// The history of a copy also includes its lineage.
 	app.must(201, "PUT", "/v1/links", `{"source":"q","target":"plain"}`)
 	copied := read[api.PublishResult](app.must(201, "POST", "/v1/channels/q/messages", `{"messages":[{"payload":1}]}`)).Messages[0].MessageID + 1
 	app.must(200, "GET", "/v1/messages/"+copied.String()+"/history?lineage=false", "")

@@ -33,16 +33,15 @@ func (sse) event(b []byte, e api.Event) []byte {
 
 func (sse) life(b []byte) []byte { return append(b, ": heartbeat\n\n"...) }
 
-// piecesAhead is how many pieces are read ahead while a piece is written. So a slow client holds
-// nothing in the database.
+// piecesAhead is how many chunks are read ahead of the one being written, so that a slow client holds no database
+// resources.
 const piecesAhead = 2
 
-// allEvents answers with all selected events. An error of ReadLog still becomes the status of the
-// answer.
+// allEvents streams all selected events. An error from ReadLog comes early enough to set the response status.
 func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter) error {
 	control := http.NewResponseController(c.w)
 	ctx, release := s.endless(c, func() {
-		// A client that does not read must not delay the stop of the broker.
+		// A client that does not read must not delay shutdown.
 		_ = control.SetWriteDeadline(time.Now().Add(endWithin))
 	})
 	defer release()
@@ -84,13 +83,13 @@ type eventWriter struct {
 	framing   eventFraming
 	head      *eventstore.Head
 	follow    bool
-	plain     bool // without payloads
+	plain     bool // omit payloads
 	heartbeat time.Duration
 	free      chan []byte
-	told      time.Time // when a piece was last sent
+	told      time.Time // when a chunk was last sent
 }
 
-// piece is the text of some events.
+// piece is a chunk of encoded events.
 type piece struct {
 	text   []byte
 	events int64
@@ -114,7 +113,7 @@ func (r *eventWriter) copy(ctx context.Context, w *lineWriter) error {
 		if err := w.write(ctx, p.text); err != nil {
 			cancel()
 			for range pieces {
-				continue // until the reader has ended
+				continue // drain the channel until the reader exits
 			}
 			return err
 		}
@@ -124,7 +123,7 @@ func (r *eventWriter) copy(ctx context.Context, w *lineWriter) error {
 	return <-failed
 }
 
-// read sends pieces until all events are read. With follow, it waits for new events.
+// read sends chunks until all events are read. With follow, it waits for new events.
 func (r *eventWriter) read(ctx context.Context, to chan<- piece) error {
 	r.told = time.Now()
 	for {

@@ -17,7 +17,7 @@ import (
 	"leat/eventstore"
 )
 
-// eventLines reads an answer without an end.
+// eventLines reads a streaming response.
 type eventLines struct {
 	t    testing.TB
 	text *bufio.Scanner
@@ -64,8 +64,8 @@ func (l eventLines) event() (e api.Event) {
 	return e
 }
 
-// F26: a client that follows the log gets existing and new events, each once and in order.
-// It gets no event above an open append.
+// F26: a client that follows the log gets existing and new events, each once and in order. It gets no event beyond an
+// uncommitted append.
 func TestF26FollowEvents(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
@@ -96,7 +96,7 @@ func TestF26FollowEvents(t *testing.T) {
 
 	require.NotContains(t, s.follow("payload=false").next()+s.follow("payload=false&kind=message.published").next(), `"payload`)
 
-	// With to, the answer ends.
+	// With the to parameter, the response is finite.
 	to := s.follow(fmt.Sprintf("follow=true&from=%d&to=%d", e.Position, e.Position+2))
 	to.event()
 	to.event()
@@ -152,8 +152,7 @@ func TestHeadOfLog(t *testing.T) {
 	s.must(http.StatusConflict, http.MethodHead, "/v1/events?from=99999999", "", header{"Accept": "application/x-ndjson"})
 }
 
-// F26: pages follow the log, too, the newest events first. They do not wait for open transactions, whose events
-// come later.
+// F26: paging newest first can follow the log too. Pages do not wait for open transactions, whose events appear later.
 func TestFollowInPages(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -8,10 +8,10 @@ import (
 	"leat/queries"
 )
 
-// headerAsOf has the position of the log that an answer about the past belongs to.
+// headerAsOf carries the log position at which a point-in-time query was evaluated.
 const headerAsOf = "Leat-As-Of"
 
-// asOfParameter is the parameter of all queries that can look into the past.
+// asOfParameter describes the asOf parameter of point-in-time queries.
 func asOfParameter() parameter {
 	return query[string]("asOf", "a position of the log, or a time (RFC 3339): look at the state of that moment. The header "+headerAsOf+
 		" of the response has the position. The response takes longer, because the broker computes it from the log")

@@ -33,7 +33,7 @@ func (c *call) read(limit int64) ([]byte, error) {
 		c.discardBody()
 		return nil, eventstore.NewError(eventstore.PayloadTooLarge, "The body is larger than %d bytes.", limit)
 	case err == nil:
-		// net/http reads on, to notice when the client disconnects.
+		// Clear the deadline, because net/http keeps reading in the background to detect a client disconnect.
 		_ = http.NewResponseController(c.w).SetReadDeadline(time.Time{})
 		return data, nil
 	case errors.Is(err, budget.ErrExhausted):
@@ -46,7 +46,7 @@ func (c *call) read(limit int64) ([]byte, error) {
 	}
 }
 
-// discardWithin bounds how long a refusal waits for the rest of the body.
+// discardWithin is the timeout for draining the body of a rejected request.
 const discardWithin = 500 * time.Millisecond
 
 // discardBody skips a refused body. A client that is still writing would otherwise see a connection reset instead of
@@ -54,7 +54,7 @@ const discardWithin = 500 * time.Millisecond
 func (c *call) discardBody() {
 	unsent := c.account.Held() == 0 && c.r.Header.Get("Expect") != ""
 	c.account.Close()
-	c.w.Header().Set("Connection", "close") // the deadline may break it
+	c.w.Header().Set("Connection", "close") // the read deadline may leave the connection unusable
 	if !unsent && http.NewResponseController(c.w).SetReadDeadline(time.Now().Add(discardWithin)) == nil {
 		_, _ = io.Copy(io.Discard, c.r.Body)
 	}

@@ -28,8 +28,8 @@ import (
 // bounded is a broker that delivers one message, and holds publishes until the test
 // continues them.
 type bounded struct {
-	polled   chan struct{} // a poll waits
-	wait     bool          // polls wait for the end of their client
+	polled   chan struct{} // signals that a poll is waiting
+	wait     bool          // polls block until their client disconnects
 	released chan commands.SettleRequest
 	publish  chan struct{} // lets one publish continue
 	taken    chan struct{} // signals a new publish
@@ -189,7 +189,7 @@ func TestPublishesThatWait(t *testing.T) {
 	runtime.ReadMemStats(&memory)
 	require.Less(t, memory.HeapAlloc>>20, uint64(100), "megabytes")
 
-	status, text := publish(io.MultiReader(bytes.NewReader(payload))) // the length is not known before
+	status, text := publish(io.MultiReader(bytes.NewReader(payload))) // MultiReader hides the length, so the body is sent chunked
 	require.Equal(t, http.StatusServiceUnavailable, status, text)
 	release()
 	for range 16 {

@@ -22,7 +22,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// browserPatience is longer than patience, because a browser starts slowly.
+// browserPatience is longer than the usual timeout, because a browser starts slowly.
 const browserPatience = 90 * time.Second
 
 // report is a message from the page's script.
@@ -33,7 +33,7 @@ type report struct {
 	Code   any    `json:"code"`
 }
 
-// pages serves the example page, receives its reports, and sends orders to it.
+// pages serves the example page, receives its reports, and sends it commands.
 type pages struct {
 	t       *testing.T
 	url     string
@@ -78,7 +78,7 @@ func servePages(t *testing.T) *pages {
 	server := httptest.NewServer(mux)
 	p.url = server.URL
 	t.Cleanup(func() {
-		close(p.orders) // for a report that the test does not read
+		close(p.orders) // unblocks the handler of a report that the test has not read
 		server.CloseClientConnections()
 		server.Close()
 	})
@@ -94,7 +94,7 @@ func (p *pages) at(socket string, more ...string) string {
 	return p.url + "/page?" + query.Encode()
 }
 
-// expect waits for a report, and answers with an order.
+// expect waits for a report from the page, and replies with a command.
 func (p *pages) expect(order string, want report) {
 	p.t.Helper()
 	select {

@@ -20,7 +20,7 @@ import (
 	"leat/eventstore"
 )
 
-// call is a request with its answer, for a handler.
+// call holds the request and response writer that a handler works with.
 type call struct {
 	w        http.ResponseWriter
 	r        *http.Request
@@ -31,14 +31,14 @@ type call struct {
 	identity access.Identity   // the user whose credentials were checked; handlers run only if they are valid
 	need     access.Right      // the right that the request needs, on the channel
 	channel  string            // "" stands for all channels
-	actor    string            // the user, and the name of the caller: the header Leat-Client, or else the remote host
-	stuck    time.Duration     // how long the client may neither send nor read anything
+	actor    string            // user/client, where client is the Leat-Client header or else the remote host
+	stuck    time.Duration     // idle timeout for a client that neither sends nor reads
 	expected time.Time         // when the read deadline was last set
 	wrote    bool              // a command may have committed, so an outage from now on leaves the outcome uncertain
-	acked    *api.SettleResult // of a poll whose acks have committed; a problem reports them, too
+	acked    *api.SettleResult // a poll's committed acks, which an error response reports too
 }
 
-// as returns the name in the log of a client or a consumer: user/client. field is where the name came from.
+// as returns the actor name, user/client, for a client or consumer name. field names the input in errors.
 func (c *call) as(field, name string) (string, error) {
 	if c.identity.User == "" {
 		return name, nil
@@ -56,7 +56,7 @@ func (c *call) ctx() context.Context { return c.r.Context() }
 func (c *call) name() string { return c.param("name") }
 
 func (c *call) param(key string) string {
-	raw := strings.TrimPrefix(c.params.ByName(key), "/") // which only the rest of a path has
+	raw := strings.TrimPrefix(c.params.ByName(key), "/") // only catch-all parameters start with a slash
 	text, err := url.PathUnescape(raw)
 	if err != nil {
 		return raw // impossible, because the path was parsed before
@@ -64,7 +64,7 @@ func (c *call) param(key string) string {
 	return text
 }
 
-// clientOf returns what the caller says of itself, or else its host.
+// clientOf returns the Leat-Client header, or else the remote host.
 func clientOf(r *http.Request) (string, error) {
 	client := r.Header.Get("Leat-Client")
 	if client == "" {
@@ -80,8 +80,7 @@ func clientOf(r *http.Request) (string, error) {
 	return client, nil
 }
 
-// bodyReader moves the read deadline while the body arrives. So a slow client may take any time,
-// but not stop.
+// bodyReader extends the read deadline as the body arrives, so that a slow upload succeeds but a stalled one times out.
 type bodyReader struct {
 	from io.Reader
 	call *call
@@ -95,8 +94,8 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	return b.from.Read(p)
 }
 
-// expectBody bounds the wait for the next bytes of the body. This also holds for net/http, which
-// reads the rest that the handler has not read.
+// expectBody sets the read deadline for the next bytes of the body. It also applies when net/http drains what the
+// handler has not read.
 func (c *call) expectBody() {
 	if c.r.Body == http.NoBody {
 		return
@@ -108,7 +107,7 @@ func (c *call) expectBody() {
 // decode reads a JSON body into a type of package api.
 func (c *call) decode(into any) error { return c.decodeUpTo(otherBody, into) }
 
-// decodeUpTo is decode for a body of at most so many bytes.
+// decodeUpTo is decode with a limit on the body size.
 func (c *call) decodeUpTo(most int64, into any) error {
 	data, err := c.read(most)
 	if err != nil {
@@ -144,12 +143,12 @@ func (c *call) write(status int, contentType string, data []byte) {
 	c.w.Header().Set("Content-Type", contentType)
 	c.w.Header().Set("Content-Length", strconv.Itoa(len(data)))
 	c.w.WriteHeader(status)
-	if len(data) > pieceSize { // the network may not take so much at once
+	if len(data) > pieceSize { // a large write may block on the network
 		control := http.NewResponseController(c.w)
 		_ = control.SetWriteDeadline(time.Now().Add(c.stuck + time.Duration(len(data)/slowestReader)*time.Second))
 		defer func() { _ = control.SetWriteDeadline(time.Time{}) }()
 	}
-	// If the client has disconnected, it needs no answer, and net/http notices.
+	// A write error means that the client has disconnected, which net/http handles.
 	_, _ = c.w.Write(data) //nolint:gosec // it is always JSON, which no browser shows as a page
 }
 

@@ -12,8 +12,8 @@ import (
 	"leat/queries"
 )
 
-// causeGuard returns the AllowCause of a publish. Its error is the same for a foreign message and for an unknown one,
-// so that the caller learns nothing by trying ids.
+// causeGuard returns the AllowCause callback of a publish. It gives the same error for a forbidden message and an
+// unknown one, so that the caller learns nothing by probing ids.
 func (s *server) causeGuard(c *call, messages []commands.Message) func(channel string) error {
 	if !slices.ContainsFunc(messages, func(m commands.Message) bool { return len(m.CausedBy) > 0 }) || s.may(c, access.NameCause, "") {
 		return nil

@@ -123,7 +123,7 @@ func TestImpossibleCausesAreRefused(t *testing.T) {
 		fmt.Sprintf(`{"messages":[{"payload":1,"dedupId":"d","causedBy":[999999999999]},{"payload":1,"causedBy":[%d]}]}`, cause)))
 	require.Equal(t, eventstore.InvalidField, result.Messages[0].Error.Code)
 	require.Equal(t, ids{cause}, s.stored(result.Messages[1].MessageID).CausedBy)
-	s.publish("q", `{"payload":2,"dedupId":"d"}`) // the refused message has not used up its id
+	s.publish("q", `{"payload":2,"dedupId":"d"}`) // the rejected message has not used up its dedup id
 }
 
 func TestATransactionWithOneInputRecordsTheCause(t *testing.T) {
@@ -164,7 +164,7 @@ func TestFlow(t *testing.T) {
 	invoice := s.effect("invoices", billed.MessageID)
 	other := s.effect("reports")
 	s.awaitCauses()
-	s.must(200, "POST", "/v1/projections/causes/stop", "") // the rest is found in the log
+	s.must(200, "POST", "/v1/projections/causes/stop", "") // later effects must be found by scanning the log
 	require.Equal(t, invoice, s.reject("invoices"))
 
 	page := s.flow(invoice, "scope=ancestors")
@@ -255,7 +255,7 @@ func TestErasureOfEffects(t *testing.T) {
 	order := s.publish("shop", `{"payload":1,"routingKey":"ann"}`)
 	invoice := s.effect("invoices", s.poll("orders", 1)[0].MessageID)
 	s.awaitCauses()
-	again := s.effect("shop", invoice) // its effect comes from a copy
+	again := s.effect("shop", invoice) // the next effect is caused by a routed copy of this message
 	mail := s.effect("sent", s.poll("books", 2)[1].MessageID)
 	own := s.publish("sent", fmt.Sprintf(`{"payload":1,"routingKey":"ann","causedBy":[%d]}`, order))
 	other := s.effect("invoices")

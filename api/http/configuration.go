@@ -92,7 +92,7 @@ func (s *server) answerPlan(c *call, apply bool) error {
 	}
 	forbidden := s.Access.Check(c.identity, access.Administer, "")
 	how.Users = forbidden == nil
-	if len(data) > 0 || c.r.Header.Get("Content-Type") != "" { // an empty file is no request for the last configuration
+	if len(data) > 0 || c.r.Header.Get("Content-Type") != "" { // only a request without a file reapplies the last one; an empty file does not
 		if err := c.account.Take(strict.YAMLCost(data)); err != nil {
 			return err
 		}
@@ -124,7 +124,7 @@ func (s *server) answerPlan(c *call, apply bool) error {
 	return c.answer(http.StatusOK, plan)
 }
 
-// allowPlan lets operators plan everything, and others what they may declare without a configuration.
+// allowPlan lets operators plan any configuration, and other users only the resources that they could declare directly.
 func (s *server) allowPlan(c *call, how commands.ConfigureRequest) error {
 	operator := s.allow(c, access.Operate, "")
 	if operator == nil || how.Prune || how.File == nil || how.File.Points != nil || how.File.Relays != nil || how.File.Mirrors != nil || how.File.Schedules != nil || how.File.Users != nil {
@@ -146,8 +146,9 @@ func (s *server) allowPlan(c *call, how commands.ConfigureRequest) error {
 	return s.allow(c, access.Configure, channels...)
 }
 
-// ApplyOnce applies the file of a broker that starts, unless the file was applied before. In that case it changes
-// nothing, and the plan says what differs. If another configuration has replaced the file since, instead describes it.
+// ApplyOnce applies a broker's configuration file at startup, unless the file was applied before. In that case it
+// changes nothing, and the plan shows the drift. If another configuration has been applied since, it is returned as
+// instead.
 func (h *Handler) ApplyOnce(ctx context.Context, actor string, file api.Configuration) (plan api.Plan, instead *queries.Configuration, err error) {
 	s := h.server
 	plan, later, err := s.Commands.Configure(ctx, commands.ConfigureRequest{

@@ -79,7 +79,7 @@ func (s site) outbox() {
 	require.NoError(s.t, err)
 }
 
-// A plan changes nothing. After apply, nothing is left to do. The export of a broker makes the same of an empty one.
+// A plan changes nothing, and is empty after apply. Applying an export to an empty broker reproduces the original.
 func TestConfigurationRoundTrip(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)
@@ -130,8 +130,8 @@ func TestConfigurationDrift(t *testing.T) {
 	s.must(200, "PATCH", "/v1/channels/orders", `{"policy":{"lease":"2m","maxDeliveries":9}}`)
 	s.must(204, "DELETE", "/v1/relays/outbox", "")
 	s.must(200, "PATCH", "/v1/users/shop", `{"permissions":[]}`)
-	s.declare("by-hand", `{}`)                                                            // is no difference, because no file has ever declared it
-	s.must(200, "PATCH", "/v1/channels/jobs", `{"policy":{"paused":"the bank is down"}}`) // neither is a pause
+	s.declare("by-hand", `{}`)                                                            // not drift, because no file has ever declared it
+	s.must(200, "PATCH", "/v1/channels/jobs", `{"policy":{"paused":"the bank is down"}}`) // a pause is not drift either
 	require.Equal(t, 3, status().Drift)
 	require.Regexp(t, `(?m)^leat_config_drift 3$`, string(s.must(200, "GET", "/metrics", "").body))
 	differences := s.plan("")
@@ -179,7 +179,7 @@ func TestF40aConfigurationDeletesNothing(t *testing.T) {
 	require.Equal(t, []string{"by-hand", "c", "s"}, names)
 }
 
-// A link may turn round, and the last administrator may hand over, in one file.
+// A single file can reverse a link, and replace the last administrator.
 func TestConfigurationOrder(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)
@@ -254,7 +254,7 @@ func TestThousandChannels(t *testing.T) {
 	require.Empty(t, s.plan(file.String()))
 }
 
-// Editors accept what the broker accepts, and find wrong keys.
+// The JSON Schema accepts what the broker accepts, and rejects unknown keys.
 func TestConfigurationSchema(t *testing.T) {
 	t.Parallel()
 	schema, err := jsonschema.UnmarshalJSON(bytes.NewReader(httpapi.ConfigurationSchema()))

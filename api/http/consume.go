@@ -31,7 +31,7 @@ var consumeDoc = operation{
 	},
 }
 
-// consumeAbout describes what the parameters and schemas do not say.
+// consumeAbout is the OpenAPI description of the consume protocol, beyond its parameters and schemas.
 var consumeAbout = "Every frame is a JSON object in a text message. The broker first sends a ConsumingFrame. After it come " +
 	"DeliveriesFrames with messages, as many as prefetch allows, and a HeartbeatFrame after 15 s without messages. " +
 	"The response to each settlement is a SettledFrame with its id. An ErrorFrame with an id says that the settlement with this id was refused, " +

@@ -107,7 +107,7 @@ func TestContract(t *testing.T) {
 
 	var routes []string
 	for _, r := range httpapi.GinRoutes() {
-		if r.Method != http.MethodHead && !strings.HasPrefix(r.Path, durable.Root) { // the protocol describes those
+		if r.Method != http.MethodHead && !strings.HasPrefix(r.Path, durable.Root) { // Durable Streams has its own specification
 			routes = append(routes, r.Method+" "+regexp.MustCompile(`:(\w+)`).ReplaceAllString(r.Path, "{$1}"))
 		}
 	}

@@ -42,7 +42,7 @@ func setupShop(t *testing.T) site {
 	return s
 }
 
-// G6: a correction is a new message that has what it does not change from the dead letter. Both are one family.
+// G6: a correction is a new message that inherits its unchanged fields from the dead letter. Both share one lineage.
 func TestG6Correction(t *testing.T) {
 	t.Parallel()
 	s := setupShop(t)
@@ -58,7 +58,7 @@ func TestG6Correction(t *testing.T) {
 	require.Equal(t, `redriven {"price":-1}`, s.stored(dead).State+" "+string(s.stored(dead).Payload))
 	require.Equal(t, eventstore.MessageNotDead, s.must(http.StatusConflict, http.MethodPost, correctPath("orders", dead), `{"payload":2}`).problem().Code)
 
-	// In another channel it follows the links. Only there.
+	// A correction follows links only if it is sent to another channel.
 	again := s.correct("orders", s.reject("orders"), `{"routingKey":"bob","headers":{},"to":"shop"}`).MessageID
 	require.Equal(t, `{"price": 19.90}`, string(s.stored(again).Payload))
 	require.Empty(t, strings.Trim(string(s.stored(again).Headers), "{}"))

@@ -16,7 +16,7 @@ var deathReasons = [...]string{"rejected", "non_retryable", "retries_exhausted",
 // processingBuckets are in seconds. Each has to be one of the upper bounds of queries.Totals.
 var processingBuckets = [...]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 25, 100, 500, 2500}
 
-// The places in a tally.
+// Indexes into a tally.
 const (
 	tallyPublished = iota
 	tallyDelivered
@@ -63,7 +63,7 @@ func (n *tally) addGrowth(before, now *tally) {
 	*n = sum
 }
 
-// counter is a series that each channel of a kind has. Its label is the name of that kind.
+// counter is a per-channel metric for one kind of channel. The kind is also the name of its label.
 type counter struct {
 	desc  *prometheus.Desc
 	place int
@@ -93,14 +93,15 @@ var (
 		"Time from a delivery to its ack, including the wait in the consumer's prefetch buffer.", []string{commands.Queue}, nil)
 )
 
-// counters turns the totals of channels into metrics. It has one caller at a time.
+// counters turns channel totals into metrics. It is not safe for concurrent use.
 //
-// A plain sum of the channels beyond mostLabels would fall when one of them is deleted or gets its own label, and Prometheus
-// would take that for a reset. So their common series adds up how much each has grown since the broker started.
+// Channels beyond the cardinality limit share one series. A plain sum would fall when one of them is deleted or gets
+// its own label, which Prometheus would take for a counter reset. So the series adds up how much each has grown since
+// the broker started.
 type counters struct {
 	started time.Time
 	before  map[eventstore.ChannelID]tally // the last reading of the channels beyond mostLabels
-	others  map[string]*tally              // by kind
+	others  map[string]*tally              // the shared series, by channel kind
 }
 
 func newCounters() *counters {

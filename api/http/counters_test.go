@@ -15,7 +15,7 @@ import (
 	"leat/queries"
 )
 
-// The common counter of the queues beyond the bound never falls, whatever becomes of them.
+// The shared counter of the queues beyond the cardinality limit never decreases, whatever happens to them.
 func TestCounterOfOthersOnlyGrows(t *testing.T) {
 	t.Parallel()
 	k, totals := newCounters(), map[eventstore.ChannelID]queries.Totals{}

@@ -192,14 +192,15 @@ func (s *server) correctDeadLetter(c *call) error {
 	})
 }
 
-// correctedType keeps a payload that is not JSON from inheriting a JSON content type. It gets that of a publish instead.
+// correctedType keeps a non-JSON payload from inheriting the dead letter's JSON content type. It gets the default type
+// of a publish instead.
 func (s *server) correctedType(c *call, req *commands.CorrectRequest) (string, error) {
 	if req.ContentType != "" || req.Payload == nil || strict.Valid(req.Payload) {
 		return req.ContentType, nil
 	}
 	dead, err := s.Queries.Message(c.ctx(), req.ID)
 	switch {
-	case errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotFound}): // the command reports that in its own terms
+	case errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotFound}): // the command returns a more specific error
 		return spec.ContentBytes, nil
 	case err != nil:
 		return "", err

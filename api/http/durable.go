@@ -31,8 +31,7 @@ func (s *server) durableRoutes() []route {
 	return routes
 }
 
-// allowHeaders answers browsers that ask which requests a page of another site may make. allowOrigin decides whether the
-// page may make any.
+// allowHeaders handles CORS preflight requests. allowOrigin decides whether the origin is allowed at all.
 func allowHeaders(c *call) error {
 	header := c.w.Header()
 	header.Set("Access-Control-Allow-Methods", "GET, HEAD")
@@ -60,17 +59,17 @@ func (s *server) serveDurable(c *call) error {
 			return err
 		}
 	}
-	if c.r.Method != get { // a broker that stops completes it, as all changes
+	if c.r.Method != get { // writes run to completion during shutdown
 		return s.durable.Serve(c.w, request)
 	}
 	control := http.NewResponseController(c.w)
 	ctx, release := s.endless(c, func() {
-		// A client that does not read must not delay the stop of the broker.
+		// A client that does not read must not delay shutdown.
 		_ = control.SetWriteDeadline(time.Now().Add(endWithin))
 	})
 	defer func() {
 		release()
-		_ = control.SetWriteDeadline(time.Time{}) // for the next request on the connection
+		_ = control.SetWriteDeadline(time.Time{}) // clear the deadline for the connection's next request
 	}()
 	request.Request = c.r.WithContext(ctx)
 	if err := s.durable.Serve(c.w, request); err != nil {
@@ -79,7 +78,7 @@ func (s *server) serveDurable(c *call) error {
 	return nil
 }
 
-// allowContent checks the rights to what a new stream begins with.
+// allowContent checks the rights needed for the initial content of a new stream.
 func (s *server) allowContent(c *call, publishes bool) error {
 	if publishes {
 		if err := s.allow(c, access.Publish, c.name()); err != nil {

@@ -29,7 +29,7 @@ const eraseBody = 32 << 20
 func (s *server) erase(c *call) error {
 	var wire struct {
 		api.EraseRequest
-		Channel *string `json:"channel"` // tells an empty name from none
+		Channel *string `json:"channel"` // distinguishes an empty name from an absent one
 	}
 	if err := c.decodeUpTo(eraseBody, &wire); err != nil {
 		return err

@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Messages that failed together share a row of the failures. It follows each erasure, also one that leaves its count as it was.
+// Messages that failed together share a row in the failure statistics. Every erasure updates the row, even if its count
+// stays the same.
 func TestFailuresFollowErasures(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

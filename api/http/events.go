@@ -68,7 +68,7 @@ func (s *server) listEvents(c *call) error {
 		if settled, err = s.Queries.Settled(c.ctx()); err != nil {
 			return err
 		}
-		if filter.From <= settled+1 { // otherwise the log has not reached it, which is refused below
+		if filter.From <= settled+1 { // a From beyond the settled log is rejected below
 			filter.To = min(cmp.Or(filter.To, settled), settled)
 		}
 	}
@@ -119,7 +119,7 @@ func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFil
 	return filter, q.err
 }
 
-// checkFollow refuses parameters that make no sense in an answer without an end.
+// checkFollow rejects parameters that cannot be combined with follow.
 func checkFollow(q *values, filter *queries.EventsFilter) {
 	switch {
 	case filter.Backwards:

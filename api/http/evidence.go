@@ -40,7 +40,7 @@ var getProofDoc = operation{
 	answers: ok[api.Proof]("The proof."),
 }
 
-// proofEvents bounds the events that a proof has beyond the first ones of each message.
+// proofEvents limits the events in a proof, beyond the first ones of each message.
 const proofEvents = 10_000
 
 func (s *server) getProof(c *call) error {
@@ -63,7 +63,7 @@ func (s *server) getProof(c *call) error {
 	for _, m := range family.Members {
 		for _, e := range m.Events {
 			req.Events = append(req.Events, e.Position)
-			if e.Kind == eventstore.MessageRedriven && e.Data == nil { // it names a foreign channel
+			if e.Kind == eventstore.MessageRedriven && e.Data == nil { // the event names a channel that the caller may not read
 				req.WithoutData = append(req.WithoutData, e.Position)
 			}
 		}

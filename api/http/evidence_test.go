@@ -21,7 +21,7 @@ func signingKey(tb testing.TB) string {
 	return file
 }
 
-// A proof has a long history completely, and stays valid without what its reader may not see.
+// A proof includes all of a long history, and stays valid when data that its reader may not see is withheld.
 func TestProofOfLimitedUser(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)

@@ -89,7 +89,7 @@ func TestExactBytesOfAnything(t *testing.T) {
 // HTTP headers, they are lower case.
 func TestHeaderNames(t *testing.T) {
 	t.Parallel()
-	servertest.Periodic(t) // it waits for delays
+	servertest.Periodic(t) // the test waits for delays to expire
 	s := setup(t)
 	s.declare("q", "")
 	s.publish("q", `{"payload":1,"headers":{"traceId":"1","TRACEID":"2","x-é":"3","n":1234567890123456789}}`)

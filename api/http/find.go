@@ -55,19 +55,19 @@ func (s *server) find(c *call) error {
 	return inSteps(c, foundOf, func(progress func(queries.Found)) (queries.Found, error) {
 		found, err := s.Queries.Find(ctx, filter, progress)
 		if progress != nil {
-			found.Messages = nil // the lines before have them
+			found.Messages = nil // already sent in the progress lines
 		}
 		return found, endOf(ctx, err)
 	})
 }
 
-// permitted returns the channels that match a pattern, and on which the caller has one of the rights. Channels with
-// the same name were declared one after the other. If ids is nil, and the only name is "", they stand for all channels.
+// permitted returns the channels that match a pattern and on which the caller has one of the rights. A name repeats if
+// its channel was recreated. Nil ids with the single name "" mean all channels.
 func (s *server) permitted(c *call, need access.Right, text string) (ids []eventstore.ChannelID, names []string, err error) {
 	if text == "" && s.Access.Check(c.identity, need, "") == nil {
 		return nil, []string{""}, nil
 	}
-	var pattern eventstore.Pattern // selects all
+	var pattern eventstore.Pattern // the zero pattern matches all channels
 	if text != "" {
 		if pattern, err = parsePattern("channels", text); err != nil {
 			return nil, nil, err

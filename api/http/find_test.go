@@ -38,7 +38,7 @@ func TestFindWhatOneMayRead(t *testing.T) {
 	audited := read[api.EventPage](admin.must(200, "GET", "/v1/events?kind=access.read&actor=clerk&channel=orders.audit", "")).Events
 	require.Len(t, audited, 1)
 
-	// As lines, the answer has each message once.
+	// The NDJSON response has each message once.
 	lines := bytes.Split(bytes.TrimSpace(admin.must(200, "POST", "/v1/find", `{`+order+`}`, header{"Accept": "application/x-ndjson"}).body), []byte("\n"))
 	require.Len(t, lines, 2)
 	var part, end api.Found

@@ -55,7 +55,7 @@ func TestChannels(t *testing.T) {
 
 func TestPublishPollSettle(t *testing.T) {
 	t.Parallel()
-	servertest.Periodic(t) // it waits for delays
+	servertest.Periodic(t) // the test waits for delays to expire
 	s := setup(t)
 	s.declare("q", `{"policy":{"maxDeliveries":3,"retry":{"strategy":"fixed","baseDelay":"1ms","jitter":0}}}`)
 

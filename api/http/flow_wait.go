@@ -14,7 +14,8 @@ import (
 
 const (
 	mostUnfinished = 100
-	// flowRest is the least ratio of the pause to the time of a check, so that waiting for a large flow does not occupy a connection.
+	// flowRest is the minimum ratio of the pause between checks to the duration of a check, so that waiting for a large
+	// flow does not monopolize a database connection.
 	flowRest = 2
 )
 
@@ -33,7 +34,7 @@ func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
 		if s.judgeFlow(c, progress, flow); flow.Outcome != api.FlowPending {
 			return nil
 		}
-		if s.flushPoints(c.ctx(), progress.Steps); time.Now().After(deadline) { // a flush also helps the next request
+		if s.flushPoints(c.ctx(), progress.Steps); time.Now().After(deadline) { // flush even at the timeout, for the client's next poll
 			return nil
 		}
 		pause = backoff.Next(pause)
@@ -43,7 +44,7 @@ func (s *server) awaitFlow(c *call, wait time.Duration, flow *api.Flow) error {
 	}
 }
 
-// flushPoints has the automatic commits of the awaited points stored.
+// flushPoints flushes the pending auto-commits of the awaited points.
 func (s *server) flushPoints(ctx context.Context, steps []queries.FlowStep) {
 	flushed := map[[2]string]bool{}
 	for _, step := range steps {

@@ -20,11 +20,11 @@ import (
 	"leat/queries"
 )
 
-// Bounds of the gauges, so that a scrape does not slow down the database.
+// Limits on collecting gauges, so that scrapes do not slow down the database.
 const (
-	gaugesKept   = 5 * time.Second // how long a reading is used again
-	gaugesShare  = 20              // readings take at most 1/20 of the time
-	gaugesWithin = 5 * time.Second // time for one reading
+	gaugesKept   = 5 * time.Second // how long a reading is cached
+	gaugesShare  = 20              // spend at most 1/20 of the time on collecting
+	gaugesWithin = 5 * time.Second // timeout of one reading
 	mostLabels   = 500             // how many queues, streams, points, relays, mirrors and schedules have gauges of their own
 )
 
@@ -165,8 +165,8 @@ func diskFull(d *database) float64 {
 	return float64(d.disk.FullAt.Unix())
 }
 
-// heldSeconds returns how long a session has been in the way. This is not known if the broker's role
-// may not see the session.
+// heldSeconds returns how long a database session has been blocking. It is NaN if the broker's role may not see the
+// session.
 func heldSeconds(d *database, h *eventstore.Holder) float64 {
 	switch {
 	case h == nil:
@@ -178,7 +178,7 @@ func heldSeconds(d *database, h *eventstore.Holder) float64 {
 	}
 }
 
-// gauges reads what the database knows, at most once for several scrapes.
+// gauges collects metrics from the database, and caches them across scrapes.
 type gauges struct {
 	read func(ctx context.Context) []prometheus.Metric
 
@@ -228,7 +228,7 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	read(r, taskGauges, []string{"task"}, func() ([]eventstore.Task, error) { return s.Tasks.List(), nil },
 		func(t *eventstore.Task) []string { return []string{t.Name} })
 	if !up {
-		return r.metrics // the other queries would only take time
+		return r.metrics // skip the other queries, which would fail too
 	}
 	read(r, archiveGauges, nil, func() ([]queries.Archive, error) { return archives, nil }, func(*queries.Archive) []string { return nil })
 	page, err := s.Queries.Channels(ctx, queries.ChannelsFilter{})
@@ -239,7 +239,7 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 			return slices.DeleteFunc(slices.Clone(channels), func(c queries.ChannelStatus) bool { return c.Kind != kind }), err
 		}
 	}
-	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // a new channel displaces none
+	slices.SortFunc(channels, func(a, b queries.ChannelStatus) int { return cmp.Compare(a.ID, b.ID) }) // older channels keep their labels
 	name := func(c *queries.ChannelStatus) []string { return []string{c.Name} }
 	read(r, queueGauges, []string{"queue"}, of(commands.Queue), name)
 	read(r, backlogGauges, []string{"queue"}, func() ([]queries.Backlog, error) { return s.Queries.Backlogs(ctx, alerts.NewDeadLetter) },
@@ -273,7 +273,7 @@ func (s *server) readGauges(ctx context.Context) []prometheus.Metric {
 	return r.metrics
 }
 
-// reading has the samples of one look at the database.
+// reading holds the samples of one collection from the database.
 type reading struct {
 	logger  *slog.Logger
 	metrics []prometheus.Metric
@@ -287,8 +287,8 @@ func (r *reading) succeeded(err error) bool {
 	return err == nil
 }
 
-// read adds the gauges of some items. The items beyond mostLabels get common samples: the greatest age
-// or ratio, or the sum of other values.
+// read adds the gauges of some items. Items beyond mostLabels are aggregated: the maximum for ages and ratios, the sum
+// otherwise.
 func read[T any](r *reading, gauges []gauge[T], labels []string, items func() ([]T, error), label func(*T) []string) {
 	list, err := items()
 	if !r.succeeded(err) {

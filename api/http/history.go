@@ -28,13 +28,13 @@ func (s *server) getHistory(c *call) error {
 	if err != nil {
 		return err
 	}
-	if visible := s.visibleEvents(c, history.Events); len(visible) > 0 { // otherwise the message is foreign, and refused below
+	if visible := s.visibleEvents(c, history.Events); len(visible) > 0 { // if none is visible, keep them all, so that the check below denies access
 		history.Events = visible
 	}
 	answer := api.History{MessageID: id, OriginMessageID: history.OriginID, Events: eventsOf(history.Events), NextCursor: next}
 	var channels []string
 	for i := range history.Events {
-		channels = append(channels, history.Events[i].Channel) // some events belong to no channel, which stands for all
+		channels = append(channels, history.Events[i].Channel) // an event without a channel needs the right on all channels
 	}
 	if withLineage {
 		family, err := s.Queries.Lineage(c.ctx(), id, queries.LineageFilter{})

@@ -50,7 +50,7 @@ func TestLimits(t *testing.T) {
 		`{"producers":["a/b"]}`:                                  "policy.producers",
 		`{"deliveryRate":1e9}`:                                   "policy.deliveryRate",
 		`{"keyConcurrency":-1}`:                                  "policy.keyConcurrency",
-		`{"limit":{"messages":1,"overflow":"deadLetterOldest"}}`: "policy.limit.overflow", // of a FIFO queue
+		`{"limit":{"messages":1,"overflow":"deadLetterOldest"}}`: "policy.limit.overflow", // invalid for a FIFO queue
 	} {
 		p := s.must(http.StatusUnprocessableEntity, http.MethodPut, "/v1/channels/f", `{"mode":"fifo","policy":`+body+`}`).problem()
 		require.Equal(t, field, p.Errors[0].Field, body)

@@ -12,17 +12,17 @@ import (
 	"leat/eventstore"
 )
 
-// subscribeLines returns a subscription with lines of text, until the client disconnects or the
+// subscribeLines streams a subscription as NDJSON or Server-Sent Events, until the client disconnects or the
 // subscription ends.
 func (s *server) subscribeLines(c *call, f framing, request eventstore.SubscribeRequest) error {
 	control := http.NewResponseController(c.w)
 	ctx, release := s.endless(c, func() {
-		// A client that does not read must not delay the stop of the broker.
+		// A client that does not read must not delay shutdown.
 		_ = control.SetWriteDeadline(time.Now().Add(endWithin))
 	})
 	defer func() {
 		release()
-		_ = control.SetWriteDeadline(time.Time{}) // for the next request on the connection
+		_ = control.SetWriteDeadline(time.Time{}) // clear the deadline for the connection's next request
 	}()
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -64,7 +64,7 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	return nil
 }
 
-// endWithin bounds the time to write why an answer ends.
+// endWithin is the timeout for writing the final error of a streaming response.
 const endWithin = 2 * time.Second
 
 // endOf returns why the context ended, or err if the context has not ended.
@@ -75,7 +75,7 @@ func endOf(ctx context.Context, err error) error {
 	return err
 }
 
-// lineWriter writes an answer in pieces. Each piece has a time limit.
+// lineWriter writes a streaming response in chunks, each with its own deadline.
 type lineWriter struct {
 	c        *call
 	control  *http.ResponseController
@@ -85,10 +85,10 @@ type lineWriter struct {
 	broken   bool
 }
 
-// pieceSize is the approximate size of a piece in bytes.
+// pieceSize is the approximate size of a response chunk in bytes.
 const pieceSize = 256 << 10
 
-// slowestReader is how many bytes a second a client has to read of large pieces.
+// slowestReader is the minimum throughput, in bytes per second, at which a client must read large chunks.
 const slowestReader = 64 << 10
 
 // next writes the next messages of a subscription, or a heartbeat.
@@ -123,7 +123,7 @@ func (w *lineWriter) next(ctx context.Context, f framing, from api.Subscription,
 	return nil
 }
 
-// write writes a piece, and sends it at once.
+// write writes and flushes a chunk.
 func (w *lineWriter) write(ctx context.Context, data []byte) error {
 	if err := w.put(ctx, data); err != nil {
 		return err
@@ -138,7 +138,7 @@ func (w *lineWriter) write(ctx context.Context, data []byte) error {
 func (w *lineWriter) put(ctx context.Context, data []byte) error {
 	patience := w.patience + time.Duration(len(data)/slowestReader)*time.Second
 	err := w.control.SetWriteDeadline(time.Now().Add(patience))
-	// A stop of the broker also sets a deadline, which the call above may have replaced.
+	// A shutdown also sets a deadline, which the call above may have replaced.
 	if err == nil && ctx.Err() != nil {
 		err = w.control.SetWriteDeadline(time.Now().Add(endWithin))
 	}
@@ -149,7 +149,7 @@ func (w *lineWriter) put(ctx context.Context, data []byte) error {
 	return err
 }
 
-// openAnswers has the answers without an end, so that a stop of the broker can end them.
+// openAnswers tracks the streaming responses, so that shutdown can end them.
 type openAnswers struct {
 	mu      sync.Mutex
 	stopped bool
@@ -195,7 +195,7 @@ func (o *openAnswers) stop() {
 	}
 }
 
-// Headers of answers without an end.
+// Headers of streaming responses.
 const (
 	headerEpoch = "Leat-Stream-Epoch"
 	headerNext  = "Leat-Stream-Next"
@@ -234,15 +234,15 @@ func (ndjson) end(b []byte, p *api.Problem) []byte {
 
 // sse writes Server-Sent Events, as in the HTML standard.
 type sse struct {
-	// filtered says that the subscriber gets only some messages. Then heartbeats have an id, too,
-	// so that a browser does not resume too early.
+	// filtered is set if the subscriber gets only some messages. Heartbeats then carry an event id too, so that a
+	// reconnecting browser resumes after the skipped messages.
 	filtered bool
 	epoch    eventstore.Position // epoch of the offsets; begin sets it
 }
 
 const (
-	// retryMillis is how long a browser waits before it connects again. neverMillis is for errors
-	// that would repeat, because a browser cannot be told to give up.
+	// retryMillis is how long a browser waits before it reconnects. neverMillis is for errors that would repeat,
+	// because a browser cannot be told to give up.
 	retryMillis = 2000
 	neverMillis = 24 * 60 * 60 * 1000
 )
@@ -299,7 +299,7 @@ func appendRetry(b []byte, millis int) []byte {
 func appendJSON(b []byte, v any) []byte {
 	data, err := api.Marshal(v)
 	if err != nil {
-		panic(err) // a struct of texts and numbers always has a JSON form
+		panic(err) // marshaling this struct cannot fail
 	}
 	return append(b, data...)
 }

@@ -111,7 +111,7 @@ func (s *server) alterLink(c *call) error {
 		var in struct {
 			RewriteKey *string `json:"rewriteKey"`
 		}
-		// The object around the value gives errors the name of the field.
+		// Wrap the value in an object, so that errors name the field.
 		if err := strict.Decode(append(append([]byte(`{"rewriteKey":`), wire.RewriteKey...), '}'), &in); err != nil {
 			return err
 		}

@@ -106,8 +106,8 @@ func (s *server) cancel(c *call) error {
 	return c.answer(http.StatusOK, api.CancelResult{Cancelled: cancelled})
 }
 
-// whereElse adds to the error message_not_waiting in which state the message is. If the queue never had the message,
-// the error is message_not_found.
+// whereElse adds the message's current state to a message_not_waiting error. If the queue never had the message, it
+// returns message_not_found.
 func (s *server) whereElse(c *call, id eventstore.MessageID, err error) error {
 	if !errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotWaiting}) {
 		return err
@@ -165,7 +165,7 @@ func (s *server) allowRead(c *call, id eventstore.MessageID, channels ...string)
 	return s.noteRead(c, id, channels...)
 }
 
-// noteRead notes a request for the channels that are audited. Without a broker there is no log for that.
+// noteRead records a read of audited channels. When serving an archive alone, there is no log to record it in.
 func (s *server) noteRead(c *call, id eventstore.MessageID, channels ...string) error {
 	if s.Commands == nil {
 		return nil
@@ -229,7 +229,7 @@ func storedMessage(m *queries.Message, withPayload bool) api.StoredMessage {
 	content := api.Content{ContentType: m.ContentType, Headers: m.Headers}
 	switch {
 	case withPayload && m.PayloadSize > 0:
-		content.PayloadBase64 = &m.Payload // the beginning of JSON may be other JSON, such as 1 of 12
+		content.PayloadBase64 = &m.Payload // truncated JSON may be valid but wrong, such as 1 for 12
 	case withPayload:
 		content = api.ResponseContent(m.Payload, m.ContentType, m.Headers)
 	}

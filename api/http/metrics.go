@@ -23,7 +23,7 @@ type metrics struct {
 	requests *prometheus.HistogramVec
 	counters *counters
 	handler  http.Handler
-	vhosts   atomic.Pointer[map[string]string] // that the channels record, as of the last reading of the gauges
+	vhosts   atomic.Pointer[map[string]string] // virtual host by channel, as of the last reading of the gauges
 }
 
 // Metrics returns the handler of GET /metrics alone. It asks for no credentials.
@@ -53,8 +53,8 @@ func (s *server) getMetrics(c *call) error {
 	return nil
 }
 
-// answered measures a request that was answered. info has its route; paths of clients would be too
-// many labels.
+// answered records the metrics of a completed request. It labels by route, because raw paths have unbounded
+// cardinality.
 func (m *metrics) answered(info *requestInfo, status int, took time.Duration) {
 	m.requests.WithLabelValues(info.method, info.route, strconv.Itoa(status)).Observe(took.Seconds())
 }

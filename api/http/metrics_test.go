@@ -135,8 +135,7 @@ func TestMetricsAreBounded(t *testing.T) {
 	require.NotContains(t, got, `leat_queue_messages_ready{queue="`+last+`"}`)
 }
 
-// Scrapes that follow each other soon share one reading of the database. Readings that take long become
-// seldom.
+// Scrapes in quick succession share one database reading. Slow readings are cached for longer.
 func TestScrapesShareReadings(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

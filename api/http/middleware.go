@@ -15,13 +15,13 @@ import (
 	"leat/eventstore"
 )
 
-// requestInfo has what the log says of a request. The context of the request carries it.
+// requestInfo holds the access log fields of a request. The request's context carries it.
 type requestInfo struct {
 	id   string
-	hot  bool   // clients call the route very often
+	hot  bool   // a high-traffic route, logged at debug level
 	user string // "" without credentials
 
-	// The route has bounded values, unlike the request. Both are "" if there is no such route.
+	// The matched route, which unlike the request has bounded cardinality. Both are "" if no route matches.
 	method, route string
 
 	// These fields are for subscriptions that have ended.
@@ -41,8 +41,7 @@ func infoOf(r *http.Request) *requestInfo {
 // requestID returns the id of the request in the log.
 func requestID(r *http.Request) string { return infoOf(r).id }
 
-// middleware gives each request an id, logs it, and answers it after a panic. It refuses calls that
-// pages of other sites make through a browser.
+// middleware assigns request ids, logs requests and recovers from panics. It rejects cross-origin browser requests.
 func (s *server) middleware(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		started := time.Now()
@@ -59,7 +58,7 @@ func (s *server) middleware(next http.Handler) http.Handler {
 	})
 }
 
-// finish logs the request, and answers it if the handler panicked.
+// finish logs the request, and sends an error response if the handler panicked.
 func (s *server) finish(w *recorder, r *http.Request, started time.Time) {
 	fault := recover()
 	if fault == http.ErrAbortHandler { //nolint:errorlint // net/http compares so too

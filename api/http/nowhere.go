@@ -8,7 +8,7 @@ import (
 	"leat/eventstore"
 )
 
-// noRoute refuses a request for an address that does not exist.
+// noRoute responds with 404 to an unknown path.
 func (s *server) noRoute(c *call) error {
 	path := c.r.URL.EscapedPath()
 	if meant := s.meant(c.r.Method, path); meant != "" {
@@ -17,7 +17,7 @@ func (s *server) noRoute(c *call) error {
 	return eventstore.NewError(eventstore.NotFound, "There is nothing at %.300s. GET /openapi.json lists all addresses.", path)
 }
 
-// noMethod refuses a request with a method that the address does not accept.
+// noMethod responds with 405 to a method that the path does not accept.
 func (s *server) noMethod(c *call) error {
 	path, method := c.r.URL.EscapedPath(), c.r.Method
 	meant := s.meant(method, path)
@@ -30,11 +30,11 @@ func (s *server) noMethod(c *call) error {
 	return eventstore.NewError(eventstore.MethodNotAllowed, "%.300s takes %s, not %s. Use %.300s.", path, c.w.Header().Get("Allow"), method, meant)
 }
 
-// nouns begin addresses that callers easily confuse.
+// nouns are the leading path segments that callers easily confuse.
 var nouns = []string{"channels", "queues", "streams"}
 
-// meant returns the route that the caller probably meant. The wrong address may have another noun, no
-// /v1, or a slash at the end. A route with the same method is preferred.
+// meant returns the route that the caller probably meant. The path may have the wrong collection name, no /v1, or a
+// trailing slash. A route with the same method is preferred.
 func (s *server) meant(method, path string) (found string) {
 	words := strings.Split(strings.Trim(path, "/"), "/")
 	if words[0] != "v1" {
@@ -65,7 +65,7 @@ func (s *server) meant(method, path string) (found string) {
 	return found
 }
 
-// matches reports whether a path in the notation of OpenAPI matches these words.
+// matches reports whether an OpenAPI path template matches these path segments.
 func matches(path string, words []string) bool {
 	parts := strings.Split(path[1:], "/")
 	return slices.EqualFunc(parts, words, func(part, word string) bool {

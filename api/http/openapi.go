@@ -85,7 +85,7 @@ func (r route) document(registry huma.Registry) *huma.Operation {
 		Responses:   map[string]*huma.Response{},
 	}
 	if r.need&access.Everyone != 0 {
-		op.Security = []map[string][]string{} // an empty list lifts the requirement of the document
+		op.Security = []map[string][]string{} // an empty list overrides the global security requirement
 	}
 	if len(r.op.bodies) > 0 {
 		op.RequestBody = &huma.RequestBody{Required: !r.op.bodies[0].optional, Content: map[string]*huma.MediaType{}}
@@ -114,7 +114,7 @@ func (r route) document(registry huma.Registry) *huma.Operation {
 	return op
 }
 
-// tagOf returns the group of an operation: the noun of its path.
+// tagOf returns the OpenAPI tag of an operation: the resource in its path.
 func tagOf(path string) string {
 	if rest, ok := strings.CutPrefix(path, "/v1/"); ok {
 		noun, _, _ := strings.Cut(rest, "/")

@@ -15,19 +15,17 @@ import (
 	"leat/eventstore"
 )
 
-// This file decides which calls of browsers are served. Programs may call
-// everything, but a browser runs the pages of strangers, and they can reach the
-// broker on its loopback address.
+// This file decides which browser requests are served. Other clients are unrestricted, but a browser runs untrusted
+// pages, which can reach the broker on its loopback address.
 //
-//   - Every request must name the broker as its host (checkHost). The next two rules
-//     compare a page's host with the Host header, so they need this one: a stranger's
-//     host name can resolve to 127.0.0.1, which is called DNS rebinding. Where requests
-//     need credentials, the rule is not needed: the page of the stranger has none.
-//   - Only pages of the broker's own host may change something. That is
-//     http.CrossOriginProtection.
-//   - Subscriptions and consumers are GET requests that can take messages, or a
-//     replication point, from others. Pages of the broker's own host may open them,
-//     and pages of allowed origins (checkOrigin).
+//   - The Host header must name the broker (checkHost). This stops DNS rebinding, where
+//     an attacker's host name resolves to 127.0.0.1 and defeats the next two rules, which
+//     compare the origin with Host. It is unnecessary where requests need credentials,
+//     because the attacker's page has none.
+//   - Only same-origin pages may make changes (http.CrossOriginProtection).
+//   - Subscriptions and consumers are GET requests, but can take messages or a replication
+//     point from other clients. Only same-origin pages and allowed origins may open them
+//     (checkOrigin).
 
 // checkBrowser applies the rules that hold for every route.
 func (s *server) checkBrowser(r *http.Request) error {
@@ -73,7 +71,7 @@ func ParseHosts(names []string) ([]string, error) {
 
 var hostPattern = regexp.MustCompile(`\A[a-z0-9_-]+(\.[a-z0-9_-]+)*\z`)
 
-// checkOrigin refuses subscriptions and consumers of pages that may not have them.
+// checkOrigin rejects subscriptions and consumers from origins that are not allowed.
 func (s *server) checkOrigin(r *http.Request) error {
 	if s.Origins.Allow(r) {
 		return nil
@@ -101,8 +99,7 @@ func (r route) readable() bool {
 		slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, r.method) && strings.HasPrefix(r.path, durable.Root)
 }
 
-// allowOrigin tells the browser that the page may read the answer, if its origin is allowed. These
-// requests have no cookies, and need no preflight.
+// allowOrigin sets the CORS headers if the origin is allowed. These requests carry no cookies, and need no preflight.
 func (s *server) allowOrigin(w http.ResponseWriter, r *http.Request) {
 	w.Header().Add("Vary", "Origin")
 	origin := r.Header.Get("Origin")

@@ -31,7 +31,7 @@ var handshake = header{
 // page of the broker. The server recognises this by the Host header.
 func TestRebinding(t *testing.T) {
 	t.Parallel()
-	s, _ := serveFake(t, fake{}) // nothing gets through to it
+	s, _ := serveFake(t, fake{}) // no request should reach the fake broker
 	const evil = "evil.example:8080"
 	for path, method := range map[string]string{
 		"/v1/queues/q/poll": "POST", "/v1/events": "GET", "/livez": "GET", "/nowhere": "GET",

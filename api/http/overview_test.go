@@ -39,7 +39,7 @@ func TestOverviewMeasuresWaits(t *testing.T) {
 	require.Equal(t, 2, overview.Alerts[0].Count)
 }
 
-// A queue in trouble comes with its figures, even if ten others have waited longer.
+// A queue with an alert is listed with its counts, even if ten others have waited longer.
 func TestOverviewHasTheFiguresOfAlerts(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

@@ -38,12 +38,12 @@ func (s *server) awaitPoint(c *call) error {
 			return s.answerOutcome(c, offset, outcome)
 		}
 		s.Points.Flush(c.ctx(), c.name(), c.param("point"))
-		supervise.Sleep(c.ctx(), pause) // the first time not at all, because the flush may have been enough
+		supervise.Sleep(c.ctx(), pause) // zero the first time, because the flush may have been enough
 		pause = backoff.Next(pause)
 	}
 }
 
-// answerOutcome ends the wait for an offset.
+// answerOutcome responds with the outcome of waiting for an offset.
 func (s *server) answerOutcome(c *call, offset eventstore.Offset, outcome string) error {
 	point, err := s.Queries.Point(c.ctx(), c.name(), c.param("point"))
 	if err != nil {

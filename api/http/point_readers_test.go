@@ -88,7 +88,7 @@ func TestPointFilter(t *testing.T) {
 	s.requireRestored("update leat.points set match = null, generation = 1")
 	require.Equal(t, "{5}", s.sql(next))
 
-	// Retention takes nothing from a point without a reader that was not for it.
+	// A point without a reader loses nothing when retention removes messages that its filter excludes.
 	s.sql("select leat.commit_point('s', 'p', 5, 5)")
 	s.publish("s", keyed("y y x y y"))
 	s.must(200, "PATCH", "/v1/channels/s", `{"policy":{"retention":{"messages":1}}}`)

@@ -165,7 +165,7 @@ func (s *server) alignPoint(c *call) error {
 	return c.answer(http.StatusOK, alignment.Response)
 }
 
-// answerPoint answers with the present state of the point in the path.
+// answerPoint responds with the current state of the point in the path.
 func (s *server) answerPoint(c *call, status int) error {
 	c.wrote = true
 	point, err := s.Queries.Point(c.ctx(), c.name(), c.param("point"))

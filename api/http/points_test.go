@@ -73,7 +73,7 @@ func TestG8PointsRefuse(t *testing.T) {
 		method, path, body string
 		code               eventstore.Code
 		field              string
-		resume             eventstore.Offset // -1 means none
+		resume             eventstore.Offset // expected resume offset; -1 means none
 	}{
 		{http.MethodGet, "/v1/streams/none/points", "", eventstore.ChannelNotFound, "", -1},
 		{http.MethodGet, "/v1/streams/q/points", "", eventstore.ChannelNotFound, "", -1},

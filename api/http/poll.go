@@ -39,7 +39,7 @@ func (s *server) poll(c *call) error {
 		return err
 	}
 	ctx := c.ctx()
-	if request.Wait > 0 && c.identity.User != "" { // the user may lose the right meanwhile
+	if request.Wait > 0 && c.identity.User != "" { // end a long poll if the user's access is revoked
 		held, release := s.Access.Hold(ctx, c.identity, c.need, c.channel)
 		defer release()
 		ctx = held
@@ -72,7 +72,7 @@ func (s *server) ackAndPoll(ctx context.Context, c *call, receipts []string, req
 	return result.Deliveries, err
 }
 
-// takeBackWithin bounds the time to release messages that the client did not get.
+// takeBackWithin is the timeout for releasing messages that the client did not get.
 const takeBackWithin = 5 * time.Second
 
 // takeBack releases messages that the client did not get.

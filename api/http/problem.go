@@ -14,7 +14,7 @@ import (
 // errBroken marks errors after the first part of an answer was sent. The connection is closed then.
 var errBroken = errors.New("response interrupted")
 
-// refuse answers with a problem. All errors of handlers come here.
+// refuse sends an error as a problem response. All handler errors pass through it.
 func (s *server) refuse(c *call, err error) {
 	if errors.Is(err, errBroken) {
 		s.Logger.WarnContext(c.ctx(), "response interrupted", "request", requestID(c.r), "error", err)
@@ -30,7 +30,7 @@ func (s *server) refuse(c *call, err error) {
 	}
 	data, err := api.Marshal(p)
 	if err != nil {
-		panic(err) // a struct of texts and numbers always has a JSON form
+		panic(err) // marshaling this struct cannot fail
 	}
 	c.write(p.Status, api.ContentProblem, append(data, '\n'))
 }
@@ -40,7 +40,7 @@ func (s *server) refuse(c *call, err error) {
 func (s *server) problem(c *call, err error) (*api.Problem, time.Duration) {
 	p, retryAfter := s.refusals.Problem(err, c.r.URL.EscapedPath(), requestID(c.r), whoOf(c.r)...)
 	switch {
-	case c.r.Method == http.MethodGet, c.r.Method == http.MethodHead, c.actor == "": // a query, or no handler has run
+	case c.r.Method == http.MethodGet, c.r.Method == http.MethodHead, c.actor == "": // nothing was written: a read, or no handler has run
 		p.Uncertain = false
 	case p.Code == eventstore.Internal, c.wrote && p.Status >= http.StatusInternalServerError:
 		p.Uncertain = true

@@ -234,7 +234,7 @@ func TestRequestLog(t *testing.T) {
 	t.Parallel()
 	s, out := serveFake(t, fake{poll: func(context.Context, commands.PollRequest) ([]commands.Delivery, error) { return nil, nil }})
 	s.must(200, "POST", "/v1/queues/q/poll", ``, header{"Leat-Client": "tester", "X-Request-Id": "bad id"})
-	s.close() // the log has the line only after the answer
+	s.close() // wait for the handler, which logs after it has responded
 	line := out.String()
 	require.Contains(t, line, "level=DEBUG")
 	require.Contains(t, line, "status=200")

@@ -36,10 +36,10 @@ var publishDoc = operation{
 		"The messages are stored. With partial=true, the response says for each message whether it is stored, or why not. If none is, the response is a problem.")},
 }
 
-// maxFaults bounds how many bad items one answer lists.
+// maxFaults is the maximum number of invalid items listed in one response.
 const maxFaults = 100
 
-// publishBody is a publish request: its good messages, and the faults of its bad ones.
+// publishBody is a parsed publish request: its valid messages, and the errors of the invalid ones.
 type publishBody struct {
 	messages []commands.Message
 	indexes  []int // index of each message in the request
@@ -48,7 +48,7 @@ type publishBody struct {
 	versions map[string]*int64
 }
 
-// add adds the next message, or its fault.
+// add adds the next message, or its validation error.
 func (p *publishBody) add(m commands.Message, err error) error {
 	index := p.size
 	p.size++
@@ -162,7 +162,7 @@ func unpackJSON(c *call, data []byte) (*publishBody, error) {
 		return nil, eventstore.NewError(eventstore.InvalidRequest, `The request needs a body, such as {"messages":[{"payload":{"order":1}}]}.`)
 	}
 	p, err := unpackEach(c, data, messageOf)
-	if isMalformed(err) { // each message is read alone, to find the bad ones
+	if isMalformed(err) { // decode the messages one by one, to find the invalid ones
 		p, err = unpackEach(c, data, func(item *json.RawMessage) (commands.Message, error) { return messageFrom(*item) })
 	}
 	if isMalformed(err) {
@@ -254,7 +254,7 @@ func timeOf(t *time.Time) time.Time {
 	return *t
 }
 
-// refusal makes one error of the faults of several messages.
+// refusal combines the errors of several messages into one.
 func refusal(faults []eventstore.Error) error {
 	e := faults[0]
 	if len(faults) > 1 {
@@ -286,8 +286,7 @@ func (p *publishBody) place(index int) int {
 	return p.indexes[index]
 }
 
-// answer makes the answer, with the results in the order of the request. If no message was stored, it
-// returns an error.
+// answer builds the response, with the results in request order. If no message was stored, it returns an error.
 func (p *publishBody) answer(result commands.PublishResult) (api.PublishResult, error) {
 	wire := api.PublishResult{Messages: make([]api.Published, p.size), Position: result.Position}
 	for i := range wire.Messages {
@@ -297,7 +296,7 @@ func (p *publishBody) answer(result commands.PublishResult) (api.PublishResult, 
 		at := p.indexes[i]
 		if m.Err != nil {
 			fault := *m.Err
-			if fault.Uncertain { // the result of one message cannot say that
+			if fault.Uncertain { // a per-message result cannot express an unknown outcome
 				fault.Index = -1
 				return wire, &fault
 			}

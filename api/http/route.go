@@ -29,8 +29,8 @@ type operation struct {
 	summary  string
 	about    string // further text after the summary
 	hot      bool   // requests are logged at debug level
-	reads    bool   // the route gives messages to clients that do not take them
-	shared   bool   // answers only depend on the rights of the user, and may be of a moment ago (server.share)
+	reads    bool   // the route returns messages without consuming them
+	shared   bool   // responses depend only on the user's rights, and may be cached (server.share)
 	socket   bool   // the route serves WebSockets, and also sends refusals over them
 	query    []parameter
 	anyQuery bool // other query parameters are ignored, instead of refused
@@ -56,7 +56,7 @@ type body struct {
 	optional    bool
 }
 
-// answer is a response that is not a problem. If its type is nil, it has no schema.
+// answer describes a successful response in the OpenAPI document. If its type is nil, it has no schema.
 type answer struct {
 	status      int
 	doc         string

@@ -15,9 +15,9 @@ const (
 	remove = http.MethodDelete
 )
 
-// routes returns all routes, each with the right that it needs. GET routes also answer HEAD. If the path or the
-// query names a channel, the right on this channel is enough (route.channel). Handlers of routes that need
-// access.SignedIn check the rest.
+// routes returns all routes, each with the right that it needs. GET routes also serve HEAD. If the path or query names
+// a channel, the right on that channel is enough (route.channel). Routes that only need access.SignedIn do further
+// checks in their handlers.
 func (s *server) routes() []route { //nolint:funlen // a table is long, not complicated
 	return s.withAliases(append([]route{
 		{get, "/v1/channels", access.SignedIn, s.listChannels, listChannelsDoc},

@@ -127,12 +127,12 @@ func (s *server) scheduleFor(c *call, need access.Right) (queries.Schedule, erro
 	return schedule, err
 }
 
-// nextRuns is how many of the next times an answer has.
+// nextRuns is the number of upcoming run times in a response.
 const nextRuns = 5
 
 func scheduleOf(s *queries.Schedule) api.Schedule {
 	next, err := commands.NextRuns(s.Cron, s.Zone, s.NextAt, nextRuns)
-	if err != nil { // a later version has declared the schedule
+	if err != nil { // this release cannot parse a schedule that a newer one declared
 		next = []time.Time{s.NextAt.UTC()}
 	}
 	return api.Schedule{

@@ -38,7 +38,7 @@ type Readiness interface {
 	Ready(ctx context.Context) []api.Check
 }
 
-// Config has the parts and settings of a server. Fields without a default are required.
+// Config holds the dependencies and settings of a server. Fields without a default are required.
 type Config struct {
 	Commands  *commands.Broker
 	Messages  Messages // default Commands
@@ -47,29 +47,29 @@ type Config struct {
 	Views     *projections.Views
 	Async     *async.Service
 	Readiness Readiness
-	Access    *access.Guard // default: one that notices users of this broker only
+	Access    *access.Guard // default: a guard that only sees changes made through this broker
 	Log       *eventstore.Retention
 	Head      *eventstore.Head
 	// Tail says how the broker learns of new messages in streams. Its argument is the end of the
 	// write-ahead log, or 0 if that is not known. Default: by LISTEN.
 	Tail        func(walEnd uint64) api.Tail
-	Disk        func(ctx context.Context) (api.Disk, error) // default: nothing is known
-	Tasks       *eventstore.Tasks                           // default: none
-	Examine     func(ctx context.Context) api.Examination   // default: nothing is known to be wrong
+	Disk        func(ctx context.Context) (api.Disk, error) // default: disk usage is unknown
+	Tasks       *eventstore.Tasks                           // the broker's maintenance tasks; default: none
+	Examine     func(ctx context.Context) api.Examination   // runs the checks of leat doctor; default: no findings
 	Streams     api.Streams
-	Closed      func(eventstore.ChannelID) // tells subscribers of this broker that a stream was closed; default: they notice
-	RabbitMQ    http.Handler               // serves /api/connections as RabbitMQ does; default: nothing is there
-	Metrics     *prometheus.Registry       // gets the metrics of the server too; default: a new one
+	Closed      func(eventstore.ChannelID) // notifies local subscribers that a stream was closed; optional
+	RabbitMQ    http.Handler               // serves RabbitMQ's management API; default: not served
+	Metrics     *prometheus.Registry       // the server registers its metrics here; default: a new registry
 	Hosts       []string                   // host names of the broker, besides localhost and IP addresses; see ParseHosts
 	Origins     Origins                    // sites whose pages may subscribe and consume; default: the broker's own host
 	Heartbeat   time.Duration              // time without messages until a subscriber gets a heartbeat; default 15 s
-	Stuck       time.Duration              // how long a client may neither read an answer nor send a body; default 60 s
+	Stuck       time.Duration              // timeout for a client that stops reading or sending; default 60 s
 	Logger      *slog.Logger               // default slog.Default()
 	Version     string                     // version of the broker, for the status and the document; default "dev"
 	DatabaseURL string                     // URL without the password, for the status; default: none
-	PublishBody int64                      // most bytes in a publish request; default 24 MiB, enough for 16 MiB in base64
+	PublishBody int64                      // maximum size of a publish request; default 24 MiB, enough for 16 MiB in base64
 	Publishing  int64                      // size of the default Budget; default 96 MiB
-	Budget      *budget.Pool               // for the bodies of requests in progress, shared with other transports; default: its own
+	Budget      *budget.Pool               // memory budget for request bodies, shared with other transports; default: a private pool
 }
 
 // otherBody is the greatest size of all bodies except those of publishes. It is enough for 10,000
@@ -85,7 +85,7 @@ type server struct {
 	open        openAnswers
 	shared      sharedAnswers
 	started     time.Time
-	document    func() []byte // OpenAPI
+	document    func() []byte // returns the OpenAPI document
 	measured    *metrics
 }
 
@@ -185,7 +185,7 @@ func (s *server) engine() *gin.Engine {
 	return engine
 }
 
-// showConsole makes a handler that gives browsers the console, and leaves programs to the next handler.
+// showConsole returns middleware that serves the console to browsers, and passes other requests on.
 func showConsole() gin.HandlerFunc {
 	pages := console.Handler()
 	return func(c *gin.Context) {

@@ -47,7 +47,7 @@ func (s *server) beginSession(c *call) error {
 	return c.answer(http.StatusCreated, session)
 }
 
-// logIn begins a session of the caller, whose browser gets a cookie.
+// logIn starts a session for the caller and sets the session cookie.
 func (s *server) logIn(c *call) (ends time.Time, err error) {
 	secret := commands.NewSecret()
 	if ends, err = s.Commands.BeginSession(c.ctx(), c.actor, c.identity.Session(secret)); err != nil {
@@ -99,7 +99,7 @@ func (s *server) makeTicket(c *call) error {
 	}
 	login := c.identity.Login()
 	if session := c.identity.Session(commands.NewSecret()); login == "" && session.Claims != nil {
-		// The ticket stands for a session, because it does not have the claims itself.
+		// A ticket cannot carry OIDC claims, so it refers to a session that does.
 		if _, err := s.Commands.BeginSession(c.ctx(), c.actor, session); err != nil {
 			return err
 		}

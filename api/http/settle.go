@@ -117,7 +117,7 @@ func (s *server) purge(c *call) error {
 	return c.answer(http.StatusOK, api.PurgeResult{Purged: purged})
 }
 
-// settled answers with the result of a settlement, and logs refused receipts.
+// settled responds with the result of a settlement, and logs rejected receipts.
 func (s *server) settled(c *call, result api.SettleResult) error {
 	s.refusedReceipts(c, result.Failed)
 	return c.answer(http.StatusOK, result)

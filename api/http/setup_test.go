@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 	os.Exit(dbtest.Main(m, server.Functions()...))
 }
 
-// patience bounds the wait for an expected event.
+// patience is the timeout for an expected event.
 const patience = time.Minute
 
 // site is the API with a real broker and its own database.
@@ -35,7 +35,7 @@ type site struct {
 	pool  *pgxpool.Pool // nil without a database
 	url   string
 	as    header // credentials of all requests
-	close func() // without a broker: waits for the running requests
+	close func() // for a site without a broker: waits for in-flight requests
 	stop  func() // stops the broker
 
 	runTask func(name string) // see servertest.Broker.RunTask
@@ -61,7 +61,7 @@ func setupOn(t testing.TB, pool *pgxpool.Pool, logger *slog.Logger) site {
 func setupIssuer(t testing.TB, pool *pgxpool.Pool, logger *slog.Logger, issuer access.Issuer) site {
 	t.Helper()
 	b := servertest.Start(t, server.Config{DatabaseURL: dbtest.URL(pool), Logger: logger, Issuer: issuer, SigningKey: signingKey(t)})
-	t.Cleanup(http.DefaultTransport.(*http.Transport).CloseIdleConnections) // a stop waits for connections that were never used
+	t.Cleanup(http.DefaultTransport.(*http.Transport).CloseIdleConnections) // shutdown would wait for connections that were never used
 	return site{t: t, pool: pool, url: b.URL, stop: b.Stop, runTask: b.RunTask}
 }
 
@@ -85,7 +85,7 @@ func (s site) call(method, path, body string, headers ...header) reply {
 	}
 	for _, h := range append([]header{s.as}, headers...) {
 		for name, value := range h {
-			req.Header[name] = []string{value} // without a change of its case
+			req.Header[name] = []string{value} // Header.Set would canonicalize the name
 		}
 	}
 	return do(s.t, req)
@@ -167,7 +167,7 @@ func receipts(deliveries ...api.Delivery) string {
 func (s site) events() (n int) {
 	s.t.Helper()
 	require.NoError(s.t, s.pool.QueryRow(s.t.Context(), `
-		select count(*) from leat.events e -- but not what background tasks append at any time, also to the channels of an aged log
+		select count(*) from leat.events e -- excluding events that background tasks may append at any time, even in an aged log
 		where e.kind::text !~ '^(log|projection)\.' and not exists (select from leat.channels c where c.id = e.channel_id and c.name ~ '^aged')`).Scan(&n))
 	return n
 }

@@ -13,26 +13,26 @@ import (
 	"golang.org/x/sync/singleflight"
 )
 
-// Bounds of the answers that are kept.
+// Limits of the response cache.
 const (
-	sharedFor   = time.Minute // or longer, if the answer is costly
-	sharedSize  = 64 << 20    // bytes of their bodies
-	sharedTimes = 50          // an answer may be so many times as old as it took
+	sharedFor   = time.Minute // lifetime of an entry; longer for expensive responses
+	sharedSize  = 64 << 20    // total bytes of cached bodies
+	sharedTimes = 50          // maximum age, as a multiple of the time to compute the response
 )
 
-// sharedAnswers has answers about the state of the broker for requests that accept one of a moment ago. So many
-// consoles cost as much as one.
+// sharedAnswers caches responses about the broker's state for requests that accept slightly stale data, so that many
+// consoles cost no more than one.
 type sharedAnswers struct {
-	running singleflight.Group // equal requests at the same time share one run
+	running singleflight.Group // concurrent identical requests share one execution
 
 	mu   sync.Mutex
 	kept map[string]*sharedAnswer
 	size int
 }
 
-// sharedAnswer is an http.ResponseWriter that keeps the answer.
+// sharedAnswer is an http.ResponseWriter that records a response for the cache.
 type sharedAnswer struct {
-	began  time.Time // the answer has at least everything that happened before
+	began  time.Time // the response reflects everything before this time
 	took   time.Duration
 	header http.Header
 	status int
@@ -43,8 +43,8 @@ func (a *sharedAnswer) Header() http.Header            { return a.header }
 func (a *sharedAnswer) WriteHeader(status int)         { a.status = status }
 func (a *sharedAnswer) Write(data []byte) (int, error) { return a.body.Write(data) }
 
-// find returns an answer that is not older than age, or nil. An answer that took long may be older, up to stale: so
-// the broker spends at most a fiftieth of its time on the same question.
+// find returns a cached response no older than age, or nil. An expensive response may be older, as far as stale allows,
+// so that the broker spends at most 2% of its time on the same query.
 func (s *sharedAnswers) find(key string, age, stale time.Duration) *sharedAnswer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -54,7 +54,7 @@ func (s *sharedAnswers) find(key string, age, stale time.Duration) *sharedAnswer
 	return nil
 }
 
-// keep keeps an answer, and forgets those that are too old.
+// keep caches a response and evicts expired entries.
 func (s *sharedAnswers) keep(key string, answer *sharedAnswer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -72,8 +72,8 @@ func (s *sharedAnswers) keep(key string, answer *sharedAnswer) {
 	}
 }
 
-// share runs a handler, or answers with what another request of the same rights got in the last seconds. Only
-// requests that accept this take part in it (max-age and max-stale, RFC 9111, section 5.2.1).
+// share runs a handler, or serves a recent cached response for users with the same rights. Requests opt in with max-age
+// and max-stale (RFC 9111, section 5.2.1).
 func (s *server) share(c *call, run func(*call) error) error {
 	if !c.op.shared {
 		return run(c)
@@ -92,7 +92,7 @@ func (s *server) share(c *call, run func(*call) error) error {
 		})
 		switch {
 		case err != nil && !first:
-			return run(c) // the error may have the name of another user
+			return run(c) // do not share an error, which may name another user
 		case err != nil:
 			return err
 		}
@@ -104,7 +104,8 @@ func (s *server) share(c *call, run func(*call) error) error {
 	return nil
 }
 
-// make runs a handler, and keeps its answer. It goes on if the client disconnects, because others may wait for it.
+// make runs a handler and caches its response. It continues if the client disconnects, because other requests may be
+// waiting for the result.
 func (s *sharedAnswers) make(key string, c *call, run func(*call) error) (*sharedAnswer, error) {
 	answer := &sharedAnswer{began: time.Now(), header: http.Header{}}
 	defer func(w http.ResponseWriter, r *http.Request) { c.w, c.r = w, r }(c.w, c.r)
@@ -117,8 +118,8 @@ func (s *sharedAnswers) make(key string, c *call, run func(*call) error) (*share
 	return answer, nil
 }
 
-// maxAge returns how old the answer to a request may be, and how much older if it is costly. age 0: the request wants
-// its own.
+// maxAge returns the request's max-age, and the extra staleness allowed for expensive responses. An age of 0 bypasses
+// the cache.
 func maxAge(header http.Header) (age, stale time.Duration) {
 	for directive := range strings.SplitSeq(strings.Join(header.Values("Cache-Control"), ","), ",") {
 		name, value, _ := strings.Cut(strings.ToLower(strings.TrimSpace(directive)), "=")

@@ -10,7 +10,7 @@ import (
 	"leat/api"
 )
 
-// Requests that accept an answer of a moment ago share it, if they have the same rights. Others get their own.
+// Requests with max-age share a cached response if they have the same rights. Other requests bypass the cache.
 func TestSharedAnswers(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)
@@ -43,7 +43,7 @@ func TestSharedAnswers(t *testing.T) {
 	n, _ = channels(admin, "max-age=60")
 	require.Equal(t, 2, n)
 
-	// Refusals are not kept.
+	// Errors are not cached.
 	young := header{"Cache-Control": "max-age=60"}
 	admin.must(http.StatusNotFound, http.MethodGet, "/v1/channels/shop.late", "", young)
 	admin.declare("shop.late", `{}`)

@@ -11,7 +11,7 @@ import (
 	"leat/eventstore"
 )
 
-// singleSignOnPath is the address to which the issuer sends a browser back.
+// singleSignOnPath is the path of the OIDC redirect URI.
 const singleSignOnPath = "/v1/session/oidc"
 
 var singleSignOnDoc = operation{
@@ -29,7 +29,7 @@ var singleSignOnDoc = operation{
 	},
 }
 
-// loginWithin is the time that a person has on the pages of the issuer.
+// loginWithin is the time allowed for logging in at the issuer.
 const loginWithin = 10 * time.Minute
 
 func (s *server) singleSignOn(c *call) error {
@@ -50,8 +50,8 @@ func (s *server) singleSignOn(c *call) error {
 	}
 }
 
-// beginLogIn leads the browser to the issuer. A cookie keeps the secrets, because another broker may get the answer of
-// the issuer. It has the state in its name, so that several tabs can log in at the same time.
+// beginLogIn redirects the browser to the issuer. The secrets go into a cookie, because the callback may reach another
+// broker. The cookie's name includes the state, so that several tabs can log in at once.
 func (s *server) beginLogIn(c *call, back, next, without string) error {
 	if next == "" {
 		next = "/"
@@ -70,7 +70,7 @@ func (s *server) beginLogIn(c *call, back, next, without string) error {
 	return nil
 }
 
-// logInCookie makes a cookie that comes back with the browser from another site, unlike that of a session.
+// logInCookie returns a cookie that, unlike the session cookie, is sent on the cross-site redirect from the issuer.
 func logInCookie(r *http.Request, state, value string, seconds int) *http.Cookie {
 	return &http.Cookie{ //nolint:gosec // without TLS, browsers would refuse a secure cookie
 		Name: "leat_login_" + state, Value: value, Path: singleSignOnPath, MaxAge: seconds,
@@ -78,13 +78,13 @@ func logInCookie(r *http.Request, state, value string, seconds int) *http.Cookie
 	}
 }
 
-// isPath reports whether a browser stays on this site when it follows a link to the text.
+// isPath reports whether a link is a local path. It guards against open redirects.
 func isPath(link string) bool {
-	_, err := url.Parse(link) // it refuses control characters, which browsers skip
+	_, err := url.Parse(link) // Parse rejects control characters, which browsers would ignore
 	return err == nil && strings.HasPrefix(link, "/") && !strings.HasPrefix(link, "//") && !strings.Contains(link, `\`)
 }
 
-// pendingLogIn returns what beginLogIn has kept, and removes its cookie.
+// pendingLogIn returns the login state that beginLogIn stored, and deletes its cookie.
 func pendingLogIn(c *call) (url.Values, error) {
 	state := c.query.text("state")
 	cookie, err := c.r.Cookie("leat_login_" + state)
@@ -109,7 +109,7 @@ func (s *server) retryLogIn(c *call, back string) error {
 	return eventstore.NewError(api.Unauthenticated, `The issuer refused the login: "invalid_scope". Choose other scopes with leat serve --oidc-scopes.`)
 }
 
-// endLogIn begins the session of a person when the issuer has sent the browser back.
+// endLogIn handles the OIDC callback and starts a session.
 func (s *server) endLogIn(c *call, back string) error {
 	kept, err := pendingLogIn(c)
 	if err != nil {
@@ -127,7 +127,7 @@ func (s *server) endLogIn(c *call, back string) error {
 	if _, err := s.logIn(c); err != nil {
 		return err
 	}
-	// After a redirect, the browser would still come from the issuer, and not send the cookie of the session.
+	// A redirect would still count as cross-site, and the browser would not send the SameSite session cookie.
 	c.w.Header().Set("Refresh", "0;url="+kept.Get("next"))
 	c.w.WriteHeader(http.StatusOK)
 	return nil

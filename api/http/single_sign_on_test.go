@@ -40,7 +40,7 @@ func (s site) with(token string) site {
 	return s
 }
 
-// A person has the rights of all users with one of its claims, and its own name in the log.
+// An OIDC identity has the rights of all users that its claims map to, and its own name in the log.
 func TestSingleSignOnRights(t *testing.T) {
 	t.Parallel()
 	admin, issuer := setupSingleSignOn(t)
@@ -133,8 +133,8 @@ func TestWrongTokensOfIssuer(t *testing.T) {
 	admin.must(422, "POST", "/v1/users", `{"name":"oidc:ann"}`)
 }
 
-// The broker starts without the issuer, and then goes on without it. Tokens with wrong keys do not make it ask the
-// issuer without end.
+// The broker starts and keeps working while the issuer is down. Tokens with unknown keys cause only a limited number of
+// requests to the issuer.
 func TestIssuerIsAway(t *testing.T) {
 	t.Parallel()
 	issuer := issuertest.New()
@@ -264,7 +264,7 @@ func TestAttacksOnLogIn(t *testing.T) {
 		require.Equal(t, c.status == 200, strings.Contains(strings.Join(r.header["Set-Cookie"], " "), "leat_session="), name)
 	}
 
-	// Behind a proxy with TLS, the issuer and the cookies learn of it.
+	// Behind a TLS proxy, the redirect URI uses https and cookies are Secure.
 	secure := anonymous.must(400, "GET", path+"?state=x", "", header{"X-Forwarded-Proto": "https"})
 	require.Empty(t, secure.header.Get("Set-Cookie"))
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, admin.url+path, nil)
@@ -277,12 +277,12 @@ func TestAttacksOnLogIn(t *testing.T) {
 	setupUsers(t).must(404, "GET", path, "")
 }
 
-// A page of another site with a token of the issuer gets a ticket. Its connection ends with the token.
+// A cross-origin page can exchange an OIDC token for a ticket. Its connection closes when the token expires.
 func TestTokenOfIssuerExpires(t *testing.T) {
 	t.Parallel()
 	admin, issuer := setupSingleSignOn(t)
 	admin.declare("q", `{}`)
-	soon := claims{"groups": "platform", "exp": time.Now().Add(-22 * time.Second).Unix()} // clocks may differ by 30 s
+	soon := claims{"groups": "platform", "exp": time.Now().Add(-22 * time.Second).Unix()} // expires soon, given the tolerated clock skew of 30 s
 	person := admin.with(issuer.Token(soon))
 	ends := read[api.Session](person.must(201, "POST", "/v1/session", "")).ExpiresAt
 	require.Less(t, time.Until(*ends), 9*time.Second)

@@ -8,7 +8,7 @@ import (
 	"leat/eventstore/literal"
 )
 
-// startOf reads a place in a stream: earliest, latest, an offset or a time. "" means latest.
+// startOf parses a start position in a stream: earliest, latest, an offset or a time. "" means latest.
 func startOf(from string, epoch eventstore.Position) (eventstore.Start, error) {
 	start := eventstore.Start{Epoch: epoch}
 	switch literal.Keyword(from, "earliest", "latest") {
@@ -30,7 +30,7 @@ func startOf(from string, epoch eventstore.Position) (eventstore.Start, error) {
 	return start, nil
 }
 
-// plusAdvice is for a time whose + has become a space in the query.
+// plusAdvice returns a hint for a timestamp whose unescaped + was decoded as a space.
 func plusAdvice(text string) string {
 	if strings.Contains(text, " ") {
 		return " (in a URL, write + as %2B)"

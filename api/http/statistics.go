@@ -14,7 +14,7 @@ const (
 	maxArrival     = time.Minute
 )
 
-// arriving adds the parameters that all queries of projections have.
+// arriving adds the read-your-writes parameters, minPosition and wait, that all projection queries accept.
 func arriving(more ...parameter) []parameter {
 	return append(more,
 		query[eventstore.Position]("minPosition", "wait until the response includes all events up to this position, which the response of a command has"),

@@ -43,7 +43,7 @@ var subscribeDoc = operation{
 	},
 }
 
-// subscribeAbout describes what the parameters and schemas do not say.
+// subscribeAbout is the OpenAPI description of the subscribe protocol, beyond its parameters and schemas.
 var subscribeAbout = "With Upgrade: websocket, the response is a WebSocket. Every frame is a JSON object in a text message. " +
 	"The broker first sends a SubscribedFrame, and then MessagesFrames. It sends a HeartbeatFrame after 15 s without messages, and 1 s after " +
 	"messages that do not match key. A CommittedFrame confirms commits, an AssignedFrame tells a member of a group its new partitions, and an " +
@@ -74,13 +74,13 @@ func closeCodes() string {
 	return b.String()
 }
 
-// subscribe serves what Accept and Upgrade ask for.
+// subscribe serves a subscription over WebSocket, SSE or NDJSON, as the Upgrade and Accept headers request.
 func (s *server) subscribe(c *call) error {
 	request, err := subscribeRequest(c)
 	if err != nil {
 		return err
 	}
-	if request.Point != "" { // it takes the point from others
+	if request.Point != "" { // this displaces the point's current reader
 		if err := s.allow(c, access.Consume, request.Stream); err != nil {
 			return err
 		}
@@ -114,10 +114,10 @@ func (s *server) subscribe(c *call) error {
 	return s.subscribeLines(c, f, request)
 }
 
-// headOfSubscribe answers HEAD with the headers of GET. It does not subscribe, so the present reader
-// keeps the replication point.
+// headOfSubscribe responds to HEAD with the headers of GET. It does not subscribe, so the current reader keeps the
+// replication point.
 func (s *server) headOfSubscribe(c *call, f framing, request eventstore.SubscribeRequest) error {
-	if request.Point != "" { // with a point, from does not count
+	if request.Point != "" { // a point overrides the from parameter
 		request.Start = eventstore.Start{Kind: eventstore.StartEarliest, Epoch: request.Start.Epoch}
 	}
 	if _, err := s.Queries.StreamMessages(c.ctx(), request.Stream, queries.StreamFilter{Start: request.Start, Limit: 1}); err != nil {
@@ -128,8 +128,8 @@ func (s *server) headOfSubscribe(c *call, f framing, request eventstore.Subscrib
 	return nil
 }
 
-// session serves a WebSocket. The request is logged when the WebSocket ends. life ends when the caller loses
-// the right to it.
+// session serves a WebSocket, and logs the request when it closes. The life context is cancelled if the caller's access
+// is revoked.
 func (s *server) session(c *call, serve func(life context.Context, done func(ws.Summary)) error) error {
 	log := s.logLater(c.r)
 	life, release := s.Access.Hold(context.Background(), c.identity, c.need, c.channel)
@@ -147,7 +147,7 @@ func (s *server) session(c *call, serve func(life context.Context, done func(ws.
 	return err
 }
 
-// clientWent is the end in the log for a subscription that the client has ended.
+// clientWent is the logged reason for a subscription that the client closed.
 const clientWent = "client went"
 
 // maxWindow is the greatest window of a subscriber in messages.

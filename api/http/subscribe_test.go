@@ -50,7 +50,7 @@ func setupFake(t *testing.T, config httpapi.Config) faked {
 	return faked{site{t: t, url: server.URL, close: server.Close}, stream, handler}
 }
 
-// lines reads an answer without an end, line by line.
+// lines reads a streaming response, line by line.
 type lines struct {
 	t        *testing.T
 	response *http.Response
@@ -164,7 +164,7 @@ func TestSubscribeSSE(t *testing.T) {
 	filtered.block()
 	require.Equal(t, ": heartbeat\nid: 7:2\n", filtered.block())
 
-	// A browser always connects again, and the server can only choose the time.
+	// A browser always reconnects, and the server can only choose the delay.
 	s.stream.End(eventstore.NewError(eventstore.PointTaken, "Another one reads."))
 	last := event(l.block)
 	require.Regexp(t, `^retry: 86400000\nevent: error\ndata: \{.*"code":"point_taken".*\}\n$`, last)
@@ -187,7 +187,7 @@ func TestSubscribeEndsAtStop(t *testing.T) {
 	require.Equal(t, eventstore.ShuttingDown, p.Code)
 }
 
-// A client that does not read delays neither other clients nor a stop of the broker.
+// A client that does not read delays neither other clients nor a shutdown.
 func TestF35LinesNeverRead(t *testing.T) {
 	t.Parallel()
 	s := setupFake(t, httpapi.Config{})

@@ -41,7 +41,7 @@ type transactionBody struct {
 // expectedVersions has pointers, so that null is not read as version 0.
 type expectedVersions map[string]*int64
 
-// given leaves out null, which means no check, as it does in expectedVersion.
+// given omits null entries, which mean no version check, as in expectedVersion.
 func (e expectedVersions) given() map[string]int64 {
 	if len(e) == 0 {
 		return nil

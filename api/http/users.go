@@ -67,15 +67,15 @@ func (s *server) createUser(c *call) error {
 		return err
 	}
 	s.changed(c)
-	// Nothing may fail from now on, because only this answer has the token.
+	// Build the response without another query, which could fail: this is the only chance to return the token.
 	return c.answer(http.StatusCreated, api.User{
 		Name: wire.Name, Role: cmp.Or(wire.Role, commands.RoleApplication), Password: wire.Password != "",
 		Permissions: notNil(wire.Permissions), Claims: notNil(wire.Claims), CreatedAt: created.UTC(), Token: token,
 	})
 }
 
-// changed makes a change of users or tokens count at this broker at once. If that fails, the change counts a
-// moment later, as at other brokers.
+// changed makes a change to users or tokens take effect on this broker immediately. If that fails, it takes effect at
+// the next refresh, as on other brokers.
 func (s *server) changed(c *call) {
 	if err := s.Access.Refresh(c.ctx()); err != nil {
 		s.Logger.WarnContext(c.ctx(), "read users and tokens after a change", "request", requestID(c.r), "error", err)
@@ -130,7 +130,7 @@ func (s *server) deleteUser(c *call) error {
 	return s.done(c)
 }
 
-// done answers a change of users or tokens that has nothing to show.
+// done sends the empty response to a change of users or tokens.
 func (s *server) done(c *call) error {
 	s.changed(c)
 	c.w.WriteHeader(http.StatusNoContent)

@@ -59,7 +59,7 @@ func (v *values) has(name string) bool { return v.given.Has(name) }
 
 func (v *values) text(name string) string { return v.given.Get(name) }
 
-// filter returns a text that selects items. It refuses an empty text, whose meaning is not clear.
+// filter returns the value of a filter parameter. It rejects an empty value as ambiguous.
 func (v *values) filter(name string) string {
 	text := v.text(name)
 	if v.has(name) && text == "" {
@@ -68,7 +68,7 @@ func (v *values) filter(name string) string {
 	return text
 }
 
-// keyword is filter for a text that should be one of some choices, in any spelling.
+// keyword is like filter for a parameter with fixed choices, and normalizes its spelling.
 func (v *values) keyword(name string, choices ...string) string {
 	return literal.Keyword(v.filter(name), choices...)
 }

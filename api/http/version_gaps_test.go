@@ -67,7 +67,7 @@ func TestErasedKeyNeverGetsAVersionAgain(t *testing.T) {
 	erase := func() { s.must(200, "POST", "/v1/erase", `{"routingKey":"ann"}`) }
 	post(201, 0, 1)
 	erase()
-	erase() // nothing is left that could count
+	erase() // nothing is left to erase, so the version stays the same
 	require.Equal(t, "1..3 next 0", s.key("ann"))
 	require.Equal(t, "[{1 3 erasure}]", s.gaps("ann"))
 	require.Equal(t, "3", s.sql(`select leat.key_version('s', 'ann')`))
@@ -78,7 +78,7 @@ func TestErasedKeyNeverGetsAVersionAgain(t *testing.T) {
 	s.raises("LE039", `select leat.append_message('s', 'bob', '1', expected_versions => '{"ann": 2}')`)
 	require.Equal(t, "1", s.sql(`select leat.append_message('s', 'bob', '1', 0, expected_versions => '{"ann": 0}')`))
 
-	post(201, 0, 1, 2) // as a client counts that takes the key for new
+	post(201, 0, 1, 2) // the expected versions of a client that treats the erased key as new
 	require.Equal(t, "1..6 4=0 5=1 6=2 next 0", s.key("ann"))
 	for _, stale := range []int{0, 1, 2, 3} {
 		post(409, stale)
@@ -90,7 +90,7 @@ func TestErasedKeyNeverGetsAVersionAgain(t *testing.T) {
 	s.publish("in", `{"routingKey":"ann","payload":"copy"}`)
 	require.Equal(t, `1..10 10="copy" next 0`, s.key("ann"))
 
-	// In one group commit, only the request that begins the key anew may count from 0.
+	// Within one group commit, only the request that restarts the erased key may expect version 0.
 	erase()
 	require.Equal(t, "{stored,version_conflict,version_conflict,stored}", s.sql(`select (leat_core.write_messages(c.id, true, '{ann,ann,ann,ann}', '{1,2,3,4}',
 		requests => '{1,2,3,4}', expected => '{0,1,0,12}')).statuses from leat.channels c where c.name = 's'`))

@@ -143,7 +143,7 @@ func TestVersionsAreCheckedWithoutAppending(t *testing.T) {
 	s.raises("LE003", `select leat.check_versions('limits', null)`)
 	s.raises("LE039", `select leat.check_versions('limits', '{"a": 2}')`)
 
-	// A check keeps appends out until its transaction ends.
+	// A version check blocks appends until its transaction ends.
 	tx, err := s.pool.Begin(t.Context())
 	require.NoError(t, err)
 	defer func() { _ = tx.Rollback(t.Context()) }()
@@ -152,7 +152,7 @@ func TestVersionsAreCheckedWithoutAppending(t *testing.T) {
 	s.raises("55P03", `set local lock_timeout = '1ms'; select leat.append_message('limits', 'a', '50')`)
 	require.NoError(t, tx.Rollback(t.Context()))
 
-	// It does not trust a snapshot that misses an append.
+	// A version check does not trust a snapshot that misses an append.
 	tx, err = s.pool.BeginTx(t.Context(), pgx.TxOptions{BeginQuery: "begin isolation level repeatable read; select 1"})
 	require.NoError(t, err)
 	require.Equal(t, "2", s.sql(`select leat.key_offset('limits', 'a', leat.append_message('limits', 'a', '50', 1))`))

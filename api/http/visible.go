@@ -16,8 +16,8 @@ func (s *server) may(c *call, need access.Right, channel string) bool {
 	return s.Access.Check(c.identity, need, channel) == nil
 }
 
-// hideForeignMembers removes the members of a family that the caller may not read. The message that was asked for
-// stays, so that the caller is refused if that one is foreign.
+// hideForeignMembers removes the messages that the caller may not read from a lineage. The requested message stays, so
+// that the later access check fails if it is unreadable.
 func (s *server) hideForeignMembers(c *call, family *queries.Lineage) {
 	hidden := map[eventstore.MessageID]int{} // number of removed members from the origin down to a member
 	var kept []queries.Member
@@ -46,7 +46,8 @@ func (s *server) visibleEvents(c *call, events []queries.Event) []queries.Event 
 	return events
 }
 
-// neutralLabels are the labels of metrics whose values no user has chosen. A point is covered by the label of its stream.
+// neutralLabels are the metric labels that reveal no user-chosen names. A point's visibility is decided by its stream
+// label.
 var neutralLabels = []string{"action", "method", "point", "projection", "reason", "route", "state", "status", "task", "version", "work"}
 
 // vhostsOf returns the virtual host that each channel records, or "".
@@ -54,14 +55,14 @@ func vhostsOf(channels []queries.ChannelStatus) map[string]string {
 	vhosts := make(map[string]string, len(channels))
 	for i := range channels {
 		var attributes struct{ VHost string }
-		_ = json.Unmarshal(channels[i].AMQP, &attributes) // most channels have none
+		_ = json.Unmarshal(channels[i].AMQP, &attributes) // most channels have no AMQP attributes
 		vhosts[channels[i].Name] = attributes.VHost
 	}
 	return vhosts
 }
 
-// visibleMetrics keeps the series whose labels are all neutral, or name a channel that the caller sees. So it removes those of
-// relays, mirrors and schedules, whose labels do not say to which channel they belong.
+// visibleMetrics keeps the series whose labels are all in neutralLabels or name a channel that the caller can see. That
+// excludes relays, mirrors and schedules, whose labels do not identify their channel.
 func (s *server) visibleMetrics(c *call, families []*dto.MetricFamily) []*dto.MetricFamily {
 	vhosts := *cmp.Or(s.measured.vhosts.Load(), new(map[string]string))
 	foreign := func(label *dto.LabelPair) bool {

@@ -15,13 +15,13 @@ import (
 	"leat/replication/mirrors"
 )
 
-// Mirrors runs the mirrors while this broker has to.
+// Mirrors runs the mirrors while this broker is responsible for them.
 type Mirrors struct {
 	Commands *commands.Broker // not used; all other fields are required
 	Queries  *queries.Queries
 	Streams  api.Streams
-	Head     *eventstore.Head               // of the log
-	Event    func(*queries.Event) api.Event // makes the payloads of a mirror of the log
+	Head     *eventstore.Head               // tracks the end of the log
+	Event    func(*queries.Event) api.Event // encodes the events that a log mirror sends
 	Broker   string                         // id of this broker in leat.brokers
 	Logger   *slog.Logger
 }

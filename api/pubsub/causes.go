@@ -12,8 +12,8 @@ import (
 // CausedByHeader is the metadata with the causes of a message: Leat's message ids, separated by commas.
 const CausedByHeader = api.CausedByHeader
 
-// receivedCauses repeats CausedByHeader in a received message. Handlers often pass metadata on, and the causes of the
-// message that they got are not those of the message that they publish.
+// receivedCauses holds a copy of CausedByHeader in a received message, to recognize forwarded metadata. Handlers often
+// copy metadata, but the causes of the received message must not become those of the published one.
 const receivedCauses = "_leat_received_causes"
 
 // causesOf returns the causes that the publisher has put into the metadata.

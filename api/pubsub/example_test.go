@@ -16,7 +16,7 @@ import (
 func Example() {
 	leat, end := start() // client.New("http://127.0.0.1:8080", client.Options{})
 	defer end()
-	logger := watermill.NopLogger{} // watermill.NewSlogLogger(slog.Default())
+	logger := watermill.NopLogger{} // for log output, use watermill.NewSlogLogger(slog.Default())
 	topics := pubsub.Topics{Kind: pubsub.Streams}
 	publisher, err := pubsub.NewPublisher(leat, pubsub.PublisherConfig{Topics: topics}, logger)
 	check(err)

@@ -25,7 +25,7 @@ const (
 
 const (
 	maxHeaders   = 31 << 10 // the broker takes 32 KiB, and may add its trace context
-	maxErrorText = 2 << 10  // fits, even if each byte has to be escaped in both headers
+	maxErrorText = 2 << 10  // handler errors are truncated to this size, which fits even if fully escaped in both headers
 )
 
 // headersOf shortens a handler's error if the headers are too large with it. Otherwise the broker would refuse a poisoned
@@ -53,7 +53,7 @@ func headersOf(msg *message.Message) (json.RawMessage, error) {
 func encodeHeaders(uuid string, metadata message.Metadata) (json.RawMessage, error) {
 	headers, exact := make(map[string]string, len(metadata)+1), url.Values{}
 	for name, value := range metadata {
-		if name == CausedByHeader || name == receivedCauses { // they are not stored as headers
+		if name == CausedByHeader || name == receivedCauses { // causes are not stored as headers
 			continue
 		}
 		text, named := readable(value), readable(name) == name
@@ -99,7 +99,7 @@ func dedupID(msg *message.Message, headers json.RawMessage) string {
 		return msg.UUID
 	}
 	hash := fnv.New128a()
-	hash.Write(headers) // they contain the UUID, and json.Marshal sorts them
+	hash.Write(headers) // the headers include the UUID, and json.Marshal has sorted them
 	return fmt.Sprintf("%x", hash.Sum(nil))
 }
 

@@ -21,11 +21,10 @@ type PublisherConfig struct {
 	Topics Topics
 	// Marshaler converts the messages. Default: a DefaultMarshaler.
 	Marshaler Marshaler
-	// Gather configures how the messages of many callers share requests. Its RetryFor also
-	// bounds how long Publish repeats a failed request. The defaults are those of the
-	// client.
+	// Gather configures how the messages of many callers are batched. Its RetryFor also limits how long Publish retries
+	// a failed request. The defaults are those of the client.
 	Gather client.PublisherConfig
-	// CloseTimeout bounds how long Close waits for running calls. Default: 30 s.
+	// CloseTimeout is how long Close waits for running calls. Default: 30 s.
 	CloseTimeout time.Duration
 	// AutoCause makes a received message the cause of those that are published with its context.
 	// Their subscribers then find CausedByHeader in the metadata. Default: false.
@@ -44,7 +43,7 @@ type Publisher struct {
 	mu        sync.Mutex
 	closed    bool
 	calls     sync.WaitGroup
-	gatherers map[string]*client.Publisher // by topic
+	gatherers map[string]*client.Publisher // one batching publisher per topic
 }
 
 var _ message.Publisher = (*Publisher)(nil)
@@ -70,14 +69,13 @@ func NewPublisher(leat *client.Client, config PublisherConfig, logger watermill.
 	return &Publisher{leat: leat, config: config, logger: logger, gatherers: map[string]*client.Publisher{}}, nil
 }
 
-// Publish stores all messages or none, in this order, and returns after that. Only a call
-// with more than 10,000 messages or 8 MiB needs several requests, and then a part of the
-// messages may be stored. An *api.Problem is a refusal. After a *client.UnansweredError, the
-// messages may be stored or not.
+// Publish stores the messages atomically and in order, and returns once they are stored. Only a call with more than
+// 10,000 messages or 8 MiB needs several requests, and may then store only some of them. An *api.Problem means that the
+// broker rejected a request. After a *client.UnansweredError, the outcome is unknown.
 //
-// The context of the first message bounds the call, unless it derives from that of a received
-// message. An ack or the Timeout middleware ends such a context before the handler's results
-// are published. Gather.RetryFor still bounds the retries, and Close ends every call.
+// The context of the first message can cancel the call, unless it derives from that of a received message, because an
+// ack or the Timeout middleware cancels such a context before the handler's results are published. Gather.RetryFor
+// still limits the retries, and Close ends every call.
 func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil
@@ -116,7 +114,7 @@ func publishContext(ctx context.Context) context.Context {
 	return ctx
 }
 
-// begin counts a call, and returns the client's publisher for the topic.
+// begin registers an in-flight call, and returns the client's publisher for the topic.
 func (p *Publisher) begin(topic string) (*client.Publisher, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -149,8 +147,7 @@ func (p *Publisher) marshal(topic string, messages []*message.Message) ([]api.Me
 	return batch, nil
 }
 
-// declaring runs publish, and declares the topic if it does not exist. publish has stored
-// nothing then, so declaring runs it again.
+// declaring runs publish. If the topic does not exist, nothing was stored, so it declares the topic and retries.
 func (p *Publisher) declaring(ctx context.Context, topic string, publish func() error) error {
 	err := publish()
 	if codeOf(err) != domain.ChannelNotFound || p.config.Topics.MustExist {
@@ -165,7 +162,7 @@ func (p *Publisher) declaring(ctx context.Context, topic string, publish func() 
 	return publish()
 }
 
-// The bounds of a request. The server accepts 10,000 messages and 16 MiB.
+// Size limits of a publish request. The server accepts 10,000 messages and 16 MiB.
 const (
 	partMessages = 10_000
 	partBytes    = 8 << 20

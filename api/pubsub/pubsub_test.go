@@ -196,8 +196,8 @@ func TestContexts(t *testing.T) {
 	}
 }
 
-// After Close, a handler may still ack its message, and the message does not come again. A
-// message without an ack goes to the next subscriber.
+// After Close, a handler may still ack its message, and the message is not redelivered. A message without an ack goes
+// to the next subscriber.
 func TestCloseWaitsForAcks(t *testing.T) {
 	t.Parallel()
 	leat := setup(t)

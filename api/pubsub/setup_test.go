@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 	os.Exit(dbtest.MainIgnoring(m, suites, server.Functions()...))
 }
 
-// patience bounds every wait.
+// patience is the timeout of every wait.
 const patience = time.Minute
 
 // setup runs a broker with the HTTP API, and returns a client.
@@ -52,7 +52,7 @@ type broker struct {
 
 func newBroker(t testing.TB, pool *pgxpool.Pool) *broker {
 	t.Helper()
-	servertest.Periodic(t) // a nacked message comes again after a delay
+	servertest.Periodic(t) // a nacked message is redelivered after a delay
 	b := &broker{t: t, database: dbtest.URL(pool)}
 	b.url = b.start(servertest.Listen(t))
 	return b

@@ -28,7 +28,7 @@ func TestStockComponents(t *testing.T) {
 	t.Parallel()
 	compare(t, map[string]scenario{
 		"CQRS": withCQRS, "RequestReply": withRequestReply, "Metrics": withMetrics,
-		"Delay": func(a *application) []string { // the delay is over, because only queues wait; see TestDelays
+		"Delay": func(a *application) []string { // uses an elapsed delay, because only queues honor delays; see TestDelays
 			delayed, err := delay.NewPublisher(a.pub, delay.PublisherConfig{
 				DefaultDelayGenerator: func(delay.DefaultDelayGeneratorParams) (delay.Delay, error) { return delay.For(-time.Second), nil },
 			})

@@ -30,15 +30,15 @@ type application struct {
 	pub     message.Publisher
 	sub     message.Subscriber
 	router  *message.Router
-	in, out string // topics
+	in, out string // input and output topics
 	calls   atomic.Int64
 }
 
 // scenario sets up an application, runs it, and returns what it has observed.
 type scenario func(a *application) []string
 
-// onlyQueues are the scenarios that add no use of acks, nacks, contexts or delays to those of the others. Only these uses
-// depend on the kind of topic.
+// onlyQueues lists the scenarios that run only on queues. Topic kinds differ only in acks, nacks, contexts and delays,
+// which the other scenarios cover.
 var onlyQueues = []string{
 	"CircuitBreaker", "CorrelationID", "Deduplicator", "DeduplicatorOfPublisher", "Duplicator", "FanIn", "FanOut", "IgnoreErrors", "Metrics",
 	"PoisonQueueAndLongError", "PoisonQueueWithFilter", "RandomFailAndPanic", "Recoverer", "Throttle", "Timeout",
@@ -123,7 +123,7 @@ func (a *application) describe(n int, messages <-chan *message.Message) (list []
 			delete(metadata, key)
 		}
 		for key, value := range metadata {
-			metadata[key] = value[:min(len(value), 32)] // before a stack trace
+			metadata[key] = value[:min(len(value), 32)] // cut off any stack trace
 		}
 		list = append(list, fmt.Sprintf("%q %q", msg.Payload, metadata))
 		msg.Ack()
@@ -241,7 +241,8 @@ func TestStockMiddleware(t *testing.T) {
 	})
 }
 
-// A router may take its messages from another transport. Outside a handler, the context of a message bounds Publish.
+// A router may take its messages from another transport. Outside a handler, the context of a message can cancel
+// Publish.
 func TestContextOfPublish(t *testing.T) {
 	t.Parallel()
 	leat := setup(t)

@@ -26,25 +26,22 @@ type SubscriberConfig struct {
 	Group string
 	// Unmarshaler converts the messages. Default: a DefaultMarshaler.
 	Unmarshaler Unmarshaler
-	// Concurrency bounds the messages of a subscription that wait for their ack. In streams
-	// and FIFO queues, messages with the same routing key are still delivered one after
-	// another. Default: 1.
+	// Concurrency is the maximum number of messages per subscription that wait for their ack. In streams and FIFO
+	// queues, messages with the same routing key are still delivered one after another. Default: 1.
 	Concurrency int
-	// Prefetch bounds the messages that a subscription takes from a queue, 1 to 1,000. A
-	// lower number leaves more messages to other subscribers. Default: the default of the
-	// client.
+	// Prefetch limits the unsettled messages that a subscription takes from a queue, 1 to 1,000. A lower number leaves
+	// more messages to other subscribers. Default: the default of the client.
 	Prefetch int
 
 	// From is the start in a stream: earliest, latest, an offset, or a time (RFC 3339). An
 	// existing group continues at its position. Default: earliest.
 	From string
-	// Partitions bounds the number of subscribers that can share a stream as a group, 2 to
-	// 64. With 1, the group has one subscriber at a time, and a new one replaces the old
-	// one. The number of an existing group cannot change. Default: the number of the
-	// existing group, or 16 for a new group.
+	// Partitions is the maximum number of subscribers that can share a stream as a group, 2 to 64. With 1, the group
+	// has one subscriber at a time, and a new one replaces the old one. The number of an existing group cannot change.
+	// Default: the number of the existing group, or 16 for a new group.
 	Partitions int
-	// NackDelay is the time until a nacked message of a stream comes again. Later messages
-	// wait for it. For queues, the retry policy applies. Default: 10 ms.
+	// NackDelay is the time until a nacked message of a stream is redelivered. Later messages wait for it. For queues,
+	// the retry policy applies. Default: 10 ms.
 	NackDelay time.Duration
 
 	// CloseTimeout is how long handlers may still ack messages after Close, or after the
@@ -127,7 +124,7 @@ func NewSubscriber(leat *client.Client, config SubscriberConfig, logger watermil
 	return &Subscriber{leat: leat, config: config.withDefaults(), logger: logger, stop: stop, joined: joined}, nil
 }
 
-// initializeWithin bounds declarations for which the caller has no context.
+// initializeWithin is the timeout of declarations for which the caller passes no context.
 const initializeWithin = time.Minute
 
 // SubscribeInitialize declares the topic and the group. The group gets all messages that

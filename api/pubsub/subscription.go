@@ -40,7 +40,7 @@ func (s *subscription) lost(err error, retryIn time.Duration) {
 	s.logger.Info("the connection is lost, and tried again", watermill.LogFields{"err": err, "in": retryIn})
 }
 
-// report logs an end that the caller has not requested.
+// report logs that the subscription ended unexpectedly.
 func (s *subscription) report(err error) {
 	if err != nil && !s.ending() {
 		s.logger.Error("the subscription has ended", err, nil)
@@ -103,7 +103,7 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 			acked, err := s.offer(ctx, received)
 			switch {
 			case errors.Is(err, errUnanswered):
-				return context.Canceled // the message counts as not handled and comes again
+				return context.Canceled // the message counts as not handled and is redelivered
 			case err != nil || acked:
 				return err
 			}

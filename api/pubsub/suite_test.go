@@ -60,7 +60,7 @@ var claims = map[string]claim{
 
 // TestSuite runs Watermill's universal test suite. With the complete number of messages and
 // subscribers, it also restarts the broker.
-func TestSuite(t *testing.T) { // not parallel: a restart stops all of them
+func TestSuite(t *testing.T) { // not parallel: a broker restart disrupts all subtests
 	eachClaim(t, testing.Short(), func(t *testing.T, broker *broker, features tests.Features, group tests.ConsumerGroupPubSubConstructor) {
 		if !testing.Short() {
 			features.RestartServiceCommand = restartBySignal(t, broker)

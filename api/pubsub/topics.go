@@ -143,7 +143,7 @@ func article(kind string) string {
 	return "a " + kind
 }
 
-// codeOf returns the code of a refusal, or "" for any other error.
+// codeOf returns the code of an *api.Problem, or "" for any other error.
 func codeOf(err error) domain.Code {
 	if problem, ok := errors.AsType[*api.Problem](err); ok {
 		return problem.Code

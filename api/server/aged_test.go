@@ -60,7 +60,7 @@ func TestBrokerLeavesOldPartitionsAlone(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
 	dbtest.Age(t, pool, 6)
-	execute(t, pool, `delete from leat.closed_partitions`) // as after an upgrade
+	execute(t, pool, `delete from leat.closed_partitions`) // simulate an upgrade from a release that did not close partitions
 	call := serving(t, Config{DatabaseURL: dbtest.URL(pool), Seal: 50 * time.Millisecond})
 	var recent string // the id of the last message
 	caughtUp := func() {
@@ -72,10 +72,10 @@ func TestBrokerLeavesOldPartitionsAlone(t *testing.T) {
 	call(200, "POST", "/v1/channels/aged-done/messages", `{"messages": [{"payload": 0}]}`)
 	caughtUp()
 
-	var id string // of a message that was acked in the first partition
+	var id string // id of a message that was acked in the first partition
 	require.NoError(t, pool.QueryRow(t.Context(), `select min(message_ids[1])::text from leat.events where kind = 'message.acked'`).Scan(&id))
 	dbtest.BlockPartition(t, pool, 4)
-	for n := range 7 { // until PostgreSQL has tried generic plans
+	for n := range 7 { // repeat until PostgreSQL has tried generic plans
 		call(200, "POST", "/v1/channels/aged-done/messages", fmt.Sprintf(`{"messages": [{"payload": 0, "routingKey": "%d"}]}`, n))
 		require.Contains(t, call(200, "POST", "/v1/queues/aged-done/poll", `{"max": 1}`), `"payload":0`)
 		for _, path := range []string{

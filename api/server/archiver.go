@@ -65,18 +65,18 @@ func (b *broker) prepareArchive(ctx context.Context, config Config) error {
 	return nil
 }
 
-// archiver is the maintenance task that runs the follower when there is a reason to.
+// archiver is the maintenance task that runs continuous archiving when it is due.
 type archiver struct {
 	location string
-	former   string // the database's location when this broker started, until it has changed
+	former   string // archive location recorded in the database at startup, until it changes
 	follower *archive.Follower
 	store    *eventstore.Store
 	queries  *queries.Queries
 	logger   *slog.Logger
-	every    time.Duration // between its looks at the database
+	every    time.Duration // polling interval
 
 	ranAt time.Time
-	last  queries.Archive // at the look before
+	last  queries.Archive // state at the previous poll
 
 	// A run after a failed one lists the whole archive, so failures back off.
 	failure error
@@ -86,7 +86,7 @@ type archiver struct {
 
 const (
 	archiverEvery = 5 * time.Second
-	damageEvery   = 10 * time.Minute // between looks at whether damaged files have been put back
+	damageEvery   = 10 * time.Minute // interval of checking whether damaged files were repaired
 )
 
 func (a *archiver) run(ctx context.Context) error {
@@ -102,7 +102,7 @@ func (a *archiver) run(ctx context.Context) error {
 		a.logger.Warn("the archive has changed for all brokers: the former one gets no more events or erasures", "former", a.former, "archive", a.location)
 		a.former = ""
 	}
-	if a.last.NeedsTakeover && !state.NeedsTakeover || state.LastErasureEnd > a.last.LastErasureEnd { // somebody waits for the result
+	if a.last.NeedsTakeover && !state.NeedsTakeover || state.LastErasureEnd > a.last.LastErasureEnd { // skip the backoff after a takeover or an erasure: an operator is waiting
 		a.retryAt = time.Time{}
 	}
 	a.last = *state
@@ -110,7 +110,7 @@ func (a *archiver) run(ctx context.Context) error {
 	if !due {
 		a.failure, a.pause = nil, 0
 	} else if a.failure == nil || !time.Now().Before(a.retryAt) {
-		if err := a.store.NoticeRestore(ctx, false); err != nil { // a copy must know that it is one
+		if err := a.store.NoticeRestore(ctx, false); err != nil { // a restored copy must be detected first
 			return err
 		}
 		if a.failure, a.ranAt = ofArchive(a.follower.Run(ctx)), time.Now(); a.failure != nil {
@@ -122,7 +122,8 @@ func (a *archiver) run(ctx context.Context) error {
 	return cmp.Or(a.failure, ofArchive(err))
 }
 
-// ofArchive hides the cause of an error that is not the database's. A timeout or a cut file would pass for an outage of it.
+// ofArchive hides the wrapped cause of an archive error, so that a timeout or truncated file is not mistaken for a
+// database outage.
 func ofArchive(err error) error {
 	if _, ours := errors.AsType[*eventstore.Error](err); ours || err == nil {
 		return err

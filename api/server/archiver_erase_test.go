@@ -91,7 +91,7 @@ func TestArchiverErasesEffects(t *testing.T) {
 	}
 	require.Equal(t, []string{`{"causedBy": [` + order.String() + `]}`}, data)
 
-	// No filter has the key any more, so a search for it opens no file.
+	// No file's index contains the key any more, so a search for it opens no file.
 	files, err := filepath.Glob(filepath.Join(dir, "*.zst"))
 	require.NoError(t, err)
 	for _, name := range files {

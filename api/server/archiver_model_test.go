@@ -31,8 +31,8 @@ import (
 
 var modelSeed = flag.Uint64("archive-seed", 1, "the first seed of TestArchiveAgainstModel")
 
-// Random publishes, runs of the archiver and of retention, erasures, damage, kills and restores. Nothing may be lost that was not
-// erased, nothing that was erased may remain, and both tiers must give the same answers.
+// Random publishes, archiver and retention runs, erasures, damage, kills and restores. Only erased data may be lost, no
+// erased data may remain, and the log and the archive must return the same results.
 func TestArchiveAgainstModel(t *testing.T) {
 	t.Parallel()
 	for n := range dbtest.Rounds(1, 8) {
@@ -63,9 +63,9 @@ type archiveModel struct {
 	*tiers
 	random   *rand.Rand
 	messages []*modelMessage
-	keys     []int             // those in use; an erased one is replaced
+	keys     []int             // routing keys in use; an erased key is replaced
 	gone     []string          // texts that must not remain anywhere
-	backups  map[string]func() // by damaged file; nil if the log had its events
+	backups  map[string]func() // restores each damaged file; nil if the log still had its events
 }
 
 type modelMessage struct {
@@ -115,7 +115,7 @@ func (m *archiveModel) ack() {
 	for range 3 {
 		m.exec(`select leat.ack(q, array(select receipt from leat.poll(q, 10))) from unnest('` + queues + `'::text[]) q`)
 	}
-	m.exec(`delete from leat.dedup`) // the window has passed
+	m.exec(`delete from leat.dedup`) // simulates the end of the dedup window
 }
 
 func (m *archiveModel) run() { m.ran(m.archive()) }
@@ -146,7 +146,7 @@ func (m *archiveModel) project() {
 	require.NoError(m, err)
 	ctx, stop := context.WithCancel(m.Context())
 	var running sync.WaitGroup
-	running.Go(func() { _ = async.New(async.Config{Pool: m.pool, Logger: m.logger}).Run(ctx) }) // the wait below shows a failure
+	running.Go(func() { _ = async.New(async.Config{Pool: m.pool, Logger: m.logger}).Run(ctx) }) // a failure surfaces in the wait below
 	defer running.Wait()
 	defer stop()
 	eventually(m.T, m.pool, fmt.Sprintf(`count(*) = %d from leat.projections where state = 'live' and position >= %d`, len(async.All()), settled))
@@ -229,7 +229,8 @@ func (m *archiveModel) listed() []archive.File {
 	return manifest.Files
 }
 
-// damage has a backup only of a file whose events the log has begun to drop. The broker has to repair all others.
+// damage damages an archive file. It keeps a backup only if the log has begun to drop the file's events; the broker
+// must repair all other files.
 func (m *archiveModel) damage() {
 	files := m.listed()
 	if len(files) == 0 {
@@ -256,7 +257,7 @@ func (m *archiveModel) damage() {
 	}
 }
 
-// dying is a source whose caller ends before or after one of its calls.
+// dying is a source that simulates a crash of its caller before or after one of its calls.
 type dying struct {
 	logSource
 	left *int
@@ -314,7 +315,7 @@ func (m *archiveModel) settle() {
 	require.Equal(m, []int{0, 0}, []int{m.state().Erasures, m.state().DamagedFiles})
 }
 
-// restore goes on with a database that is restored from the archive.
+// restore continues the test with a database that is restored from the archive.
 func (m *archiveModel) restore() {
 	m.Log("restore")
 	original, pool := m.archiver.follower, dbtest.NewEmpty(m.T)
@@ -397,7 +398,7 @@ func (m *archiveModel) compareMessage(q *queries.Queries, x *modelMessage, what 
 func (m *archiveModel) compareKey(q *queries.Queries, key, tier string) {
 	found, err := q.Find(m.Context(), queries.FindFilter{RoutingKey: &key, Limit: queries.MaxLimit}, nil)
 	require.NoError(m, err)
-	for _, x := range m.messages { // an erased message keeps a key that others have
+	for _, x := range m.messages { // an erased message keeps its key if other messages share it
 		listed := slices.ContainsFunc(found.Messages, func(f queries.Message) bool { return f.OriginID == x.id })
 		if !x.erased || x.key != key || slices.Contains(m.gone, key) {
 			require.Equal(m, !x.erased && x.key == key, listed, "message %d under %s in %s", x.id, key, tier)

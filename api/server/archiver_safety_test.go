@@ -207,7 +207,7 @@ func TestDamagedArchive(t *testing.T) {
 	require.Equal(t, []int{0, 0}, []int{s.state().Erasures, s.state().DamagedFiles})
 	require.NotContains(t, s.archived(), "Dan")
 
-	// An older manifest costs no file, whether the broker or leat archive meets it.
+	// An outdated manifest causes no file to be lost, whether the broker or leat archive finds it.
 	olderManifest()
 	before := s.files()
 	require.ErrorContains(t, s.archive(), "but it had reached")

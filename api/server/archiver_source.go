@@ -17,7 +17,7 @@ import (
 	"leat/queries"
 )
 
-// logSource is an archive.ErasingSource within the broker. It gives what the HTTP API gives to leat archive.
+// logSource is the in-process archive.ErasingSource. It provides the same data that leat archive gets over HTTP.
 type logSource struct {
 	store    *eventstore.Store
 	queries  *queries.Queries
@@ -80,7 +80,7 @@ func (s logSource) Events(ctx context.Context, kind eventstore.Kind, from events
 
 func (s logSource) Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error) {
 	spans, err := s.store.Transactions(ctx, from, to)
-	return append([][2]eventstore.Position{}, spans...), err // nil would mean that they are unknown
+	return append([][2]eventstore.Position{}, spans...), err // never nil, which would mean that the spans are unknown
 }
 
 func (s logSource) Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error) {
@@ -98,7 +98,7 @@ func (s logSource) Erase(ctx context.Context, actor, reason string, ids []events
 			return err
 		}
 	}
-	for _, k := range keys { // a search that begins after the log's end selects no message
+	for _, k := range keys { // erase only the keys: a From beyond the log's end selects no message
 		request := commands.EraseRequest{Channel: k.Channel, RoutingKey: &k.Name, From: math.MaxInt64 / 2, Actor: actor, Reason: reason, LogOnly: true}
 		if _, err := s.commands.Erase(ctx, request); err != nil && !errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
 			return err

@@ -66,7 +66,7 @@ func TestArchiver(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, state().Erasures)
 
-	// The repetition of an interrupted erasure ends the wait for it.
+	// Retrying an interrupted erasure stops the archiver from waiting for it.
 	interrupted, interrupt := context.WithCancel(ctx)
 	defer interrupt()
 	_, err = b.commands.Erase(interrupted, commands.EraseRequest{RoutingKey: new("k"), Progress: func(e commands.Erasure) {
@@ -86,7 +86,7 @@ func TestArchiver(t *testing.T) {
 	_, err = archive.Verify(ctx, archive.VerifyConfig{Dir: dir})
 	require.NoError(t, err)
 
-	// Retention waits for the end of a partition, even if only seals and notes of files are left in it.
+	// Retention waits until a whole partition is archived, even if only seals and archive records remain.
 	execute(t, pool, `select setval('leat.position_seq', 1500); select leat_core.make_partitions(1000)`)
 	require.Zero(t, state().Lag)
 	require.NoError(t, b.archiver.run(ctx))
@@ -140,7 +140,7 @@ func TestRetentionWaitsForAFailingErasure(t *testing.T) {
 	require.NoError(t, err)
 	first := filepath.Join(dir, manifest.Files[0].Name)
 	require.NoError(t, os.Rename(first, first+".away"))
-	require.NoError(t, os.Symlink(first, first)) // a loop, which is an outage rather than damage
+	require.NoError(t, os.Symlink(first, first)) // a symlink loop counts as an outage, not as damage
 	require.ErrorContains(t, b.archiver.follower.Run(ctx), manifest.Files[0].Name)
 	require.NoError(t, os.Rename(first+".away", first))
 

@@ -29,7 +29,7 @@ import (
 	"leat/replication"
 )
 
-// broker has the parts of a running broker.
+// broker holds the components of a running broker.
 type broker struct {
 	logger    *slog.Logger
 	version   string
@@ -42,7 +42,7 @@ type broker struct {
 	disk      *disk
 	head      *eventstore.Head
 	views     *projections.Views
-	replica   *eventstore.Replica // nil: there is none
+	replica   *eventstore.Replica // nil without a read replica
 	commands  *commands.Broker
 	hub       *replication.Hub
 	tail      *replication.Tail
@@ -209,11 +209,11 @@ func (b *broker) run(ctx context.Context, config Config, maintenance []task) err
 	return errors.Join(err, group.Wait())
 }
 
-// serve answers requests. Clients that connect earlier wait until the configuration is applied.
+// serve serves requests. Clients that connect early wait until the configuration is applied.
 func (b *broker) serve(ctx context.Context, config Config) error {
 	if err := b.configure(ctx, config); err != nil {
 		if ctx.Err() != nil {
-			err = nil // the broker stops
+			err = nil // the broker is shutting down
 		}
 		return err
 	}
@@ -224,7 +224,7 @@ func (b *broker) serve(ctx context.Context, config Config) error {
 	b.logger.Info("leat is serving", "url", urlOf(address, b.scheme), "version", b.version)
 	if config.AMQPListener != nil {
 		b.logger.Info("clients of RabbitMQ are welcome", "address", config.AMQPListener.Addr().String())
-		go func() { _ = b.amqp.Serve(config.AMQPListener) }() // it ends with endSessions
+		go func() { _ = b.amqp.Serve(config.AMQPListener) }() // endSessions stops the AMQP server
 	}
 	config.Serving()
 	if err := b.server.Serve(config.Listener); !errors.Is(err, http.ErrServerClosed) {
@@ -233,8 +233,8 @@ func (b *broker) serve(ctx context.Context, config Config) error {
 	return nil
 }
 
-// drain waits until all running requests are answered. When ctx ends, it disconnects the clients that
-// have not read their answers.
+// drain waits for in-flight requests to complete. When ctx ends, it disconnects the clients that have not read their
+// responses.
 func (b *broker) drain(ctx context.Context) error {
 	err := b.server.Shutdown(ctx)
 	if ctx.Err() == nil {
@@ -274,12 +274,12 @@ func (b *broker) prepare(ctx context.Context, config Config) error {
 	}
 	err = b.store.NoticeRestore(ctx, true)
 	if errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
-		return nil // the store tries again
+		return nil // the restore check is retried in the background
 	}
 	return err
 }
 
-// streams makes an api.Streams of the hub. It notes subscriptions to audited streams.
+// streams adapts the hub to api.Streams, and records subscriptions to audited streams.
 type streams struct {
 	hub      *replication.Hub
 	commands *commands.Broker
@@ -302,13 +302,13 @@ func (s streams) Subscribe(ctx context.Context, request eventstore.SubscribeRequ
 	return used, nil
 }
 
-// usedSubscription notes that its stream is in use.
+// usedSubscription marks its stream as in use while it is open.
 type usedSubscription struct {
 	api.Subscription
 	release func()
 }
 
-// Close also ends the use.
+// Close closes the subscription and stops marking the stream as in use.
 func (s *usedSubscription) Close() {
 	s.release()
 	s.Subscription.Close()

@@ -20,12 +20,12 @@ type certificates struct {
 	logger *slog.Logger
 
 	mu      sync.Mutex
-	present [3]version // of the files, when they were read
+	present [3]version // versions of the files when they were last read
 	current *tls.Config
 }
 
-// version tells a file from the same file before a change. A file that is half written can have the time of the
-// whole one, but not its size.
+// version detects file changes by modification time and size. A half-written file can have the same time as the
+// complete one, but not the same size.
 type version struct {
 	changed time.Time
 	size    int64
@@ -50,7 +50,7 @@ func (c *certificates) config() *tls.Config {
 	}
 }
 
-// latest returns the present certificate. If the new files are not valid, the old certificate stays.
+// latest returns the current certificate. If the new files are not valid, the old certificate stays.
 func (c *certificates) latest() *tls.Config {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -83,7 +83,7 @@ func (c *certificates) read() (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the certificate: %w", err)
 	}
-	// HTTP/2 has no WebSockets here, and brings nothing to programs that keep their connections.
+	// HTTP/2 is off: it does not support WebSockets here, and does not benefit clients with persistent connections.
 	config := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{own}, NextProtos: []string{"http/1.1"}}
 	if c.files[2] == "" {
 		return config, nil

@@ -25,46 +25,46 @@ const week = 7 * 24 * time.Hour
 // has a private PostgreSQL in the folder data.
 type Config struct {
 	Listen          string          // host:port or unix:/path; default 127.0.0.1:8080
-	Listener        net.Listener    // instead of Listen; Run closes it
-	AMQP            string          // another address, which serves clients of RabbitMQ; default: none
-	AMQPListener    net.Listener    // instead of AMQP; Run closes it
+	Listener        net.Listener    // used instead of Listen if set; Run closes it
+	AMQP            string          // listen address for AMQP 0-9-1 clients; default: none
+	AMQPListener    net.Listener    // used instead of AMQP if set; Run closes it
 	MetricsListen   string          // another address, which serves only GET /metrics, without credentials; default: none
 	Data            string          // folder of the private PostgreSQL; default data
 	DatabaseURL     string          // an existing server instead of the private one
 	DirectURL       string          // the same server without a transaction pooler; default DatabaseURL
-	ReplicaURL      string          // a standby that answers what needs only the log; default: the primary does
+	ReplicaURL      string          // a standby for queries that read only the log; default: the primary
 	Configuration   string          // file that declares channels and more, see api.Configuration; it is applied once; default: none
 	TokenFile       string          // where the token of the first administrator is written; default admin.token in Data
 	TLSCert         string          // file with the certificate, for HTTPS; default: HTTP
-	TLSKey          string          // file with its key
-	TLSClientCA     string          // file with the authorities whose certificates log users in; default: none
-	Issuer          access.Issuer   // of tokens for single sign-on; default: none
+	TLSKey          string          // file with the certificate's private key
+	TLSClientCA     string          // file with the CAs of client certificates; default: none
+	Issuer          access.Issuer   // OIDC issuer for single sign-on; default: none
 	Hosts           []string        // host names of the broker, besides localhost and IP addresses
 	Origins         httpapi.Origins // sites whose pages may subscribe and consume; default: the broker's own host
 	Tail            string          // how the broker learns of new messages in streams; default TailAuto: from the write-ahead log while streams are read
 	Decoder         string          // output plugin for the write-ahead log; default PostgreSQL's own, pgoutput
-	Retention       time.Duration   // how long the log keeps events at least; default for ever
+	Retention       time.Duration   // minimum time that the log keeps events; default forever
 	Partition       time.Duration   // how long new events go to the same partition of the log; default a quarter of Retention, from an hour to a week
-	InputBudget     int64           // bytes of input that is being read or stored, over all transports; default 96 MiB
-	DiskBudget      int64           // bytes that the database may have; default: the disk of a private PostgreSQL, no bound for another server
+	InputBudget     int64           // memory limit for input being read or stored, over all transports; default 96 MiB
+	DiskBudget      int64           // size limit of the database in bytes; default: the disk of a private PostgreSQL, no limit for another server
 	DiskReserve     int             // percent of the disk or budget that publishes leave free, see leastReserve and mostReserve; default 5
 	Archived        bool            // with Retention: keep events that are not in an archive
 	Archive         string          // directory or s3://bucket/prefix to which the log is archived continuously, or ArchiveOff; default: this broker does not archive
-	ArchiveInterval time.Duration   // how long an event waits for the archive at most; default an hour
-	Seal            time.Duration   // greatest age of an event without a seal; default: a minute with a signing key, otherwise no seals
+	ArchiveInterval time.Duration   // maximum delay before an event is archived; default an hour
+	Seal            time.Duration   // maximum delay before an event is sealed; default: a minute with a signing key, otherwise no seals
 	NoSeal          bool            // turns the default of Seal off
 	SigningKey      string          // file with the keys that sign checkpoints; default signing.key in Data, which a new private PostgreSQL gets
 	Idle            bool            // leave the projections to other brokers of the database
 	Durable         *bool           // has no effect: the queue views always survive a crash of PostgreSQL
-	Serving         func()          // Run calls it when the broker begins to answer requests; default: none
+	Serving         func()          // called when the broker starts serving requests; default: none
 	Logger          *slog.Logger    // default slog.Default()
 	Version         string          // version in the status; default dev
 
-	file      *api.Configuration // what Configuration says; nil: nothing
+	file      *api.Configuration // the parsed Configuration file, or nil
 	unarchive bool               // Archive was ArchiveOff
-	upgraded  bool               // this start has shut out the brokers of an earlier release
+	upgraded  bool               // this start upgraded the schema, locking out older brokers
 
-	metricsListener net.Listener // on MetricsListen
+	metricsListener net.Listener // listens on MetricsListen
 }
 
 func (c Config) withDefaults() Config {
@@ -85,7 +85,7 @@ func (c Config) withDefaults() Config {
 	}
 	if c.Partition == 0 {
 		c.Partition = week
-		if c.Retention > 0 { // it drops only whole partitions
+		if c.Retention > 0 { // retention drops only whole partitions
 			c.Partition = min(week, max(c.Retention/4, time.Hour))
 		}
 	}

@@ -27,7 +27,7 @@ func readConfiguration(name string) (*api.Configuration, error) {
 	return &file, nil
 }
 
-// all lists all faults of an error, each in its line.
+// all expands an error to list each of its problems on its own line.
 func all(err error) error {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || len(e.Errors) < 2 {
@@ -71,7 +71,7 @@ func (b *broker) configure(ctx context.Context, config Config) error {
 
 // configuringActor names the broker in the events of its configuration.
 func configuringActor() string {
-	host, _ := os.Hostname() // the log has just leat@ without it
+	host, _ := os.Hostname() // on error, the actor is just leat@
 	return "leat@" + host
 }
 
@@ -80,7 +80,7 @@ func temporary(err error) bool {
 	return ok && e.Code.Temporary()
 }
 
-// tell logs what became of the file.
+// tell logs the outcome of applying the configuration file.
 func (b *broker) tell(name string, plan api.Plan, instead *queries.Configuration) {
 	counts := map[string]int{}
 	for _, change := range plan.Changes {

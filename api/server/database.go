@@ -25,7 +25,7 @@ func Functions() []fs.FS {
 	return []fs.FS{eventstore.SQL, projections.SQL, commands.SQL, replication.SQL}
 }
 
-// Connect makes a pool and waits until the server answers. Its sessions have the settings of package pgsession.
+// Connect creates a pool and waits until the server responds. Its sessions have the settings of package pgsession.
 func Connect(ctx context.Context, url string) (*pgxpool.Pool, error) {
 	return pgsession.Open(ctx, url)
 }
@@ -44,7 +44,7 @@ func (c *Config) checkDatabases() error {
 	return nil
 }
 
-// openReplica prepares the connections to the replica. It may be away: the broker starts without it.
+// openReplica prepares the connections to the replica. The broker starts even if the replica is unreachable.
 func openReplica(ctx context.Context, primary *pgxpool.Pool, config Config) (*eventstore.Replica, error) {
 	standby, err := pgsession.ParseStandby(config.ReplicaURL)
 	if err != nil {
@@ -64,11 +64,11 @@ func poolConfig(ctx context.Context, config Config, gate *restoreGate) (*pgxpool
 		return nil, err
 	}
 	if size := database.Pool.MaxConns; limit != nil {
-		if limit.Free <= size { // LISTEN needs one more; streams work without the WAL tail
+		if limit.Free <= size { // LISTEN needs one more connection; the WAL tail's is optional
 			return nil, fmt.Errorf("a broker needs at least %d connections, and %s leaves %d: raise the limit, or use a pooler", size+1, limit.Name, limit.Free)
 		}
 		config.Logger.Warn("the connection pool is reduced to fit a limit; pool_max_conns in the URL chooses its size", "size", size, "limit", limit.Name, "free", limit.Free)
-		database.Pool.MinConns = size // so that brokers which start later count them as taken
+		database.Pool.MinConns = size // keep the connections open, so that brokers starting later see them as taken
 	}
 	database.Pool.AfterConnect = gate.check
 	return database.Pool, nil

@@ -10,9 +10,8 @@ import (
 	"leat/eventstore/pgsession"
 )
 
-// withoutSecrets returns the address of a database, for people. With the password, psql can
-// connect to it. It has the user, the hosts and the database. Other parameters may be
-// secret, so they are left out.
+// withoutSecrets returns a database URL for display, with only the user, hosts and database, because other parameters
+// may be secret. Given the password, psql can connect to it.
 func withoutSecrets(database string) string {
 	parsed, err := pgsession.Parse(database)
 	if err != nil {

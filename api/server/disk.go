@@ -12,24 +12,24 @@ import (
 
 const (
 	diskEvery   = time.Second
-	budgetEvery = 5 * time.Second // PostgreSQL looks at each file of the database
-	// Bounds of the space that stays free. The write-ahead log of a private PostgreSQL and what comes
-	// between two looks need leastReserve, or a quarter of a very small disk.
+	budgetEvery = 5 * time.Second // measuring the size makes PostgreSQL stat every file
+	// Limits of the reserved disk space. The WAL of a private PostgreSQL and the growth between two checks need
+	// leastReserve, or a quarter of a very small disk.
 	leastReserve = 1 << 30
 	mostReserve  = 4 << 30
 )
 
-// disk watches the space that is left for the database. While there is too little, it makes all
-// brokers and SQL callers refuse publishes. So acks and PostgreSQL itself have room to go on.
+// disk monitors the free space of the database. While space is low, it makes all brokers and SQL callers reject
+// publishes, which leaves room for acks and for PostgreSQL itself.
 type disk struct {
 	store   *eventstore.Store
 	views   *projections.Views
 	logger  *slog.Logger
-	budget  int64                                 // bytes for the database; 0: the whole disk
-	reserve int                                   // percent that stay free
-	space   func() (total, free int64, err error) // of a private PostgreSQL; nil for another server
+	budget  int64                                 // size limit of the database in bytes; 0: the whole disk
+	reserve int                                   // percentage of the space to keep free
+	space   func() (total, free int64, err error) // measures the disk of a private PostgreSQL; nil for another server
 
-	low bool // at the last check
+	low bool // space was low at the last check
 }
 
 // known reports whether the broker can tell how much space is left.
@@ -94,7 +94,8 @@ func (d *disk) every() time.Duration {
 	return diskEvery
 }
 
-// check makes all brokers refuse publishes until the next checks if there is too little space.
+// check blocks publishes on all brokers if space is low. The block expires after three check intervals unless it is
+// renewed.
 func (d *disk) check(ctx context.Context) error {
 	span := 3 * d.every()
 	var used int64

@@ -23,28 +23,28 @@ import (
 	"leat/queries"
 )
 
-const clockSlack = time.Second // difference of two clocks that does no harm
+const clockSlack = time.Second // tolerated clock skew
 
-// doctor examines a database, and says how to mend what is wrong.
+// doctor diagnoses a database and suggests fixes.
 type doctor struct {
 	pool    *pgxpool.Pool
 	store   *eventstore.Store
 	views   *projections.Views
 	queries *queries.Queries
 	disk    *disk
-	replica *eventstore.Replica // nil: there is none
+	replica *eventstore.Replica // nil without a read replica
 	tasks   *eventstore.Tasks
 	ahead   time.Duration // tests add this to the age of open transactions
 
 	retained *eventstore.Retention // nil: the settings are unknown
 
-	role     string // of the session
+	role     string // database role of the session
 	state    alerts.State
 	observed bool // whether state could be read
 	checks   []api.Check
 }
 
-// Examine looks for what is wrong with a database. It needs no broker.
+// Examine runs the diagnostic checks on a database. It needs no broker.
 func Examine(ctx context.Context, pool *pgxpool.Pool) api.Examination {
 	store, views := eventstore.New(pool), projections.New(pool, slog.New(slog.DiscardHandler))
 	d := doctor{
@@ -54,7 +54,8 @@ func Examine(ctx context.Context, pool *pgxpool.Pool) api.Examination {
 	return d.examine(ctx)
 }
 
-// examine ends early if a fault would only lead to further errors. Mend faults in the order of the result.
+// examine runs the checks, and stops early at a problem that would only cause follow-up errors. Problems should be
+// fixed in the order of the result.
 func (d doctor) examine(ctx context.Context) api.Examination {
 	if d.connection(ctx) && d.schema(ctx) {
 		d.observe(ctx)
@@ -88,8 +89,7 @@ select current_setting('server_version'),
        current_user,
        clock_timestamp()`
 
-// connection looks for a standby, and for a pooler that gives each statement to another session. It compares the
-// clocks.
+// connection checks whether the server is a standby or behind a transaction pooler, and measures clock skew.
 func (d *doctor) connection(ctx context.Context) bool {
 	var (
 		version string
@@ -180,7 +180,7 @@ func (d *doctor) queueViews(ctx context.Context) {
 	}
 }
 
-// space looks at the disk, as far as the broker knows it.
+// space checks the free disk space, if the broker can measure it.
 func (d *doctor) space(ctx context.Context) {
 	state, err := d.disk.State(ctx)
 	full := d.store.CheckDisk(ctx)
@@ -213,7 +213,7 @@ func (d *doctor) standby(ctx context.Context) {
 	}
 }
 
-// maintenance looks at the tasks of this broker. Without a broker there are none.
+// maintenance checks the maintenance tasks of this broker. Without a broker there are none.
 func (d *doctor) maintenance() {
 	tasks, failed := d.tasks.List(), d.alerted("tasks")
 	for _, t := range tasks {
@@ -228,7 +228,7 @@ func (d *doctor) maintenance() {
 }
 
 func (d *doctor) database(ctx context.Context) {
-	// The alert rules judge open transactions.
+	// Open transactions are covered by the alert rules.
 	faults, err := d.queries.Examine(ctx, int(d.pool.Config().MaxConns)+pgsession.BesidePool, math.MaxInt64)
 	guarantee, failed := d.queries.Guarantee(ctx)
 	if err = errors.Join(err, failed); err != nil {

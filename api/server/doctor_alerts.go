@@ -14,7 +14,7 @@ const scannedBytes = 1 << 20
 const backlogBytesSQL = `-- server.backlogBytes
 select pg_relation_size('leat.queue_runs') + pg_relation_size('leat.dedup')`
 
-// observe reads what the alert rules look at, apart from the disk.
+// observe reads the input of the alert rules, except for disk usage.
 func (d *doctor) observe(ctx context.Context) {
 	var (
 		bytes int64

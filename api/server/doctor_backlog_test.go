@@ -11,7 +11,7 @@ import (
 	"leat/queries"
 )
 
-// With a large backlog the doctor reads only the fronts of the queues. They show the same waits as all runs do.
+// With a large backlog, the doctor reads only the head of each queue. That gives the same wait times as a full scan.
 func TestDoctorOfALargeBacklog(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.NewYoung(t)
@@ -29,7 +29,7 @@ func TestDoctorOfALargeBacklog(t *testing.T) {
 	require.NoError(t, err)
 	for i := range all {
 		require.EqualValues(t, 123, all[i].Ready)
-		all[i].Ready, all[i].Wait, all[i].InFlightFor = 103, fronts[i].Wait, fronts[i].InFlightFor // the clock goes on
+		all[i].Ready, all[i].Wait, all[i].InFlightFor = 103, fronts[i].Wait, fronts[i].InFlightFor // ages differ between the two reads
 	}
 	require.Equal(t, all, fronts)
 

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// flows looks for handlers that feed each other without an end.
+// flows detects message loops, in which handlers trigger each other endlessly.
 func (d *doctor) flows(ctx context.Context) {
 	switch chain, err := d.queries.Runaway(ctx); {
 	case err != nil:

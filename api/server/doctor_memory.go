@@ -11,17 +11,17 @@ import (
 	"strings"
 )
 
-// A session of PostgreSQL keeps Leat's plans, and the description of each partition that it has opened.
+// Each PostgreSQL session caches Leat's query plans, and metadata for every partition that it has opened.
 const (
 	sessionBytes   = 16 << 20
 	partitionBytes = 64 << 10
 )
 
-// memoryUse is what the check of memory knows. A limit of 0 is unknown.
+// memoryUse is the input of the memory check. A limit of 0 means unknown.
 type memoryUse struct {
-	heap, heapLimit      int64 // of this broker
-	shared, serverLimit  int64 // of PostgreSQL
-	sessions, partitions int64 // the most that all brokers can open
+	heap, heapLimit      int64 // this broker's heap size and memory limit
+	shared, serverLimit  int64 // PostgreSQL's shared_buffers, and the memory of its machine
+	sessions, partitions int64 // maximum sessions of all brokers, and the number of log partitions
 }
 
 const memorySQL = `-- server.memory
@@ -53,7 +53,7 @@ func (d *doctor) memory(ctx context.Context) {
 	if d.pool.QueryRow(ctx, mayReadFilesSQL).Scan(&may) == nil && may && d.pool.QueryRow(ctx, serverMemorySQL).Scan(&machine, &cgroup) == nil {
 		use.serverLimit = serverMemory(machine, cgroup)
 	}
-	if limit := debug.SetMemoryLimit(-1); limit < math.MaxInt64 && len(d.tasks.List()) > 0 { // only a broker has tasks
+	if limit := debug.SetMemoryLimit(-1); limit < math.MaxInt64 && len(d.tasks.List()) > 0 { // only in a broker, not in a standalone leat doctor
 		live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 		metrics.Read(live)
 		use.heap, use.heapLimit = int64(live[0].Value.Uint64()), limit

@@ -10,7 +10,8 @@ import (
 	"leat/eventstore"
 )
 
-// retention names what holds space in the log. That is no fault: the data may be wanted.
+// retention lists what keeps old log partitions from being dropped. This is informational, since the data may be
+// wanted.
 func (d *doctor) retention(ctx context.Context) {
 	if alive, err := d.views.Alive(ctx); err != nil || !alive {
 		return // the check of the views reports this

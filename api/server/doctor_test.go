@@ -82,7 +82,7 @@ func TestDoctorNeedsOthers_System(t *testing.T) {
 	}, mends)
 }
 
-// The doctor says where a confirmed message is, and notices what only looks like a standby.
+// The doctor reports where confirmed messages are durable, and detects connections that only look like a standby.
 func TestDoctorOfStandbys_System(t *testing.T) {
 	t.Parallel()
 	durability := func(url string) api.Check {
@@ -118,7 +118,7 @@ func TestDoctorOfStandbys_System(t *testing.T) {
 	}, time.Minute, 100*time.Millisecond)
 }
 
-// A server with every fault that SQL can make. The doctor finds them all, and its commands mend them.
+// The server has every problem that SQL can cause. The doctor finds them all, and its suggested commands fix them.
 func TestDoctor_System(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"max_connections": "30", "max_prepared_transactions": "2", "autovacuum_naptime": "1h"})
@@ -165,7 +165,7 @@ func TestDoctor_System(t *testing.T) {
 		}
 		require.True(t, found, "%d: %+v", i, sick)
 	}
-	done := map[string]bool{"": true} // one transaction is two faults
+	done := map[string]bool{"": true} // one transaction causes two findings
 	for _, check := range sick.Checks {
 		switch {
 		case done[check.Mend]:

@@ -24,7 +24,7 @@ func ExampleRun() {
 	config := server.Config{Listener: listener, Data: data, Logger: slog.New(slog.DiscardHandler)}
 	go func() { ended <- server.Run(ctx, config) }()
 
-	// The listener keeps requests until the broker serves.
+	// Requests wait in the listen backlog until the broker serves.
 	broker, err := client.New("http://"+listener.Addr().String(), client.Options{})
 	check(err)
 	_, err = broker.DeclareChannel(ctx, "mails", api.ChannelSpec{})

@@ -48,8 +48,8 @@ func draftTokenFile(file string) (*os.File, error) {
 	return os.CreateTemp(filepath.Dir(file), ".admin.token-")
 }
 
-// makeAdmin makes an administrator with a token. The token is on the disk before the user exists, and gets the
-// name of the file after that. So another broker, which makes the user at the same time, keeps its file.
+// makeAdmin creates an administrator with a token. It writes the token to a temporary file first and renames that once
+// the user exists, so that it does not overwrite the file of another broker that wins the race.
 func (b *broker) makeAdmin(ctx context.Context, file string) (made bool, err error) {
 	secret := commands.NewSecret()
 	draft, err := draftTokenFile(file)

@@ -17,7 +17,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// The ways in which a database grows. Each has a script of that name in testdata, which adds one portion.
+// The dimensions in which a database grows. Each has a script of that name in testdata, which adds one portion of data.
 const (
 	history = "history"
 	backlog = "backlog"
@@ -46,7 +46,7 @@ func TestOperationsDoNotGrow_System(t *testing.T) { // not parallel: other tests
 		after := r.take(dimension, before)
 		for _, c := range compare(before, after) {
 			switch excepted := slices.Contains(allowed[c.step.exception], dimension); {
-			case excepted && (c.share() > 1 || c.large.total() > c.small.total()+2*blockAllowance): // a large fixed cost may hide it
+			case excepted && (c.share() > 1 || c.large.total() > c.small.total()+2*blockAllowance): // a large fixed cost can hide growth from the ratio
 				grown[c.step.exception] = append(grown[c.step.exception], dimension)
 				t.Logf("grows with the %s, as listed: %v", dimension, c)
 			case c.share() > 1:
@@ -70,16 +70,16 @@ type change struct {
 	small, large cost
 }
 
-// compare returns the changes of all steps, the greatest first.
+// compare returns the cost changes of all steps, the greatest first.
 //
-// Runs of a timed statement differ, for example in whether they find a message. So it has grown only if its cheapest
-// run outgrows the costliest one before.
+// Runs of a timing-dependent statement vary, for example in whether they find a message. So it counts as grown only if
+// its cheapest run outgrows the costliest earlier one.
 func compare(before, after costs) (changes []change) {
 	byBlocks := func(a, b cost) int { return cmp.Compare(a.total(), b.total()) }
 	for s, runs := range after {
 		if earlier := before[s]; earlier != nil {
 			changes = append(changes, change{s, slices.MaxFunc(earlier, byBlocks), slices.MinFunc(runs, byBlocks)})
-		} else if !s.timed { // it had read nothing
+		} else if !s.timed { // the step read nothing before
 			changes = append(changes, change{step: s, large: runs[0]})
 		}
 	}

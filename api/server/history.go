@@ -7,7 +7,7 @@ import (
 	"leat/eventstore/archive"
 )
 
-// continueIntoArchive lets the queries about messages, and proofs, read from the archive what retention has dropped.
+// continueIntoArchive makes message queries and proofs fall back to the archive for events that retention has dropped.
 func (b *broker) continueIntoArchive(ctx context.Context, location string) error {
 	if location == "" || location == ArchiveOff {
 		return nil

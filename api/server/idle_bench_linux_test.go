@@ -96,7 +96,7 @@ func serverUse(b *testing.B, pool *pgxpool.Pool) (cpu map[int]time.Duration, wal
 	require.NoError(b, pool.QueryRow(b.Context(), `select array_agg(pid), (pg_current_wal_insert_lsn() - '0/0')::bigint from pg_stat_activity`).Scan(&pids, &wal))
 	cpu = map[int]time.Duration{}
 	for _, pid := range pids {
-		if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/schedstat", pid)); err == nil { // it may have ended
+		if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/schedstat", pid)); err == nil { // the process may have exited
 			nanoseconds, err := strconv.ParseInt(strings.Fields(string(stat))[0], 10, 64)
 			require.NoError(b, err)
 			cpu[pid] = time.Duration(nanoseconds)

@@ -29,7 +29,8 @@ func (b *broker) maintenance(config Config) []task {
 			_, err := b.views.Checkpoint(ctx)
 			return err
 		}},
-		// The limit and the pause leave half of the time to other work while an old log gets its snapshots.
+		// Equal work and pause times leave half of the time to other work while snapshots are backfilled for an old
+		// log.
 		{"snapshots", 5 * time.Second, func(ctx context.Context) error { return b.views.Snapshot(ctx, 5*time.Second) }},
 		{"key index", time.Second, b.views.IndexKeys},
 		{"sizes", time.Minute, b.views.MendSizes},
@@ -48,7 +49,7 @@ func (b *broker) maintenance(config Config) []task {
 	if config.Retention > 0 {
 		tasks = append(tasks, task{"retention", time.Minute, func(ctx context.Context) error {
 			var sealing error
-			if config.Seal > 0 { // a partition that has just ended waits for its seal
+			if config.Seal > 0 { // seal first, because retention does not drop an unsealed partition
 				sealing = b.store.SealAll(ctx, config.Seal)
 			}
 			_, err := b.retention.Drop(ctx)

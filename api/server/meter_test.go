@@ -14,10 +14,10 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// cost is what an operation takes of the database. Unlike time, it does not depend on the machine.
+// cost is the database work of an operation, in blocks and locks. Unlike time, it does not depend on the machine.
 type cost struct {
-	locks  int          // the most that one of its transactions holds: on tables, and advisory ones
-	blocks map[read]int // of all its statements
+	locks  int          // peak number of table and advisory locks in one transaction
+	blocks map[read]int // blocks read, by statement and relation
 }
 
 // read is the access of a statement to a table or index.
@@ -58,16 +58,17 @@ func (c cost) String() string {
 // step is a line of the tour, or one statement of a step whose number of statements depends on timing.
 type step struct {
 	line      string
-	exception string // its row in the table of what still grows, if any
-	timed     bool   // its statements are judged one by one
-	statement string // of a timed step
+	exception string // its row among the exceptions in scaling.md, if any
+	timed     bool   // timing-dependent, so each statement is judged separately
+	statement string // set for a timing-dependent step
 }
 
-// loops stands for the work that is no task: it serves subscriptions, relays and mirrors, and keeps leases and caches fresh.
+// loops is the step for background work outside the periodic tasks: serving subscriptions, relays and mirrors, and
+// refreshing leases and caches.
 var loops = step{line: "the broker's loops", timed: true}
 
 type (
-	inLoop  struct{} // marks the context of these loops
+	inLoop  struct{} // context key that marks the broker's background loops
 	inMeter struct{} // marks the meter's own statements
 )
 
@@ -79,14 +80,14 @@ type meter struct {
 	scope     rehearsalScope
 	rehearsed map[rehearsal]bool
 	costs     costs
-	paused    chan struct{} // closed when the loops may go on; nil while they run
+	paused    chan struct{} // closed when the loops may resume; nil while they run
 	err       error
 }
 
-// costs has one sum for each step, but each run of a statement for a timed one.
+// costs holds one total per step, or one entry per statement run for timing-dependent steps.
 type costs map[step][]cost
 
-// rehearsalScope says how often a session rehearses a statement. Rehearsals take most of the test's time.
+// rehearsalScope says how often a session warms up a statement's plans. These warm-ups take most of the test's time.
 type rehearsalScope int
 
 const (
@@ -104,7 +105,7 @@ type rehearsal struct {
 // session is the meter's state of one connection.
 type session struct {
 	counted   map[string]int // blocks that are accounted for; valid until the transaction ends
-	step      *step          // of the running statement; nil: it is not measured
+	step      *step          // step of the running statement; nil if it is not measured
 	statement string
 	cost      cost
 	wrapped   bool // the meter has begun the transaction, and has to commit it
@@ -222,7 +223,7 @@ func (m *meter) before(ctx context.Context, conn *pgx.Conn, batch []*pgx.QueuedQ
 		p.exec("begin")
 	}
 	if rehearse || ending.MatchString(batch[0].SQL) {
-		s.count(p) // what the transaction has read past the tracer
+		s.count(p) // count the reads that bypassed the tracer
 	}
 	if rehearse {
 		s.cost.add(cost{locks: p.rehearse(named)})
@@ -254,7 +255,7 @@ func (m *meter) after(ctx context.Context, conn *pgx.Conn) {
 	s.step, s.cost = nil, cost{}
 }
 
-// enter returns the step of a statement, and whether the session has yet to rehearse it.
+// enter returns the step of a statement, and whether the session still has to warm up its plans.
 func (m *meter) enter(loop bool, conn *pgx.Conn, sql string) (s *step, rehearse bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -357,7 +358,7 @@ const firstGenericPlan = 6
 // the plans of a broker that has been up for a while. It returns the locks of the run that makes the generic plans.
 func (p *probe) rehearse(batch []*pgx.QueuedQuery) (locks int) {
 	p.exec("savepoint rehearsal")
-	var failed error // the real run reports it
+	var failed error // not reported here, since the real run fails too
 	for n := 1; n <= firstGenericPlan && failed == nil && p.err == nil; n++ {
 		for _, q := range batch {
 			rows, _ := p.conn.Query(p.ctx, q.SQL, q.Arguments...)

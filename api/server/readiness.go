@@ -12,10 +12,10 @@ import (
 	"leat/replication"
 )
 
-// Bounds of readiness checks.
+// Timing of readiness checks.
 const (
-	probeWithin    = 2 * time.Second // time to wait for the database
-	probeDiskEvery = 5 * time.Second // a check writes a megabyte
+	probeWithin    = 2 * time.Second // timeout of the database probe
+	probeDiskEvery = 5 * time.Second // minimum interval between disk probes, each of which writes a megabyte
 )
 
 // readiness checks everything that the broker needs.
@@ -70,7 +70,7 @@ func (d *diskCheck) Ready(ctx context.Context) api.Check {
 	} else if err != nil {
 		d.last.Detail = "unknown: " + err.Error()
 	} else if d.state != nil {
-		// A disk that is almost full is no reason to send the consumers away.
+		// A nearly full disk must not fail readiness, which would cut off consumers too.
 		if state, err := d.state(ctx); err == nil {
 			d.last.Detail = state.String()
 		}

@@ -82,7 +82,7 @@ func rehearseConfiguration(ctx context.Context, config Config, pool *pgxpool.Poo
 	_, _, err := commands.New(commands.Config{Pool: pool, Logger: config.Logger}).ConfigureTx(ctx, tx, commands.ConfigureRequest{
 		Reader: queries.New(pool), Actor: configuringActor(), File: config.file, Apply: true, Once: true, Users: true,
 	})
-	if err == nil || temporary(err) { // the start waits until a temporary error has passed
+	if err == nil || temporary(err) { // the real startup retries temporary errors
 		return nil
 	}
 	return fmt.Errorf("apply the configuration %s: %w", config.Configuration, all(err))

@@ -24,13 +24,12 @@ import (
 )
 
 const (
-	// stopWithin bounds the time to stop the broker. A private PostgreSQL may then take the same
-	// time again.
+	// stopWithin is the broker's shutdown timeout. A private PostgreSQL may then take as long again.
 	stopWithin = 10 * time.Second
-	// answerWithin is the time after which a stop cancels running requests, for example statements
-	// that wait for a lock. So their callers still get an answer.
+	// answerWithin is how long shutdown waits before it cancels in-flight requests, such as statements blocked on a
+	// lock, so that their callers still get a response.
 	answerWithin = 8 * time.Second
-	// drainWithin is the time after which a stop disconnects clients that do not read their answers.
+	// drainWithin is how long shutdown waits before it disconnects clients that do not read their responses.
 	drainWithin = 9 * time.Second
 )
 
@@ -55,8 +54,7 @@ func Run(ctx context.Context, config Config) error {
 		}
 		config.file = file
 	}
-	// The broker takes the address first, so that a second broker on the same address does not start
-	// a database.
+	// Bind the address first, so that a second broker on the same address fails before it starts a database.
 	if config.Listener == nil {
 		listener, err := listen(ctx, "--listen", config.Listen)
 		if err != nil {
@@ -200,8 +198,8 @@ func runWithin(ctx context.Context, config Config, private *pgserver.Server) err
 	}
 }
 
-// runOn starts the broker and runs it. An upgrade shuts out the brokers of earlier releases for good, so whatever can
-// refuse the start comes before it, or is part of rehearseStart.
+// runOn starts and runs the broker. An upgrade permanently locks out brokers of earlier releases, so every startup step
+// that can fail must come before it or be part of rehearseStart.
 func runOn(ctx context.Context, config Config, private *pgserver.Server) error {
 	telemetry, err := newTelemetry(ctx, config)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"leat/eventstore/evidence"
 )
 
-const defaultSeal = time.Minute // with a signing key
+const defaultSeal = time.Minute // sealing interval if there is a signing key
 
 // isNewInstallation reports whether a data folder has no database yet.
 func isNewInstallation(data string) bool {
@@ -55,7 +55,7 @@ func (c *Config) checkKey() error {
 	return err
 }
 
-// evidence says whether the log is signed, and how to begin. An unsigned log is no fault.
+// evidence reports whether the log is signed, and how to enable signing. An unsigned log is not an error.
 func (d *doctor) evidence(ctx context.Context) {
 	signed, err := d.store.SignedTo(ctx)
 	switch {

@@ -14,7 +14,7 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// startNotices are the pauses between log lines about a step of the start that has not ended.
+// startNotices is the backoff between log lines about a slow startup step.
 var startNotices = supervise.Backoff{Min: 3 * time.Second, Max: time.Minute}
 
 const noObstacle = "the server responds, and no session blocks the step"
@@ -75,7 +75,7 @@ func startObstacle(ctx context.Context, url string) string {
 		h   eventstore.Holder
 	)
 	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, `set local role none`); err != nil { // only the login sees what its sessions wait for
+		if _, err := tx.Exec(ctx, `set local role none`); err != nil { // only the login role can see its sessions' waits
 			return err
 		}
 		return tx.QueryRow(ctx, startObstacleSQL, config.Pool.ConnConfig.RuntimeParams["application_name"]).

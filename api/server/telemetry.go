@@ -22,13 +22,13 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// telemetryWithin bounds the time to export the last spans and metrics at a stop.
+// telemetryWithin is the timeout for exporting the last spans and metrics at shutdown.
 const telemetryWithin = time.Second
 
 // telemetry has the metrics and traces of the broker. The standard variables OTEL_… say whether it also exports them.
 type telemetry struct {
 	metrics *prometheus.Registry
-	traces  *commands.Traces // nil if they are not exported
+	traces  *commands.Traces // nil if traces are not exported
 	stops   []func(context.Context) error
 }
 
@@ -88,7 +88,7 @@ func (t *telemetry) exportTraces(ctx context.Context, env otelEnv, about *resour
 
 // instance names the broker as Prometheus does when it scrapes: by its host and port.
 func instance(address net.Addr) string {
-	host, _ := os.Hostname() // without it, the port is left
+	host, _ := os.Hostname() // on error, only the port is used
 	if tcp, ok := address.(*net.TCPAddr); ok {
 		return net.JoinHostPort(host, strconv.Itoa(tcp.Port))
 	}
@@ -113,7 +113,7 @@ type exportLog struct {
 // note returns no error, because OpenTelemetry would write it to standard error.
 func (l *exportLog) note(err error) error {
 	if errors.Is(err, context.Canceled) {
-		return nil // the broker stops, and exports once more
+		return nil // shutting down; a final export follows
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -39,16 +39,16 @@ type tour struct {
 	*testing.T
 	allowed map[string][]string // the dimensions with which each exception may grow
 	meter   *meter
-	plain   *pgxpool.Pool // without the meter
+	plain   *pgxpool.Pool // a pool whose statements are not metered
 	broker  *broker
 	config  Config
-	tasks   sync.Map // by name, what eventstore.Tasks would repeat
+	tasks   sync.Map // the periodic tasks, by name
 	web     *http.Client
-	token   string // of the administrator
+	token   string // the administrator's token
 	target  string // address for mirrors, where nothing responds
 
-	portions map[string]int // that the database has, by dimension
-	moments  []string       // what each portion of the history has returned
+	portions map[string]int // portions of data added so far, by dimension
+	moments  []string       // output of the history script, one entry per portion
 	round    int
 
 	headers   http.Header
@@ -116,14 +116,16 @@ func (t *tour) startBroker() {
 	b := newBroker(pool, nil, t.config, nil, telemetry)
 	t.broker = b
 	b.tasks.Manual = func(name string, run func(context.Context) (time.Duration, error)) { t.tasks.Store(name, run) }
-	// The primary stands in for the replica. Only the task knows it, so the queries stay with the meter.
+	// The primary stands in for the replica. Only the replica task uses it, so queries still go through the metered
+	// pool.
 	b.replica, err = eventstore.NewReplica(ctx, pool, t.plain.Config(), t.config.Logger)
 	require.NoError(t, err)
 	t.Cleanup(b.replica.Close)
 	require.NoError(t, b.continueIntoArchive(ctx, t.config.Archive))
 	require.NoError(t, b.prepare(ctx, t.config))
 	require.NoError(t, b.prepareAccess(ctx, t.config))
-	// A guard holds a mutex while it refreshes. So the loop gets a guard of its own, and no request waits while the loops do.
+	// Give the refresh loop its own guard. A guard holds a mutex while it refreshes, so a paused loop would otherwise
+	// block requests.
 	b.access = access.New(access.Config{Commands: b.commands, Queries: b.queries, Logger: t.config.Logger})
 	ended := make(chan error, 1)
 	go func() { ended <- b.run(ctx, t.config, b.maintenance(t.config)) }()
@@ -133,7 +135,8 @@ func (t *tour) startBroker() {
 	})
 }
 
-// grow adds portions until the database has so many. After each portion of the history, the broker catches up.
+// grow adds data until the database has the given number of portions. After each portion of history, the broker catches
+// up.
 func (t *tour) grow(dimension string, portions int) {
 	for t.portions[dimension] < portions {
 		t.add(dimension)
@@ -156,7 +159,7 @@ func (t *tour) add(dimension string) {
 	}
 }
 
-// setUp runs statements past the meter, and returns the JSON objects among their results.
+// setUp runs statements without metering them, and returns the JSON objects among their results.
 func (t *tour) setUp(sql string) (objects string) {
 	conn, err := t.plain.Acquire(t.Context())
 	require.NoError(t, err)
@@ -244,9 +247,9 @@ func (t *tour) await(failure string, condition func() bool) {
 // tourLine is a line of testdata/tour.txt.
 type tourLine struct {
 	step
-	status     int // 0: any success
+	status     int // expected HTTP status; 0: any success
 	verb, rest string
-	expected   string // a part of the response
+	expected   string // text that the response must contain
 }
 
 var tourSyntax = regexp.MustCompile(`(?m)^(?:\[(.+?)\] )?(~ )?(?:(\d{3}) )?(([A-Z-]+) ?(.*?))(?: ==> (.*))?$`)
@@ -273,8 +276,8 @@ func readFile(t *testing.T, name string) string {
 	return string(text)
 }
 
-// take takes the tour with new sessions, and returns the cost of each step. The database has grown in a dimension since
-// the tour that had the costs before. Both are empty for the first tour.
+// take runs the tour with new sessions, and returns the cost of each step. before holds the previous tour's costs, and
+// dimension says how the database has grown since. Both are empty for the first tour.
 func (t *tour) take(dimension string, before costs) costs {
 	t.round++
 	t.responses = []string{fmt.Sprintf(`{"round": %d, "adminToken": %q, "silent": %q}`, t.round, t.token, t.target)}
@@ -300,8 +303,9 @@ func (t *tour) take(dimension string, before costs) costs {
 	return all
 }
 
-// momentsOf yields once for each run of a line, with the name and the description of a moment if the line asks about one.
-// When the history has had its turn, the oldest moment and the steps that grow with the history have nothing more to show.
+// momentsOf yields once for each run of a tour line, with the name and description of a point in time if the line
+// queries one. Once the history dimension has been measured, it skips the oldest point and the steps that grow with
+// history.
 func (t *tour) momentsOf(line tourLine, dimension string) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
 		switch done := dimension != "" && dimension != history; {
@@ -314,7 +318,7 @@ func (t *tour) momentsOf(line tourLine, dimension string) iter.Seq2[string, stri
 	}
 }
 
-// measure takes a step. In CI, it saves the rehearsals that are least likely to matter.
+// measure runs a step and returns its cost. In CI, it skips the plan warm-ups that are least likely to matter.
 func (t *tour) measure(line tourLine, dimension string, before costs) costs {
 	reads := line.verb == http.MethodGet || strings.HasPrefix(line.rest, "/v1/find") || strings.HasPrefix(line.rest, "/v1/reconcile")
 	switch allowed := t.allowed[line.exception]; {
@@ -325,7 +329,7 @@ func (t *tour) measure(line tourLine, dimension string, before costs) costs {
 	}
 	measured := t.run(line, oncePerTour)
 	if changes := compare(before, measured); reads && before != nil && len(changes) > 0 && changes[0].share() > 0.25 {
-		return t.run(line, oncePerStep) // the increase may be the planning of a branch that no rehearsal has taken
+		return t.run(line, oncePerStep) // the increase may come from planning a branch that no warm-up took
 	}
 	return measured
 }

@@ -12,7 +12,7 @@ import (
 	"leat/eventstore"
 )
 
-// handler puts the span that a request names into the request's context.
+// handler extracts the trace context from a request's headers into its context.
 func (t *telemetry) handler(next http.Handler) http.Handler {
 	if t.traces == nil {
 		return next

@@ -75,9 +75,8 @@ func checkHandshake(r *http.Request) error {
 	return nil
 }
 
-// mayAnswer reports whether the session can answer a ping of the client. While another
-// frame is blocked, the answer would fail, and the library would close the connection
-// without a close code.
+// mayAnswer reports whether the session can send a pong now. While another write is blocked, the pong would fail, and
+// the library would close the connection without a close code.
 func (s *session) mayAnswer(ctx context.Context, _ []byte) bool {
 	patience := time.NewTimer(time.Second)
 	defer patience.Stop()

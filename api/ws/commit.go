@@ -8,19 +8,17 @@ import (
 	"leat/eventstore"
 )
 
-// committer moves the point of a subscription. While a commit is running, later commits of
-// the same lease gather. Then the last one is enough, because it includes the others.
+// committer commits the offsets of a subscription. Commits for a lease that arrive during a running commit are
+// coalesced, since the last one covers the others.
 type committer struct {
 	mu      sync.Mutex
 	waiting map[eventstore.Lease][]eventstore.StreamPosition // waiting commits by lease; a lease exists while its goroutine is running
 }
 
-// maxWaiting bounds the waiting commits of a lease. Above it, a later commit replaces the
-// last one, if it includes that one.
+// maxWaiting limits the queued commits of a lease. Beyond it, a new commit replaces the last one if it covers that one.
 const maxWaiting = 1000
 
-// add never blocks, because the goroutine that reads frames also has to read the answers to
-// pings.
+// add never blocks, because the goroutine that reads frames must also read pongs.
 func (c *committer) add(ctx context.Context, s *session, to api.Subscription, by eventstore.Lease, p eventstore.StreamPosition) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -34,18 +34,18 @@ type leaseless struct {
 	api.Subscription
 
 	mu        sync.Mutex
-	named     bool              // the client names leases, so nothing is recorded
+	named     bool              // the client sends leases itself, so no tracking is needed
 	sent      []sent            // not yet committed, in delivery order
 	dropped   int               // how many entries came before sent[0]
 	acked     int               // how many entries are acked, dropped ones included
-	committed eventstore.Offset // after the highest committed offset
+	committed eventstore.Offset // the highest committed offset plus one
 }
 
 // sent is a delivered message, or a heartbeat if the lease is zero.
 type sent struct {
 	lease  eventstore.Lease
 	offset eventstore.Offset
-	end    eventstore.Offset // next-1 for the last message of a batch, otherwise offset
+	end    eventstore.Offset // another offset that an ack may use: the batch's next-1 for its last message, otherwise offset
 }
 
 // withOptionalLeases wraps the subscription of a group member.
@@ -99,7 +99,7 @@ func (l *leaseless) Ack(by eventstore.Lease, offset eventstore.Offset) error {
 	defer l.mu.Unlock()
 	covered, through, known := l.cover(l.acked, offset)
 	if !known {
-		return l.Subscription.Ack(by, offset) // reports the missing lease
+		return l.Subscription.Ack(by, offset) // returns the error for the missing lease
 	}
 	l.acked = through
 	for lease, last := range covered {
@@ -120,7 +120,7 @@ func (l *leaseless) Commit(ctx context.Context, by eventstore.Lease, last events
 	covered, through, known := l.cover(0, last.Offset)
 	l.mu.Unlock()
 	if !known {
-		return l.Subscription.Commit(ctx, by, last) // reports the missing lease
+		return l.Subscription.Commit(ctx, by, last) // returns the error for the missing lease
 	}
 	var commits errgroup.Group
 	taken := make(chan error, len(covered))

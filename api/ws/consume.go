@@ -51,8 +51,8 @@ func newConsumer(ctx context.Context, opened *commands.Consumer) *consumer {
 	return &consumer{Consumer: opened, acks: line(64), nacks: line(1), extends: line(1), releases: line(1), cut: cut}
 }
 
-// close waits for the running settlements, at most for settleWithin. It deals with the messages in
-// handlers, and releases the others.
+// close waits up to settleWithin for running settlements. It then passes the messages in handlers to abandon, and
+// releases the others.
 func (c *consumer) close(s *session, cause error) {
 	patience := time.AfterFunc(settleWithin, c.cut)
 	for _, line := range []*settler{c.acks, c.nacks, c.extends, c.releases} {
@@ -64,8 +64,8 @@ func (c *consumer) close(s *session, cause error) {
 	c.Close()
 }
 
-// settleWithin bounds the time for the last settlements after the end of a connection. Then
-// the remaining messages are released.
+// settleWithin is the timeout for pending settlements after a connection has ended. Then the remaining messages are
+// released.
 const settleWithin = 5 * time.Second
 
 func (h *pusher) run(ctx context.Context, s *session) (err error) {
@@ -100,14 +100,16 @@ func (h *pusher) run(ctx context.Context, s *session) (err error) {
 	}
 }
 
-// awaitPong ends the silence of a consumer that is alive, even if it has nothing to send. It returns with the connection.
+// awaitPong pings a silent consumer and marks it as alive on the pong, even if it has nothing else to send. It also
+// returns when the connection closes.
 func (c *consumer) awaitPong(s *session) {
 	_ = s.conn.Ping(context.Background()) // the reader notices a broken connection
 	c.Heard()
 }
 
-// errShorterLease makes a client reconnect, because it extends its leases as often as the first frame says. A client that
-// has sent no FlowFrame may not reconnect, so it keeps its lease unless the processing timeout forbids that.
+// errShorterLease makes a client reconnect after the queue's lease was shortened, because clients take their extension
+// interval from the first frame. A client that has sent no FlowFrame might not reconnect, so it keeps its old lease
+// unless the processing timeout forbids that.
 var errShorterLease = eventstore.NewError(eventstore.Busy, "The policy of the queue has shortened the lease; connect again.")
 
 func (c *consumer) sendRevoked(ctx context.Context, s *session, r commands.Revocation) {

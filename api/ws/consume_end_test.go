@@ -32,7 +32,7 @@ func TestFS3DisconnectReleases(t *testing.T) {
 	for name, leave := range map[string]func(*puller){
 		"closed": func(p *puller) { assert.NoError(p.t, p.conn.Close(websocket.StatusNormalClosure, "")) },
 		"cut":    func(p *puller) { assert.NoError(p.t, p.conn.CloseNow()) },
-		"silent": func(*puller) {}, // this client reads nothing, and so does not answer pings
+		"silent": func(*puller) {}, // this client reads nothing, so it sends no pongs
 	} {
 		for _, mode := range []string{commands.Standard, commands.FIFO} {
 			t.Run(name+" "+mode, func(t *testing.T) {
@@ -201,8 +201,7 @@ func TestF28ConsumerOutlastsDatabase_System(t *testing.T) {
 	}
 }
 
-// Consumers of two brokers connect and leave all the time. No message is lost, and acked
-// messages do not come again.
+// Consumers of two brokers connect and leave all the time. No message is lost, and acked messages are not redelivered.
 func TestConsumersComeAndGo(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

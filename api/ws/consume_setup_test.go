@@ -28,7 +28,7 @@ type farm struct {
 	broker  *commands.Broker
 	sockets *ws.Server
 	url     string
-	stop    func() // in the same way as the program
+	stop    func() // shuts down as leat serve does
 }
 
 func newFarm(t testing.TB, pool *pgxpool.Pool, config ws.Config) *farm {

@@ -53,8 +53,7 @@ func TestConsume(t *testing.T) {
 	require.Empty(t, f.states())
 }
 
-// FS5: with prefetch 1, a consumer has one message at most. Many frames at once are
-// answered in order.
+// FS5: with prefetch 1, a consumer has at most one message. Pipelined frames get their responses in order.
 func TestFS5PrefetchOverWebSocket(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, dbtest.New(t), ws.Config{Heartbeat: 100 * time.Millisecond})
@@ -70,7 +69,7 @@ func TestFS5PrefetchOverWebSocket(t *testing.T) {
 		p.settle("ack", "", got...)
 	}
 
-	// Many single acks are answered in their order.
+	// Many single acks get their responses in order.
 	many := f.consume("/q?prefetch=1000")
 	f.publish("q", numbered(300)...)
 	got := many.take(299)

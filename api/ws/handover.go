@@ -7,11 +7,11 @@ import (
 	"leat/eventstore"
 )
 
-// maxHandovers bounds the running handovers of a connection, at several for each partition.
+// maxHandovers limits the concurrent handovers of a connection. It allows several per partition.
 const maxHandovers = 1000
 
-// handOver gives a lost partition to the next member. It does not block, because the goroutine that reads
-// frames also has to read the answers to pings.
+// handOver passes a revoked partition to the next member. It does not block, because the goroutine that reads frames
+// must also read pongs.
 func (h *subscriber) handOver(ctx context.Context, s *session, frame []byte) error {
 	var f api.HandoverFrame
 	if err := decode(frame, &f); err != nil {
@@ -24,7 +24,7 @@ func (h *subscriber) handOver(ctx context.Context, s *session, frame []byte) err
 	handOver := subscription.Subscribed().HandOver
 	switch {
 	case handOver == nil:
-		return nil // the partition did not wait
+		return nil // this subscription does not use handovers
 	case f.Lease == eventstore.Lease{}:
 		return invalid("lease", "is missing")
 	case f.Offset != nil && *f.Offset < 0:

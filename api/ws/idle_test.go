@@ -28,7 +28,7 @@ func TestIdleSubscribersAreCheap_System(t *testing.T) {
 		holdConnections(t, address, count)
 		return
 	}
-	s := setup(t, ws.Config{Ping: time.Hour}) // the clients answer no pings, and a busy machine takes long to connect them all
+	s := setup(t, ws.Config{Ping: time.Hour}) // the clients send no pongs, and a busy machine takes long to connect them all
 	before, residentBefore := inUse(), resident()
 
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestIdleSubscribersAreCheap_System$")
@@ -75,7 +75,7 @@ func holdConnections(t *testing.T, address string, count int) {
 // inUse returns the memory of live objects and stacks.
 func inUse() int {
 	runtime.GC()
-	runtime.GC() // for the finalizers of the first collection
+	runtime.GC() // a second collection frees what finalizers kept alive
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int(m.HeapAlloc + m.StackInuse)

@@ -10,11 +10,10 @@ import (
 	"leat/eventstore"
 )
 
-// pinger checks periodically whether the client still answers. It uses a timer, which needs
-// less memory than a goroutine.
+// pinger periodically checks that the client still responds. It uses a timer, which needs less memory than a goroutine.
 type pinger struct {
 	busy  atomic.Bool // the session has sent messages since the last ping
-	heard atomic.Bool // the client has sent or taken data since the last ping, apart from its answer
+	heard atomic.Bool // the client has sent or read data, other than the pong, since the last ping
 
 	mu      sync.Mutex
 	timer   *time.Timer
@@ -48,14 +47,14 @@ func (p *pinger) stop(s *session) {
 	}
 }
 
-// ping reports whether the pinger continues.
+// ping sends one ping, and reports whether to keep pinging.
 func (p *pinger) ping(s *session) bool {
 	if len(s.writing) > 0 {
 		return true // the blocked frame has its own time limit, and a ping would wait for it
 	}
 	behind := p.busy.Swap(false)
 	p.heard.Store(false)
-	// The connection ends Ping, and ctx only ends the wait for the answer.
+	// Ping returns by itself when the connection closes. ctx only limits the wait for the pong.
 	config := s.server.config
 	ctx, cancel := context.WithTimeout(context.Background(), max(config.Pong, config.Stuck))
 	defer cancel()

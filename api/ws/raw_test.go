@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// rawClient is a simple WebSocket client that answers nothing by itself.
+// rawClient is a minimal WebSocket client that sends no automatic replies.
 type rawClient struct {
 	t      testing.TB
 	conn   net.Conn

@@ -23,7 +23,7 @@ type Config struct {
 	Pong      time.Duration // time limit for the answer to a ping; default: 10 s
 	Stuck     time.Duration // time limit for writing a frame; default: 60 s
 	Heartbeat time.Duration // time without messages until the server sends a heartbeat; default: 15 s
-	Budget    *budget.Pool  // for frames that are being read; default: its own
+	Budget    *budget.Pool  // memory for frames being read; default: a private pool
 }
 
 // Server serves WebSocket connections until Shutdown.
@@ -118,9 +118,8 @@ func (s *Server) remove(session *session) {
 	}
 }
 
-// Refuse accepts a connection only to send the reason of a refusal, because browsers cannot
-// read the answer to a refused handshake. Error and done have the same meaning as in
-// Subscribe.
+// Refuse accepts a connection only to send an error, because browsers cannot read the response to a rejected handshake.
+// The returned error and done have the same meaning as in Subscribe.
 func (s *Server) Refuse(life context.Context, w http.ResponseWriter, r *http.Request, refusal error, done func(Summary)) error {
 	return s.serve(life, w, r, refused{refusal}, done)
 }

@@ -27,9 +27,8 @@ type handler interface {
 	// run serves the connection until ctx ends or the work is done. Its error is the reason
 	// of the end.
 	run(ctx context.Context, s *session) error
-	// receive handles a frame of the client, which is a valid JSON object with a type. It
-	// must not block for long, because the session does not read answers to pings
-	// meanwhile. An error ends the session.
+	// receive handles a client frame, which is a valid JSON object with a type. It must not block for long, because the
+	// session does not read pongs meanwhile. An error ends the session.
 	receive(ctx context.Context, s *session, kind string, frame []byte) error
 }
 
@@ -42,22 +41,22 @@ type Summary struct {
 	Reason   string
 }
 
-// session is one connection. One goroutine reads frames, and only one goroutine at a time
-// writes a frame. The session ends once, for the first reason.
+// session is one connection. One goroutine reads frames, and only one goroutine at a time writes. If several causes end
+// it, the first one wins.
 type session struct {
 	server *Server
 	conn   *websocket.Conn
 	raw    net.Conn
-	path   string // of the request
-	id     string // of the request, for problems
+	path   string // URL path of the request
+	id     string // request id, for error frames
 
 	cancel  context.CancelCauseFunc
 	ending  sync.Once
 	parts   sync.WaitGroup
-	writing chan struct{} // the goroutine that writes holds its only place
-	stuck   *time.Timer   // time limit of the present frame; protected by writing
+	writing chan struct{} // write lock: a semaphore of size one
+	stuck   *time.Timer   // time limit of the current frame; protected by writing
 	pings   pinger
-	account budget.Account // of the frame that is being read
+	account budget.Account // memory reserved for the frame being read
 
 	messages, bytes, received atomic.Int64
 	closed                    api.CloseCode // the close code that close has sent
@@ -118,8 +117,7 @@ func (s *session) run(ctx context.Context, h handler, done func(Summary)) {
 	})
 }
 
-// guard returns a panic as an error, so that a fault in one session does not stop the
-// broker.
+// guard converts a panic to an error, so that a bug in one session does not crash the broker.
 func guard(work func() error) (err error) {
 	defer func() {
 		if fault := recover(); fault != nil {
@@ -140,7 +138,7 @@ func (s *session) end(cause error) {
 // cut interrupts all reads and writes.
 func (s *session) cut() { _ = s.raw.SetDeadline(time.Now()) }
 
-// closeWithin bounds the time for the last frame.
+// closeWithin is the timeout for writing the last frame.
 const closeWithin = 2 * time.Second
 
 // close sends the reason to the client, and closes the connection. It takes a few seconds
@@ -192,8 +190,7 @@ func (s *session) send(ctx context.Context, frame any) error {
 	return s.write(ctx, data)
 }
 
-// sendMessages writes a frame with n messages. The client may need time to process them
-// before it answers a ping.
+// sendMessages writes a frame with n messages. The client may need time to process them before it responds to a ping.
 func (s *session) sendMessages(ctx context.Context, frame []byte, n int) error {
 	if err := s.write(ctx, frame); err != nil {
 		return err
@@ -237,8 +234,8 @@ func (s *session) write(ctx context.Context, frame []byte) error {
 	return nil
 }
 
-// waited is the duration of a write that had to wait for the client. Such a write shows
-// that the client is alive.
+// waited is the duration above which a write counts as having blocked on the client. Completing such a write shows that
+// the client is alive.
 const waited = 50 * time.Millisecond
 
 // slowest is the lowest accepted rate for large frames, in bytes per second.

@@ -101,8 +101,7 @@ func TestBadFrames(t *testing.T) {
 	other.messages(1)
 }
 
-// When a subscription ends, the client gets the reason, and the close code says whether to
-// connect again.
+// When a subscription ends, the client gets the reason, and the close code says whether to reconnect.
 func TestEndsAreTold(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[eventstore.Code]api.CloseCode{
@@ -177,8 +176,7 @@ func TestHandshake(t *testing.T) {
 	http.DefaultTransport.(*http.Transport).CloseIdleConnections()
 }
 
-// Pings keep an idle connection open. The server closes a connection whose client does not
-// answer them.
+// Pings keep an idle connection open. The server closes a connection whose client does not respond to them.
 func TestPings(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{Ping: 50 * time.Millisecond, Pong: 5 * time.Second, Heartbeat: time.Hour})
@@ -189,7 +187,7 @@ func TestPings(t *testing.T) {
 		alive.send(opPong, string(alive.until(opPing)))
 	}
 	closed := make(chan []byte, 1)
-	go func() { closed <- mute.until(opClose) }() // without an answer to the ping
+	go func() { closed <- mute.until(opClose) }() // this client never sends a pong
 	for len(closed) == 0 {
 		alive.send(opPong, string(alive.until(opPing)))
 	}
@@ -204,8 +202,7 @@ func TestPings(t *testing.T) {
 	require.Contains(t, string(alive.until(opText)), "messages")
 }
 
-// Frames of a client also show that it is alive. A client that does not answer a ping in
-// time may still have data to read.
+// Any frame from a client shows that it is alive. A client whose pong is late may still have data to read.
 func TestPingsHeard(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{Ping: 20 * time.Millisecond, Pong: 2 * time.Second, Heartbeat: time.Hour})
@@ -225,8 +222,7 @@ func TestPingsHeard(t *testing.T) {
 	require.GreaterOrEqual(t, pings, 2)
 }
 
-// A client may answer a ping late if the server sent messages at the same time, because
-// they may arrive before the ping.
+// A pong may be late if the server sent messages at the same time, because they may arrive before the ping.
 func TestPingBehindMessages(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{Ping: 50 * time.Millisecond, Pong: time.Second, Heartbeat: time.Hour})
@@ -337,17 +333,17 @@ func TestF35ThousandAtOnce(t *testing.T) {
 	require.Eventually(t, func() bool { return runtime.NumGoroutine() < before+100 }, patience, 10*time.Millisecond)
 }
 
-// A stop closes all connections at once, and does not wait for clients that do not answer.
+// Shutdown closes all connections at once, and does not wait for unresponsive clients.
 func TestShutdown(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{})
 	for range 20 {
-		s.dialRaw("/s").until(opText) // this client does not answer
+		s.dialRaw("/s").until(opText) // this client does not respond
 	}
 	lazy := s.dialRaw("/s")
 	lazy.until(opText)
 	for range 24 {
-		s.stream.Publish(large) // and does not read
+		s.stream.Publish(large) // fill the socket, which the client does not read either
 	}
 	require.Eventually(t, func() bool { return s.stream.Subscribers() == 21 }, patience, time.Millisecond)
 	answering := s.dial("/s?from=24")
@@ -386,14 +382,14 @@ func TestConnectAtShutdown(t *testing.T) {
 	}
 }
 
-// panicking has streams with a fault.
+// panicking is an api.Streams that panics.
 type panicking struct{ api.Streams }
 
 func (panicking) Subscribe(context.Context, eventstore.SubscribeRequest) (api.Subscription, error) {
 	panic("a fault")
 }
 
-// A fault ends one session, but not the broker.
+// A panic ends one session, but not the broker.
 func TestPanic(t *testing.T) {
 	t.Parallel()
 	server := ws.New(ws.Config{Streams: panicking{}, Logger: slog.New(slog.DiscardHandler)})

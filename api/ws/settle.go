@@ -16,24 +16,23 @@ type settling struct {
 	do       func(ctx context.Context) (api.SettleResult, error)
 }
 
-// settler runs the settlements of one type of frame, and answers them in their order.
+// settler runs the settlements of one frame type, and responds to them in order.
 type settler struct {
 	context context.Context //nolint:containedctx // for the settlements, which may continue for a moment after the session
 	atOnce  int             // number of settlements that run at the same time
 
 	mu       sync.Mutex
 	waiting  []settling
-	receipts int // of the waiting settlements
+	receipts int // number of receipts in the queued settlements
 	working  bool
 	finished bool
-	idle     sync.WaitGroup // the running goroutine
+	idle     sync.WaitGroup // waits for the worker goroutine
 }
 
-// maxReceipts bounds the receipts of the waiting settlements.
+// maxReceipts limits the total number of receipts in queued settlements.
 const maxReceipts = 20_000
 
-// add never blocks, because the goroutine that reads frames also has to read the answers to
-// pings.
+// add never blocks, because the goroutine that reads frames must also read pongs.
 func (q *settler) add(ctx context.Context, s *session, one settling) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -102,8 +101,8 @@ func (q *settler) work(ctx context.Context, s *session) {
 	}
 }
 
-// answer sends the result of a settlement. It returns an error, which ends the session, if
-// the failure is not a refusal.
+// answer sends the result of a settlement. A rejection goes to the client; any other error is returned and ends the
+// session.
 func answer(ctx context.Context, s *session, id int64, o *outcome) error {
 	if o.err == nil {
 		r := &o.result

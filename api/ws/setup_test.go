@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
 }
 
-// patience bounds the wait for an expected event.
+// patience is the timeout for an expected event.
 const patience = time.Minute
 
 const epoch = 7

@@ -84,8 +84,8 @@ func sendBatch(ctx context.Context, s *session, batch *eventstore.StreamBatch) e
 	return nil
 }
 
-// maxFrame bounds a frame with several messages, so that a slow client can process them
-// step by step. A single message may be larger.
+// maxFrame limits the size of a frame with several messages, so that a slow client can process them incrementally. A
+// single message may be larger.
 const maxFrame = 256 << 10
 
 // fit returns how many messages fit into one frame.
@@ -206,8 +206,8 @@ func offsetOf(given *eventstore.Offset) (eventstore.Offset, error) {
 	return *given, nil
 }
 
-// refuse tells the client that an ack or a commit was refused. The connection continues. If
-// the error is not a refusal, it ends the connection.
+// refuse tells the client that an ack or commit was rejected, and keeps the connection open. Any other kind of error
+// closes it.
 func refuse(ctx context.Context, s *session, by eventstore.Lease, offset eventstore.Offset, err error) error {
 	if _, ok := errors.AsType[*eventstore.Error](eventstore.FromPg(err)); !ok {
 		return err

@@ -134,7 +134,7 @@ func TestCommitsInARow(t *testing.T) {
 	}
 }
 
-// The window bounds the messages without an ack.
+// The flow-control window limits the unacked messages.
 func TestWindow(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{Heartbeat: 100 * time.Millisecond})

@@ -9,18 +9,19 @@ import (
 )
 
 const (
-	// maxSuspects bounds each of the two generations of suspects.
+	// maxSuspects limits the size of each of the two rotating maps in suspects.
 	maxSuspects = 1 << 16
-	// aloneFrom is the attempt from which a suspect is handled alone, unless an earlier one is its last. One
-	// lost connection should not cost a worker its concurrency.
+	// aloneFrom is the attempt from which a suspected poison message is handled alone, or earlier on its last attempt.
+	// One lost connection should not cost a worker its concurrency.
 	aloneFrom = 3
 )
 
-// suspects are messages that lost consumers had. One of them may have crashed its consumer, and their next
-// deliveries help to find out which. Another broker learns the same from one more crash.
+// suspects tracks possible poison messages: those held by consumers whose connections were lost. Their next deliveries
+// help to find the one that crashed its consumer. The set is per broker, so another broker needs one more crash to
+// learn the same.
 type suspects struct {
 	mu       sync.RWMutex
-	now, old map[eventstore.MessageID]bool // true: it was in a handler
+	now, old map[eventstore.MessageID]bool // the value is true if the message was in a handler
 }
 
 func (s *suspects) add(receipts []eventstore.Receipt, handled bool) {

@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// maxWorking bounds the messages that a consumer reports in handlers: the greatest prefetch.
+	// maxWorking limits the messages that a consumer may report as being in handlers. It equals the maximum prefetch.
 	maxWorking = 65_535
-	// failAtOnce bounds the receipts of one nack.
+	// failAtOnce is the maximum number of receipts per nack.
 	failAtOnce = 1000
 
 	lostClass  = "ConsumerLost"
@@ -53,7 +53,7 @@ func (w *working) running() func(eventstore.Receipt) time.Duration {
 	}
 }
 
-// hear takes a WorkingFrame.
+// hear handles a WorkingFrame.
 func (w *working) hear(data []byte) error {
 	var f api.WorkingFrame
 	if err := decode(data, &f); err != nil {

@@ -21,13 +21,13 @@ func TestMain(m *testing.M) { os.Exit(clitest.Main(m, cli.Run)) }
 // The exit codes that leat --help promises.
 const exitOK, exitFailed, exitDifferent, exitRefused = 0, 1, 3, 5
 
-// One message after the other goes the way that docs/internals/architecture.md tells.
+// Messages follow the path that docs/internals/architecture.md describes.
 func TestFollowOneMessage(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)
 	broker := clitest.ServeProgram(t, "--database-url", database, "--durable-views", "--log-level", "debug")
 
-	// A queue is declared; the same again is fine, another mode is a conflict.
+	// Declaring a queue is idempotent, but another mode is a conflict.
 	declared := clitest.Value[api.Channel](broker, "channel", "declare", "orders", "--mode", "fifo", "--lease", "1m")
 	require.Equal(t, "fifo", declared.Mode)
 	broker.Leat("channel", "declare", "orders", "--mode", "fifo", "--lease", "1m")
@@ -35,7 +35,7 @@ func TestFollowOneMessage(t *testing.T) {
 	require.Contains(t, refused.Errs, "channel_conflict")
 	require.Eventually(t, func() bool { return broker.Line("request refused")["code"] == "channel_conflict" }, clitest.Patience, time.Millisecond)
 
-	// Messages enter it by command line and by HTTP.
+	// Publish from the command line and over HTTP.
 	broker.Leat("publish", "orders", `{"order": 4711}`, "--key", "customer-1", "--header", "traceId=a1")
 	broker.Sendf("POST /v1/channels/orders/messages", `{"messages":[{"routingKey":"customer-1","payload":{"order":4712}}]}`)
 	broker.Leat("publish", "orders", `{"order": 4713}`, "--key", "customer-2")
@@ -44,7 +44,7 @@ func TestFollowOneMessage(t *testing.T) {
 	require.Contains(t, broker.Leat("peek", "orders"), "customer-2")
 	require.Eventually(t, func() bool { return strings.Contains(broker.Log(), `"level":"DEBUG","msg":"request"`) }, clitest.Patience, time.Millisecond)
 
-	// The first is taken under a lease, refused, and found among the dead letters.
+	// The first message is leased, rejected, and found among the dead letters.
 	first := broker.Take("orders")
 	require.JSONEq(t, `{"order": 4711}`, string(first.Payload))
 	require.JSONEq(t, `{"traceId": "a1"}`, string(first.Headers))
@@ -55,7 +55,7 @@ func TestFollowOneMessage(t *testing.T) {
 	require.Equal(t, first.MessageID, dead[0].MessageID)
 	require.Equal(t, "circuit_open", dead[1].Reason)
 
-	// Its key goes on without it.
+	// Closing the circuit lets the key continue without the dead letter.
 	require.Contains(t, broker.Leat("circuit", "list"), "customer-1")
 	require.Regexp(t, `open circuits +1\n`, broker.Leat("channel", "show", "orders"))
 	require.Regexp(t, `open circuits +1: leat circuit list`, broker.Leat("status"))
@@ -64,7 +64,7 @@ func TestFollowOneMessage(t *testing.T) {
 	broker.Leat("dead-letters", "recover", "orders", "--reason", "circuit_open")
 	require.NotContains(t, broker.Leat("circuit", "list"), "customer-1")
 
-	// Another is settled. Its receipt is worth nothing afterwards.
+	// The second message is settled, after which its receipt is stale.
 	second := broker.Take("orders")
 	require.Contains(t, broker.Leat("ack", "orders", second.Receipt), "1 settled")
 	require.Contains(t, broker.Leat("ack", "orders", second.Receipt), "1 settled before")
@@ -78,7 +78,7 @@ func TestFollowOneMessage(t *testing.T) {
 	require.Equal(t, 12, strings.Count(broker.Leat("log", "--channel", "orders"), "\n"))
 	require.Contains(t, broker.Leat("log", "--kind", "message.dead_lettered", "-o", "table"), "no such customer")
 
-	// The views are what the log says, before and after they are made anew.
+	// The views match the log, before and after a rebuild.
 	status := clitest.Value[api.Status](broker, "status")
 	require.True(t, status.ViewsAlive)
 	require.Equal(t, status.LastPosition, status.SettledPosition)
@@ -92,7 +92,7 @@ func TestFollowOneMessage(t *testing.T) {
 		`select string_agg(distinct relpersistence::text, '') from pg_class where relname in ('queue_runs', 'lanes', 'views_alive')`).Scan(&persistence))
 	require.Equal(t, "p", persistence, "--durable-views")
 
-	// A view that differs is found, by the broker and on the database.
+	// A corrupted view is detected, both through the broker and directly on the database.
 	_, err := pool.Exec(t.Context(), `update leat.queue_runs set deliveries = 77 where state = 3`)
 	require.NoError(t, err)
 	require.Contains(t, broker.Exits(exitDifferent, "", "verify").Out, "77")
@@ -104,11 +104,11 @@ func TestFollowOneMessage(t *testing.T) {
 	require.Equal(t, exitOK, broker.Stop(syscall.SIGTERM))
 }
 
-// whatHappened is the column of `leat trace` that says so, a word each.
+// whatHappened returns the event column of `leat trace`, one word per event.
 func whatHappened(p *clitest.Process, id string) (words []string) {
 	p.T.Helper()
 	lines := bufio.NewScanner(strings.NewReader(p.Leat("trace", id)))
-	lines.Scan() // the head
+	lines.Scan() // skip the header
 	for lines.Scan() {
 		require.Regexp(p.T, `tester|127\.0\.0\.1`, lines.Text())
 		words = append(words, strings.Fields(lines.Text())[2])

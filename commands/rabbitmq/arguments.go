@@ -81,12 +81,12 @@ const (
 	// deadLetterRetention is how long a queue keeps the dead letters that RabbitMQ would discard.
 	deadLetterRetention = spec.Duration(7 * 24 * time.Hour)
 	maxDeliveryLimit    = 999_999
-	highPriority        = 5 // of a quorum queue, which treats all higher ones alike
+	highPriority        = 5 // quorum queues treat this and all higher priorities alike
 )
 
 // settings consumes the arguments of a queue. An invalid argument is recorded and counts as absent.
 type settings struct {
-	arguments map[string]any // those that are not translated yet
+	arguments map[string]any // the arguments not yet translated
 	invalid   []ArgumentError
 }
 
@@ -138,7 +138,8 @@ func (s *settings) timeout(name string) *spec.Duration {
 	return new(spec.Duration(max(time.Duration(n)*time.Millisecond, check.MinLease)))
 }
 
-// length reads a limit. In Leat 0 is no limit, so it becomes 1, and leat_core.excess reads the argument.
+// length reads a queue length limit. In Leat 0 means unlimited, so a limit of 0 is stored as 1, and leat_core.excess
+// checks the original argument.
 func (s *settings) length(name string) *int64 {
 	n := s.number(name, 0, math.MaxInt64)
 	if n == nil {
@@ -167,7 +168,7 @@ func (s *settings) policy(p *spec.PolicyPatch, kind string) {
 	take[bool](s, "x-single-active-consumer", "must be true or false") // consumers read it from the stored arguments
 	p.MaxDeliveries = new(0)
 	if limit := s.number("x-delivery-limit", math.MinInt64, math.MaxInt64); limit != nil && *limit >= 0 {
-		p.MaxDeliveries = new(int(min(*limit, maxDeliveryLimit)) + 1) // RabbitMQ counts what comes back
+		p.MaxDeliveries = new(int(min(*limit, maxDeliveryLimit)) + 1) // RabbitMQ counts redeliveries, not deliveries
 	} else if limit == nil && kind == "quorum" {
 		p.MaxDeliveries = new(21)
 	}
@@ -175,7 +176,7 @@ func (s *settings) policy(p *spec.PolicyPatch, kind string) {
 		p.MaxPriority = new(highPriority)
 	}
 	if most := s.number("x-max-priority", 0, check.AMQPPriority); most != nil {
-		p.MaxPriority = new(max(int(*most), 1)) // in RabbitMQ, 0 also has two levels
+		p.MaxPriority = new(max(int(*most), 1)) // in RabbitMQ, a maximum of 0 still gives two priority levels
 	}
 	p.MessageTTL = s.milliseconds("x-message-ttl", 0)
 	p.DeleteAfter = s.milliseconds("x-expires", 1)

@@ -15,7 +15,7 @@ type Definitions struct {
 	Bindings    []Binding              `json:"bindings"`
 }
 
-// VHostDefinition is a virtual host. Exports have its default queue type in either place.
+// VHostDefinition is a virtual host. Exports put its default queue type either at the top level or in its metadata.
 type VHostDefinition struct {
 	Name             string `json:"name"`
 	DefaultQueueType string `json:"default_queue_type,omitempty"`

@@ -25,7 +25,7 @@ func DeclarationOf(vhost, channel string, c spec.ChannelSpec) Declaration {
 func ResourceOf(vhost, channel string, c spec.ChannelSpec) Resource {
 	a, d := cmp.Or(c.AMQP, &spec.AMQPSpec{}), DeclarationOf(vhost, channel, c)
 	r := Resource{Name: d.Name, VHost: vhost, Type: c.Type, Durable: cmp.Or(a.Durable, new(true)), Internal: a.Internal, AutoDelete: a.AutoDelete}
-	r.Arguments, _ = json.Marshal(d.Arguments) // they were read from JSON
+	r.Arguments, _ = json.Marshal(d.Arguments) // cannot fail: the values were decoded from JSON
 	if !d.Exchange {
 		r.Type = QueueType(d.Arguments)
 	} else if d.Arguments[delayedKey] != nil {

@@ -24,8 +24,8 @@ type file struct {
 	GlobalParameters []struct{ Name string }                               `json:"global_parameters"`
 }
 
-// single is how the export of one virtual host describes it. Its other objects name no virtual host, and before RabbitMQ 4
-// it has none of these fields.
+// single holds the top-level fields of an export of a single virtual host. The objects in such an export name no
+// virtual host, and before RabbitMQ 4 these fields are absent.
 type single struct {
 	VHostName     string `json:"original_vhost_name"`
 	VHostMetadata struct {
@@ -50,7 +50,7 @@ func Convert(data []byte) (spec.Configuration, []string, error) {
 	if made.Channels != nil && !slices.ContainsFunc(slices.Collect(maps.Values(made.VHosts)), func(v spec.VHostSpec) bool {
 		return v.DefaultQueueType != "" || len(v.Permissions)+len(v.Policies) > 0
 	}) {
-		made.VHosts = nil // the section would only make the file need an administrator
+		made.VHosts = nil // the section would needlessly require an administrator to apply the file
 	}
 	return made, notes, err
 }
@@ -99,15 +99,15 @@ func Import(data []byte, vhost string, current spec.Configuration) (spec.Configu
 		c.note("has no equivalent", "global parameter "+p.Name)
 	}
 	if len(c.made.Channels) == 0 && c.Queues == nil && c.Exchanges == nil {
-		c.made.Channels = nil // or applying with prune would delete channels
+		c.made.Channels = nil // with prune, an empty section would delete the existing channels
 	}
 	return c.made, c.told(), nil
 }
 
-// note says what gets lost, or has another form in Leat.
+// note records a warning about something that is lost or converted in the import.
 func (c *converter) note(text, about string) { c.notes[text] = append(c.notes[text], about) }
 
-// told returns one line for each note, with everything that it is about.
+// told returns one line per warning, with all the objects that it applies to.
 func (c *converter) told() (lines []string) {
 	for _, text := range slices.Sorted(maps.Keys(c.notes)) {
 		lines = append(lines, strings.Join(slices.Compact(c.notes[text]), ", ")+": "+text)
@@ -119,10 +119,10 @@ func (c *converter) address(vhost, name string, exchange bool) Address {
 	return Address{c.home(vhost), name, exchange}
 }
 
-// home returns the virtual host of an object that names this one, or none.
+// home returns the virtual host to import an object into, given the one that it names, which may be empty.
 func (c *converter) home(vhost string) string { return cmp.Or(c.into, vhost, c.VHostName, "/") }
 
-// label names something in notes.
+// label describes an object for use in warnings.
 func label(noun, name, vhost string) string {
 	if Prefix(vhost) == "" {
 		return noun + " " + name
@@ -210,7 +210,7 @@ func (c *converter) channel(at Address, r Resource, arguments map[string]any) {
 		made.AMQP.Durable = r.Durable
 	}
 	if len(arguments) > 0 {
-		made.AMQP.Arguments, _ = json.Marshal(arguments) // they were read from JSON
+		made.AMQP.Arguments, _ = json.Marshal(arguments) // cannot fail: the values were decoded from JSON
 	}
 	c.made.Channels[name], c.holders[name] = made, Holder{at.VHost, at.Exchange, true}
 }
@@ -257,15 +257,15 @@ func (c *converter) link(b Binding) {
 		return
 	}
 	match = Keyed(match, c.holders[source].VHost, b.RoutingKey)
-	match.Type, match.Mode = "", strings.TrimPrefix(match.Mode, catalog.AllHeaders) // the defaults
+	match.Type, match.Mode = "", strings.TrimPrefix(match.Mode, catalog.AllHeaders) // omit default values
 	if made := (spec.LinkSpec{Source: source, Target: target, Match: match}); !c.links[made.Name()] {
 		c.made.Links, c.links[made.Name()] = append(c.made.Links, made), true
 	}
 }
 
-// Keyed adds the key of a fanout or headers binding to its match. An exchange without a virtual host may have bindings whose keys
-// were never stored, so there all keys share a link. Headers exchanges of release 1.1.0 may have such bindings too:
-// they lack the attribute keyed.
+// Keyed adds the routing key of a fanout or headers binding to its match. An exchange without a virtual host may have
+// older bindings whose keys were never stored, so all its keys share one link. The same goes for headers exchanges from
+// release 1.1.0, which lack the attribute "keyed".
 func Keyed(m spec.Match, vhost, key string) spec.Match {
 	if m.Pattern == nil && vhost != "" && key != "" {
 		m.Pattern = &key

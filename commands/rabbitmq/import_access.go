@@ -70,7 +70,7 @@ func (c *converter) policies() {
 			}
 		}
 		made := spec.VHostPolicy{Pattern: p.Pattern, ApplyTo: p.ApplyTo, Priority: p.Priority}
-		made.Definition, _ = json.Marshal(definition) // it was read from JSON
+		made.Definition, _ = json.Marshal(definition) // cannot fail: the value was decoded from JSON
 		if _, invalid := newPolicy(p.Name, made); invalid != nil {
 			c.note("was left out: "+invalid.Error(), about)
 		} else {
@@ -88,7 +88,7 @@ func (c *converter) users() {
 		about := "user " + u.Name
 		users[u.Name], c.made.Users = spec.UserSettings{}, users
 		for tag := range strings.FieldsFuncSeq(fmt.Sprint(u.Tags), func(r rune) bool { return strings.ContainsRune("[], ", r) }) {
-			if tag == "administrator" { // who can give itself any permission in RabbitMQ too
+			if tag == "administrator" { // in RabbitMQ too, administrators can grant themselves any permission
 				users[u.Name] = spec.UserSettings{Role: catalog.RoleAdmin}
 				c.note("is an administrator, with all rights in all virtual hosts", about)
 			} else if u.Tags != nil && tag != "management" {

@@ -81,13 +81,13 @@ var lineBreaks = strings.NewReplacer("\n", "", "\r", "")
 // Candidates returns the names that the channel may have, in the order of lookup.
 func (a Address) Candidates() []string {
 	names := []string{a.Qualified(), a.plain()}
-	if a.Exchange { // one that was declared without AMQP
+	if a.Exchange { // an exchange declared outside AMQP has no suffix
 		names = append(names, Prefix(a.VHost)+a.Name)
 	}
 	return names
 }
 
-// Rivals returns the other virtual hosts that have the better claim to the preferred name of the channel, if they are declared.
+// Rivals returns the other virtual hosts that, if declared, take precedence for the channel's preferred name.
 func (a Address) Rivals() (vhosts []string) {
 	plain := a.plain()
 	for i := len(Prefix(a.VHost)); i < len(plain); i++ {
@@ -117,7 +117,7 @@ func AddressOf(vhost, channel string, exchange bool) Address {
 	return a
 }
 
-// Home returns the virtual host of a channel that names none: the one with the longest matching prefix.
+// Home returns the implicit virtual host of a channel: the one with the longest matching name prefix.
 func Home(channel string, vhosts iter.Seq[string]) string {
 	home := "/"
 	for vhost := range vhosts {
@@ -128,14 +128,14 @@ func Home(channel string, vhosts iter.Seq[string]) string {
 	return home
 }
 
-// Holder is what has, or has reserved, the name of a channel.
+// Holder is the owner of a channel name, which it either uses or has reserved.
 type Holder struct {
 	VHost    string // "": the channel is visible in each virtual host whose prefix it has
 	Exchange bool
-	Live     bool // false: the channel was deleted, or is an awaited fallback
+	Live     bool // false for a deleted channel, or a dead-letter or alternate exchange that does not exist yet
 }
 
-// Holders has holders by channel name.
+// Holders maps channel names to their owners.
 type Holders map[string]Holder
 
 // Add records channels, and reserves the names of their fallbacks.
@@ -155,14 +155,14 @@ func (h Holders) Add(channels map[string]spec.ChannelSpec) {
 	}
 }
 
-// Reserve keeps the names with the prefix of a declared virtual host for that one.
+// Reserve reserves each declared virtual host's name prefix for that host.
 func (h Holders) Reserve(vhosts iter.Seq[string]) {
 	for vhost := range vhosts {
 		h[reservation(vhost)] = Holder{VHost: vhost}
 	}
 }
 
-// reservation returns a key that is no name of a channel.
+// reservation returns the map key for a virtual host's reserved prefix. It cannot collide with a channel name.
 func reservation(vhost string) string { return "\x00" + vhost }
 
 // Resolve returns the channel of an address, or the name for a new one: the plain name, unless it is not valid, another address

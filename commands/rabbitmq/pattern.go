@@ -13,7 +13,7 @@ import (
 
 const (
 	maxPattern  = 16 << 10
-	maxRepeated = 2000 // instructions that counted repetitions may add to a pattern of the linear engine
+	maxRepeated = 2000 // maximum instructions that counted repetitions may expand to in the linear-time regexp engine
 	matchWithin = time.Second
 )
 
@@ -38,7 +38,7 @@ func Compile(text string) (Pattern, error) {
 	if err != nil {
 		return never, fmt.Errorf("must be a regular expression: %w", err)
 	}
-	if posixClass.MatchString(text) { // that engine would read it as a list of characters
+	if posixClass.MatchString(text) { // the backtracking engine would read a POSIX class as a list of characters
 		return never, fmt.Errorf("cannot combine %s with lookarounds, backreferences or large repetitions", posixClass.FindString(text))
 	}
 	backtracking.MatchTimeout = matchWithin
@@ -48,7 +48,8 @@ func Compile(text string) (Pattern, error) {
 	}, nil
 }
 
-// writtenOut estimates the instructions of an expression. The parser bounds the product of nested counts.
+// writtenOut estimates the instruction count of an expression with its repetitions expanded. The parser limits the
+// product of nested counts.
 func writtenOut(tree *syntax.Regexp) int {
 	size := 0
 	if tree.Op == syntax.OpLiteral {

@@ -51,7 +51,7 @@ func newPolicy(name string, s spec.VHostPolicy) (p policy, invalid *ArgumentErro
 
 // brokenRule says what is wrong with an entry of a definition, or returns "".
 func brokenRule(key string, value any) string {
-	arguments := map[string]any{"x-dead-letter-exchange": "x", "x-dead-letter-routing-key": "k"} // each may need the other
+	arguments := map[string]any{"x-dead-letter-exchange": "x", "x-dead-letter-routing-key": "k"} // either argument may require the other
 	switch {
 	case slices.Contains(ignored, key):
 		return ""
@@ -64,7 +64,7 @@ func brokenRule(key string, value any) string {
 	case key == "max-age":
 		arguments[queueTypeKey] = stream
 	case key == alternateKey:
-		key = "dead-letter-exchange" // it has the same rule
+		key = "dead-letter-exchange" // validated like a dead-letter exchange
 	}
 	arguments["x-"+key] = value
 	if _, _, invalid := Queue("/", arguments); invalid != nil {
@@ -139,6 +139,6 @@ func policyArguments(declared, merged map[string]any) json.RawMessage {
 	if len(changed) == 0 {
 		return nil
 	}
-	text, _ := json.Marshal(changed) // the values were read from JSON
+	text, _ := json.Marshal(changed) // cannot fail: the values were decoded from JSON
 	return text
 }

@@ -29,8 +29,8 @@ const (
 // queueTypes follows the capabilities of RabbitMQ 4's queue types.
 var queueTypes = map[string]struct {
 	class    string   // value of apply-to
-	compared []string // arguments that a declaration has to repeat, without x-
-	rejected []string // policy keys
+	compared []string // arguments that must match on redeclaration, without the x- prefix
+	rejected []string // policy keys that this queue type does not support
 }{
 	classic: {
 		"classic_queues",
@@ -87,7 +87,7 @@ type Declaration struct {
 // Translation is the result of a Declaration.
 type Translation struct {
 	Kind     string           // of the channel; "" is a queue
-	Settings spec.PolicyPatch // without DeadLetterTo
+	Settings spec.PolicyPatch // the channel's settings, except DeadLetterTo
 	Fallback Address          // dead-letter or alternate exchange, or dead-letter queue; zero for none
 	Policy   string           // name of the policy that applies
 	// PolicyArguments has the policy's values that Settings cannot express, as a JSON object, or is empty.
@@ -95,7 +95,7 @@ type Translation struct {
 	PolicyArguments string
 }
 
-// Definition returns that of the policy that applies to a declaration. It is read-only.
+// Definition returns the definition of the policy that applies to a declaration. Do not modify it.
 func (v VHost) Definition(d Declaration) map[string]any {
 	return v.policyOf(d.Address, QueueType(d.Arguments)).definition
 }
@@ -124,7 +124,7 @@ func (v VHost) Translate(d Declaration) Translation {
 	} else if fallback != "" {
 		t.Fallback = Address{d.VHost, strings.TrimPrefix(fallback, Prefix(d.VHost)), false}
 	}
-	if (d.Exclusive || d.AutoDelete) && t.Settings.DeleteAfter == nil { // other brokers delete the queue if its own dies
+	if (d.Exclusive || d.AutoDelete) && t.Settings.DeleteAfter == nil { // so that other brokers delete the queue if the owning broker dies
 		t.Settings.DeleteAfter = new(temporaryFor)
 	}
 	return t

@@ -27,7 +27,7 @@ type VHost struct {
 	Revision    eventstore.Position
 	queueType   string
 	permissions map[string][3]Pattern // by user and Operation
-	policies    []policy              // by falling priority
+	policies    []policy              // sorted by descending priority
 }
 
 // NewVHost validates and compiles a virtual host. After an error the result has the valid parts.

@@ -24,9 +24,9 @@ type layout interface {
 }
 
 type chunkReader interface {
-	// seek goes forward to the event with a number, from 0.
+	// seek skips forward to the nth event, counting from 0.
 	seek(n int64) error
-	// next returns an event with memory of its own, or nil after the last one.
+	// next returns a newly allocated event, or nil after the last one.
 	next() (*wire.Event, error)
 	close()
 }
@@ -57,7 +57,7 @@ func (ndjsonCodec) chunks(file io.ReaderAt, size int64) (list []fileChunk, at in
 			}
 			header := binary.LittleEndian.Uint32(buffer) & 0xffffff
 			content := int64(header >> 3)
-			if header>>1&3 == 1 { // one byte that repeats
+			if header>>1&3 == 1 { // an RLE block, which stores a single byte
 				content = 1
 			}
 			last, end = header&1 == 1, end+3+content
@@ -109,7 +109,7 @@ func (r *frameReader) next() (*wire.Event, error) {
 
 func (r *frameReader) close() { r.packed.Close() }
 
-// openFooter reads only the footer of a table.
+// openFooter reads only the footer of a Parquet file.
 func openFooter(file io.ReaderAt, size int64) (table *parquet.File, err error) {
 	err = guarded(func() (err error) {
 		table, err = parquet.OpenFile(file, size, parquet.ReadBufferSize(64<<10),
@@ -127,7 +127,7 @@ func (parquetCodec) chunks(file io.ReaderAt, size int64) (list []fileChunk, tail
 	if err != nil {
 		return nil, 0, err
 	}
-	var end [8]byte // the footer's size, and PAR1
+	var end [8]byte // the footer's size, and the magic number PAR1
 	if _, err := io.ReadFull(io.NewSectionReader(file, size-8, 8), end[:]); err != nil {
 		return nil, 0, err
 	}
@@ -186,9 +186,9 @@ func (r *groupReader) next() (*wire.Event, error) {
 	return eventOf(row)
 }
 
-func (r *groupReader) close() { _ = guarded(r.rows.Close) } // it has only read memory
+func (r *groupReader) close() { _ = guarded(r.rows.Close) } // the error is irrelevant for an in-memory reader
 
-// pieces is the verified parts of a file, by their offsets. A decoder can read nothing else.
+// pieces holds the checksum-verified byte ranges of a file, by offset. A decoder can read nothing else.
 type pieces map[int64][]byte
 
 func (p pieces) ReadAt(b []byte, offset int64) (int, error) {

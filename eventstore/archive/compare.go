@@ -9,8 +9,8 @@ import (
 
 // Comparison says how the log of a broker relates to an archive.
 type Comparison struct {
-	Same   bool                          // the archive is of this log, so their ids mean the same messages
-	Erased map[eventstore.MessageID]bool // perhaps not yet in their files
+	Same   bool                          // the archive belongs to this log, so IDs refer to the same messages in both
+	Erased map[eventstore.MessageID]bool // erased messages, whose files may not have been rewritten yet
 }
 
 // Compare compares the archive with the log of a broker.

@@ -24,8 +24,8 @@ const (
 	lowerInclusive = 2 // flag of a range
 )
 
-// copyRows encodes events as rows of the log. Seals tell null from empty, so it undoes the
-// defaults that the API fills in.
+// copyRows encodes events as COPY rows for the log. Seals distinguish null from empty, so it undoes the defaults that
+// the API fills in.
 type copyRows struct{ b []byte }
 
 func (r *copyRows) add(e *wire.Event, channel eventstore.ChannelID) {

@@ -24,7 +24,7 @@ type fileError struct {
 func (e *fileError) Error() string { return e.err.Error() }
 func (e *fileError) Unwrap() error { return e.err }
 
-// blame marks an error of reading the file, so that the archiver knows which file to check.
+// blame attaches the file's name to a read error, so that the archiver knows which file to check.
 func (f *File) blame(err error) error {
 	if err == nil {
 		return nil
@@ -32,7 +32,7 @@ func (f *File) blame(err error) error {
 	return &fileError{f.Name, err}
 }
 
-// blamed returns the names of the files that an error blames.
+// blamed returns the names of the files to which an error is attributed.
 func blamed(err error) (names []string) {
 	switch e := err.(type) { //nolint:errorlint // errors.As would find only the first
 	case *fileError:
@@ -47,8 +47,8 @@ func blamed(err error) (names []string) {
 	return names
 }
 
-// inspect reads the file and its tree, and returns what is wrong with them. An outage of the storage is not damage, but err.
-// The index is left out, because readers do without a damaged one.
+// inspect reads the file and its Merkle tree, and returns any corruption as damage. A storage outage is returned as err
+// instead. The index is not checked, because readers can work without it.
 func (f *File) inspect(ctx context.Context, dir storage.Store) (damage, err error) {
 	if damage = f.compareDigest(dir); damage == nil {
 		_, _, damage = f.openTree(dir)
@@ -87,12 +87,12 @@ func (f *File) compareDigest(dir storage.Store) error {
 	return nil
 }
 
-// incomplete returns the files that a listing lacks, shows with another size, or shows without their tree.
+// incomplete returns the files that a storage listing shows as missing, of the wrong size, or without their .tree file.
 func (m *Manifest) incomplete(sizes map[string]int64) (names []string) {
 	for i := range m.Files {
 		f := &m.Files[i]
 		_, tree := sizes[f.treeName()]
-		f.Tree = f.Tree || tree // the program of an earlier release saves the manifest without this field
+		f.Tree = f.Tree || tree // older releases drop this field when they save the manifest
 		if size, found := sizes[f.Name]; !found || size != f.Size || f.Tree && !tree {
 			names = append(names, f.Name)
 		}
@@ -100,8 +100,8 @@ func (m *Manifest) incomplete(sizes map[string]int64) (names []string) {
 	return names
 }
 
-// repair checks the files with some names, and copies the damaged ones from the log again. It returns the damage of those
-// whose events the log no longer has.
+// repair checks the named files, and recreates the damaged ones from the log. It returns an error for each damaged file
+// whose events are no longer in the log.
 func (m *Manifest) repair(ctx context.Context, from Source, dir storage.Store, suspects []string) (lost map[string]error, err error) {
 	if len(suspects) == 0 {
 		return nil, nil
@@ -164,7 +164,7 @@ func lostError(lost map[string]error) error {
 	return fmt.Errorf("the log no longer has the events of a damaged file (%d in all), so put it back from a backup: %w", len(lost), lost[first])
 }
 
-// verifyLog makes sure that the log continues the archive, and that its events of a file match their seals.
+// verifyLog checks that the log continues the archive, and that the log's copy of a file's events matches its seals.
 func (m *Manifest) verifyLog(ctx context.Context, from Source, i int) error {
 	var cursor eventstore.ChainPoint
 	if i > 0 {
@@ -186,10 +186,10 @@ func (m *Manifest) verifyLog(ctx context.Context, from Source, i int) error {
 // copyAgain replaces a file with a new copy of its events in the log.
 func (m *Manifest) copyAgain(ctx context.Context, from Source, dir storage.Store, i int) error {
 	f := m.Files[i]
-	f.Erased, f.Writer, f.Receipt = max(m.Erased, f.Erased+1), m.writer, "" // the name must change
+	f.Erased, f.Writer, f.Receipt = max(m.Erased, f.Erased+1), m.writer, "" // the new copy needs a different file name
 	if err := f.fill(ctx, from, dir, f.Events, i == 0); err != nil {
 		return fmt.Errorf("archive positions %d to %d again: %w", f.From, f.To, err)
 	}
-	f.Transactions = cmp.Or(m.Files[i].Transactions, f.Transactions) // a restored log no longer knows them
+	f.Transactions = cmp.Or(m.Files[i].Transactions, f.Transactions) // a restored log no longer knows the transactions
 	return m.supersede(ctx, from, dir, i, &f)
 }

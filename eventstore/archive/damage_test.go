@@ -16,12 +16,12 @@ import (
 	"leat/eventstore/wire"
 )
 
-// damaged is an archive of one file to do harm to.
+// damaged is a single-file archive for tests to corrupt.
 type damaged struct {
 	t              *testing.T
 	dir            string
-	file, manifest string // their paths
-	data, text     []byte // as they were
+	file, manifest string // paths of the event file and the manifest
+	data, text     []byte // their original contents
 	name           string
 	lines          log
 }
@@ -52,7 +52,7 @@ func (d *damaged) put(data, text []byte) {
 	require.NoError(d.t, os.WriteFile(d.manifest, text, 0o600))
 }
 
-// matching is the manifest as whoever changed the file would make it.
+// matching returns a manifest forged to match the changed file.
 func (d *damaged) matching(data []byte) []byte {
 	d.t.Helper()
 	var m archive.Manifest
@@ -63,7 +63,7 @@ func (d *damaged) matching(data []byte) []byte {
 	return text
 }
 
-// places are some of 0 to n, its ends among them.
+// places returns a sample of the offsets from 0 to n, including both ends.
 func places(n int) (list []int) {
 	for i := 0; i < n-12; i += 1 + n/80 {
 		list = append(list, i)
@@ -80,8 +80,8 @@ func flipped(data []byte, at int) []byte {
 	return bad
 }
 
-// G8: a file that was cut or changed, wherever that is, is refused by its name, and
-// nothing of it is read.
+// G8: a file that was truncated or changed anywhere is rejected with an error that names it, and none of its events is
+// read.
 func TestG8ArchiveDamagedAnywhere(t *testing.T) {
 	t.Parallel()
 	for _, format := range formats {
@@ -103,8 +103,8 @@ func TestG8ArchiveDamagedAnywhere(t *testing.T) {
 	}
 }
 
-// G8: where somebody made the manifest match what is left of a file, that is not taken
-// for all; and what is no file of the format does no harm.
+// G8: a truncated file is not accepted as complete even if the manifest was forged to match, and a malformed file does
+// no harm.
 func TestG8ArchiveCutWithItsManifest(t *testing.T) {
 	t.Parallel()
 	for _, format := range formats {
@@ -117,14 +117,14 @@ func TestG8ArchiveCutWithItsManifest(t *testing.T) {
 			bad := flipped(d.data, at)
 			d.put(bad, d.matching(bad))
 			if lines, err := read(t, d.dir); err == nil {
-				require.Len(t, lines, len(d.lines)) // it may say something else
+				require.Len(t, lines, len(d.lines)) // the content may differ
 			}
 		}
 	}
 }
 
-// G8: with a manifest that was cut or changed the archive is refused, or read whole: in
-// part it is not without an error.
+// G8: with a truncated or changed manifest, the archive is either rejected or read in full, never silently read in
+// part.
 func TestG8ArchiveManifestDamaged(t *testing.T) {
 	t.Parallel()
 	for _, format := range formats {

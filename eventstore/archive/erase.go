@@ -17,10 +17,10 @@ import (
 	"leat/eventstore/wire"
 )
 
-// erasures is what message.erased events have recorded.
+// erasures collects the messages and edits recorded in message.erased events.
 type erasures struct {
-	messages map[eventstore.MessageID]eventstore.Position // each with the position of its event
-	edits    map[eventstore.Position][]*erasure.Edit      // of each event, in their order
+	messages map[eventstore.MessageID]eventstore.Position // maps each message to the position of its message.erased event
+	edits    map[eventstore.Position][]*erasure.Edit      // the edits to apply to each event, in order
 }
 
 func newErasures() *erasures {
@@ -63,7 +63,8 @@ func (x *erasures) add(edits []erasure.Edit, upTo eventstore.Position) {
 	}
 }
 
-// apply erases in an event, and reports whether that has changed it. An earlier release has sealed a limited event.
+// apply applies the erasures to an event, and reports whether it changed. limited means that an earlier release sealed
+// the event, which restricts what can be erased.
 func (x *erasures) apply(e *wire.Event, limited bool) (changed bool, err error) {
 	if event := x.messages[eventstore.MessageID(e.Position)]; event > 0 && e.Kind == string(eventstore.MessagePublished) && !isErased(e) {
 		e.Content, changed = wire.NewContent(nil, e.ContentType, fmt.Appendf(nil, `{"leat-erased": %d}`, event)), true
@@ -81,8 +82,9 @@ func (x *erasures) apply(e *wire.Event, limited bool) (changed bool, err error) 
 	return changed || !reflect.DeepEqual(before, *e), nil
 }
 
-// isErased reports whether a published message has lost its payload and headers. A consumer that forwards an erased message
-// publishes its header too, but that names an erasure before the new message.
+// isErased reports whether a published message has had its payload and headers erased. A consumer that forwards an
+// erased message also publishes its marker header, but that header then refers to an erasure older than the new
+// message.
 func isErased(e *wire.Event) bool {
 	digits, marked := bytes.CutPrefix(e.Headers, []byte(`{"leat-erased": `))
 	if !marked || len(e.Bytes()) > 0 {
@@ -118,22 +120,23 @@ func (x *erasures) positions() []eventstore.Position {
 	return slices.Compact(all)
 }
 
-// Leftovers is what an erasure in an archive has learned from the events that the log has dropped.
+// Leftovers lists the remaining work and data that an archive erasure found in events that the log has dropped.
 type Leftovers struct {
 	Sealed []string               // fields that seals of an earlier release keep in the archive
-	Keys   []erasure.Key          // of versioned streams: all their messages are erased, but the log still has their versions
-	Copies []eventstore.MessageID // of the erased messages: the log's statistics may have their failures
+	Keys   []erasure.Key          // keys of versioned streams whose messages are all erased, but whose versions are still in the log
+	Copies []eventstore.MessageID // copies of the erased messages, whose failures may still be in the statistics
 
-	Unsigned bool // the broker has no key, so the archive no longer verifies against one
+	Unsigned bool // the broker has no signing key, so the archive no longer passes signature verification
 }
 
 // Erased is what an archive records as erased.
 type Erased struct {
-	Messages  map[eventstore.MessageID]time.Time // with the times of their events, which tell this log from another
+	Messages  map[eventstore.MessageID]time.Time // erased messages with their event times, which distinguish them from another log's
 	Schedules map[eventstore.Position]time.Time  // schedule.declared events
 }
 
-// ReadErased returns what an archive records as erased. A database from an earlier backup may have it again.
+// ReadErased returns what an archive records as erased. A database restored from an earlier backup may still contain
+// that data.
 func ReadErased(dir string) (Erased, error) {
 	all := Erased{map[eventstore.MessageID]time.Time{}, map[eventstore.Position]time.Time{}}
 	r, err := NewReader(context.Background(), dir)
@@ -147,7 +150,7 @@ func ReadErased(dir string) (Erased, error) {
 }
 
 func (all Erased) read(s *Snapshot) error {
-	x := newErasures() // those that are not applied yet
+	x := newErasures() // erasures not yet applied to the files
 	note := func(stored *wire.Event) (bool, error) {
 		e := new(*stored)
 		_, err := x.apply(e, false)

@@ -15,10 +15,11 @@ import (
 	"leat/eventstore/wire"
 )
 
-// ReceiptSource is a Source that can confirm an erasure to a closed archive.
+// ReceiptSource is a Source that can issue erasure receipts for a closed archive, which the log no longer appends to.
 type ReceiptSource interface {
 	Source
-	// Receipt is Note, and returns eventstore.Store.ErasureReceipt. A broker that is too old for it returns "".
+	// Receipt is like Note, but also returns eventstore.Store.ErasureReceipt. It returns "" if the broker is too old
+	// for receipts.
 	Receipt(ctx context.Context, r eventstore.ArchivedRange) (string, error)
 }
 
@@ -43,7 +44,7 @@ func (m *Manifest) lastErasure() eventstore.Position {
 	return last
 }
 
-// CheckErasable is Eraser.Check, and also returns an error unless all files are whole.
+// CheckErasable is like Eraser.Check, but also fails if any file is damaged.
 func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, err error) {
 	store, m, err := openFilled(ctx, dir)
 	if err != nil {
@@ -61,8 +62,8 @@ func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, e
 	return w.check(ctx)
 }
 
-// shareChannel makes sure that the log has a channel that the archive has, by the microsecond of its declaration. Unlike
-// events and their digests, that outlasts retention and restores.
+// shareChannel checks that the log and the archive have a channel in common, by comparing declaration timestamps.
+// Unlike events and their digests, these survive retention and restores.
 func shareChannel(ctx context.Context, from Source, dir storage.Store, declared map[int64]bool) error {
 	if shared, err := sharesChannel(ctx, from, declared); shared || err != nil {
 		return err
@@ -106,9 +107,9 @@ func declarationsOf(e *wire.Event) (times []int64) {
 	return times
 }
 
-// EraseClosed erases messages in a closed archive, and what a selection matches outside of messages. It also completes an
-// interrupted call. The log's other erasures do not apply, because it may have taken another course than the archive. Each
-// rewritten file gets a receipt.
+// EraseClosed erases messages, and other data that matches a selection, in an archive that the log no longer appends
+// to. It also completes an interrupted call. The log's other erasures do not apply, because the log may have diverged
+// from the archive. Each rewritten file gets a receipt.
 func EraseClosed(ctx context.Context, from ReceiptSource, dir string, ids []eventstore.MessageID, r Selection) (left Leftovers, err error) {
 	err = edit(ctx, from, dir, func(dir storage.Store, m *Manifest) error {
 		w := m.session(from, dir)
@@ -145,8 +146,8 @@ func (w *session) eraseClosed(ctx context.Context, from ReceiptSource, ids []eve
 	return left, err
 }
 
-// signReceipts asks again for the receipts that a broker without a key has given. It reports whether the archive has
-// checkpoints, and still lacks a signature on a receipt.
+// signReceipts requests signed replacements for receipts that a broker without a signing key issued. It reports whether
+// the archive has checkpoints and still has an unsigned receipt.
 func (m *Manifest) signReceipts(ctx context.Context, from closedSource, dir storage.Store) (unsigned bool, err error) {
 	lacks := func(f File) bool { return f.Receipt != "" && !strings.Contains(f.Receipt, "\n\n") }
 	for i := range m.Files {

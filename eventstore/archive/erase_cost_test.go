@@ -28,7 +28,7 @@ import (
 // who have about three each, and as many invoices for random earlier orders.
 type lateLog struct {
 	log
-	files, orders int // the latter in each file
+	files, orders int // orders is per file
 	erasures      []wire.Event
 }
 
@@ -301,7 +301,7 @@ func TestErasureBesideADamagedFile(t *testing.T) {
 	require.Equal(t, []int64{1}, done)
 	requireLeft(free(20), 0)
 
-	// The log has recorded an erasure that cannot be applied, so the manifest must go on saying that the files lack it.
+	// The log has recorded an erasure that cannot be applied, so the manifest must keep marking it as unapplied.
 	require.NoError(t, l.Erase(t.Context(), "", "", ids, nil))
 	done, err = archive.Downloads{}.Follow(t.Context(), l, dir, blocked, free(21))
 	require.ErrorContains(t, err, m.Files[12].Name)

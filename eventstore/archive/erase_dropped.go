@@ -29,8 +29,8 @@ func lastDropped(ctx context.Context, from Source) (eventstore.Position, error) 
 	return dropped.To, nil
 }
 
-// planDropped adds edits for the events up to the position dropped, which the erasures in the log could not plan: for what they
-// repeat of some of x's messages, and for what a selection matches outside of messages.
+// planDropped plans the edits for events up to the position dropped, which the log no longer has and so could not plan.
+// The edits cover data from some of x's messages, and other data that matches a selection.
 func (w *session) planDropped(
 	ctx context.Context, dropped eventstore.Position, x *erasures, ids []eventstore.MessageID, selection erasure.Selection,
 ) (left Leftovers, err error) {
@@ -60,25 +60,25 @@ func (w *session) planDropped(
 	return left, nil
 }
 
-// study teaches a Subject the blocks of an archive that may concern it, in the order of the log. What the Subject learns leads to
-// further blocks, also earlier ones. So it begins again until there are no more.
+// study feeds the relevant blocks of an archive to an erasure.Subject, in log order. What the Subject finds can make
+// further blocks relevant, including earlier ones, so it repeats until there are no new blocks.
 type study struct {
 	recorded  *erasures
 	selection erasure.Selection
-	ids       []eventstore.MessageID // in order
+	ids       []eventstore.MessageID // in ascending order
 	blocks    map[fragment]bool
 	held      []erasure.Key
 
-	// Of the last pass.
+	// State of the most recent pass.
 	*erasure.Subject
-	requests map[string]time.Time   // by stream: the time of its last request, if that has appended one of the messages
+	requests map[string]time.Time   // by stream: the time of its latest append request, if that contained an erased message
 	produced map[string]bool        // the streams that have producers
-	claims   []int64                // the times of deliveries that lose their key, which the other events of their claim share
+	claims   []int64                // timestamps of deliveries whose key is erased; all events of a claim share one
 	batched  []eventstore.MessageID // the origins of copies that share their headers with one of the messages
 }
 
 func (s *study) run(archive *Snapshot) error {
-	for position, edits := range s.recorded.edits { // what the log has removed from a schedule has to go everywhere
+	for position, edits := range s.recorded.edits { // schedule data that the log has erased must also be erased everywhere else
 		if slices.ContainsFunc(edits, func(d *erasure.Edit) bool { return d.Op == erasure.OpData }) {
 			if err := s.choose(archive, search{low: position, high: position, may: func(*keys) bool { return true }}); err != nil {
 				return err
@@ -106,7 +106,7 @@ func (s *study) run(archive *Snapshot) error {
 	}
 }
 
-// firstOf returns the position of the first of some messages, or one after any log.
+// firstOf returns the position of the first message, or a position beyond any log if there is none.
 func firstOf(ids []eventstore.MessageID) eventstore.Position {
 	if len(ids) == 0 {
 		return math.MaxInt64
@@ -121,11 +121,11 @@ func (s *study) choose(archive *Snapshot, q search) error {
 	})
 }
 
-// wants selects the files and blocks that may have more for the Subject of the last pass.
+// wants returns a filter for the files and blocks that may be relevant, given what the last pass found.
 func (s *study) wants() func(*keys) bool {
 	named, streams := slices.Clone(s.batched), map[string]bool{}
 	for _, m := range s.Messages() {
-		if named = append(named, m.ID); s.produced[m.Channel] { // only the order of all its messages ties them to their producers
+		if named = append(named, m.ID); s.produced[m.Channel] { // matching messages to producers requires all of the stream's messages in order
 			streams[m.Channel] = true
 		}
 	}
@@ -137,7 +137,7 @@ func (s *study) wants() func(*keys) bool {
 	}
 }
 
-// pass teaches a new Subject the blocks that are chosen so far.
+// pass feeds the blocks selected so far to a new Subject.
 func (s *study) pass(archive *Snapshot) error {
 	s.Subject, s.requests, s.produced, s.claims, s.batched = erasure.NewSubject(s.selection), map[string]time.Time{}, map[string]bool{}, nil, nil
 	s.Add(s.ids...)
@@ -203,10 +203,11 @@ func (s *study) learn(e *wire.Event, limited bool) error {
 	return err
 }
 
-// holdKeys keeps the routing keys that other messages have. One such message is enough, so a common key costs little.
+// holdKeys preserves the routing keys that other messages still use. It stops at the first such message, so a common
+// key is cheap.
 func (s *study) holdKeys(archive *Snapshot) error {
 	open := s.Keys()
-	var terms []term // nil: they have to be made again
+	var terms []term // nil: must be recomputed
 	may := func(k *keys) bool {
 		if terms == nil {
 			terms = []term{}

@@ -12,17 +12,18 @@ import (
 	"leat/eventstore/wire"
 )
 
-// ErasurePlan is what an erasure takes from an archive: the selected messages, their corrections and the parts that forks have
-// of them, and the effects of all these.
+// ErasurePlan lists the messages that an erasure removes from an archive: the selected ones, their corrections, their
+// partial copies in forks, and the effects of all these.
 type ErasurePlan struct {
-	Messages []PlannedMessage // published ones that are not erased yet, in ascending order
-	// The effects are incomplete. That happens only if they are listed, but not erased.
+	Messages []PlannedMessage // published messages not yet erased, in ascending order
+	// Truncated means that the list of effects is incomplete. That can happen only if effects are listed without being
+	// erased.
 	Truncated bool
 
 	selection Selection
-	selected  []eventstore.MessageID // also those that are erased already
+	selected  []eventstore.MessageID // includes messages that are already erased
 	reached   []eventstore.MessageID // these with their relatives and effects, in order
-	searched  eventstore.Position    // the end of the archive at the time
+	searched  eventstore.Position    // the end of the archive when it was searched
 	match     logMatch
 }
 
@@ -32,16 +33,16 @@ type PlannedMessage struct {
 	Channel   string
 	Effect    bool // it is erased only with Selection.WithEffects
 	// Only Eraser.Plan sets these two.
-	Lost    bool // the log does not have it
-	Foreign bool // and may have given its id to another message, so the log must not erase by that id
+	Lost    bool // the message is not in the log
+	Foreign bool // the log may have reused its ID, so it must not erase by that ID
 
 	at time.Time
 }
 
-// listedEffects bounds the effects of a plan that only lists them.
+// listedEffects is the maximum number of effects in a plan that lists them without erasing them.
 const listedEffects = 10_000
 
-// PlanErasure returns the plan for a dry run, which lists effects even if the selection leaves them alone.
+// PlanErasure returns the plan for a dry run. It lists effects even if the selection does not erase them.
 func (r *Reader) PlanErasure(ctx context.Context, selection Selection) (*ErasurePlan, error) {
 	return r.planErasure(ctx, selection, true)
 }
@@ -73,8 +74,8 @@ func (plan *ErasurePlan) reaches(id eventstore.MessageID) bool {
 	return found
 }
 
-// extend selects among the messages that the plan has not searched yet, up to a position, and expands it again. It also takes
-// the relatives of some other messages, but not their effects.
+// extend continues the plan's search up to a position, and adds relatives and effects again. It also adds the
+// relatives, but not the effects, of the messages in others.
 func (plan *ErasurePlan) extend(s *Snapshot, last eventstore.Position, others []eventstore.MessageID, list bool) error {
 	p := &planner{Snapshot: s, found: map[eventstore.MessageID]*PlannedMessage{}}
 	more, err := p.search(&plan.selection, plan.searched+1, last)
@@ -107,7 +108,7 @@ func (plan *ErasurePlan) extend(s *Snapshot, last eventstore.Position, others []
 // planner finds the messages of a plan by the indexes.
 type planner struct {
 	*Snapshot
-	found   map[eventstore.MessageID]*PlannedMessage // nil: it is erased already, or the archive lacks it
+	found   map[eventstore.MessageID]*PlannedMessage // nil if the message is already erased or not in the archive
 	causes  []eventstore.MessageID                   // messages and copies whose effects it has yet to look for
 	effects int
 }
@@ -121,7 +122,7 @@ func (p *planner) search(r *Selection, low, high eventstore.Position) (origins [
 	}
 	err = p.each(q, func(e *wire.Event) (bool, error) {
 		all := originsOf(e)
-		if all == nil || e.Origins != nil && r.MessageIDs == nil && r.Channel == "" && r.RoutingKey == nil { // headers alone choose the origin itself
+		if all == nil || e.Origins != nil && r.MessageIDs == nil && r.Channel == "" && r.RoutingKey == nil { // a selection by headers alone already matches the origin
 			return true, nil
 		}
 		for i, key := range erasure.KeysOf(e) {
@@ -134,7 +135,7 @@ func (p *planner) search(r *Selection, low, high eventstore.Position) (origins [
 					return false, err
 				}
 			}
-			// An erased message has an empty key, but a request for the messages without one does not mean it.
+			// An erased message has an empty key, but must not match a request for messages without a key.
 			if origin != nil && (r.MessageIDs != nil || !isErased(origin) && headers.Match(origin.Headers)) {
 				origins = append(origins, all[i])
 				p.keep(origin.Position)
@@ -145,7 +146,7 @@ func (p *planner) search(r *Selection, low, high eventstore.Position) (origins [
 	return origins, err
 }
 
-// add adds published messages and their relatives.
+// add adds published messages and their relatives: corrections and partial copies in forks.
 func (p *planner) add(ids []eventstore.MessageID, effect bool) error {
 	for {
 		ids = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(ids))), func(id eventstore.MessageID) bool {
@@ -162,7 +163,7 @@ func (p *planner) add(ids []eventstore.MessageID, effect bool) error {
 	}
 }
 
-// addGeneration adds new messages, which are in order, and returns their next relatives.
+// addGeneration adds a sorted list of new messages, and returns their direct relatives.
 func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relatives []eventstore.MessageID, err error) {
 	places := map[erasure.Place][]eventstore.Position{} // a name may have belonged to several streams
 	arrive := func(e *wire.Event, i int) {
@@ -204,7 +205,7 @@ func (p *planner) addGeneration(ids []eventstore.MessageID, effect bool) (relati
 	return append(relatives, parts...), err
 }
 
-// partsOf returns the parts of the messages at some places, with which forks of Durable Streams begin.
+// partsOf returns the partial copies that Durable Streams forks have made of the messages at the given offsets.
 func (p *planner) partsOf(places map[erasure.Place][]eventstore.Position, low eventstore.Position) (parts []eventstore.MessageID, err error) {
 	names := map[string]bool{}
 	for place := range places {
@@ -240,7 +241,7 @@ func (p *planner) partsOf(places map[erasure.Place][]eventstore.Position, low ev
 
 // addEffects adds the next generation of effects up to a position: all of it, or enough to exceed listedEffects.
 func (p *planner) addEffects(last eventstore.Position, all bool) error {
-	limit := listedEffects + 1 + len(p.found) // some may be known
+	limit := listedEffects + 1 + len(p.found) // allows for effects that were already found
 	if all {
 		limit = int(p.Last)
 	}

@@ -12,12 +12,12 @@ import (
 	"leat/eventstore/wire"
 )
 
-// batch is some requests that share the rewrite of each file:
+// batch is a group of erasure requests for which each file is rewritten only once:
 //
 //	archive the log ─▶ plan each request ─▶ the log records its messages ─▶ plan the edits ─▶ rewrite
 //
-// The first step brings all effects into the archive, so one search finds those of both tiers. The log records a plan before any
-// file changes. After an interruption it is the only one that knows the messages.
+// The first step brings all effects into the archive, so a single search finds them. The log records a plan before any
+// file changes, because after an interruption that record is the only way to find the messages.
 type batch struct {
 	*session
 	log      ErasingSource
@@ -26,13 +26,14 @@ type batch struct {
 	dropped  eventstore.Position
 }
 
-// carryOut returns the requests that are complete in all files. A request that fails does not stop the others.
+// carryOut executes erasure requests, and returns those that are complete in all files. A failed request does not stop
+// the others.
 func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*request) (done []*request, err error) {
 	b := &batch{session: w, log: log, requests: requests, since: w.m.last()}
-	if len(w.m.Files) == 0 { // the first files will have the log as it is then
+	if len(w.m.Files) == 0 { // nothing to erase: the first files will be copied from the already erased log
 		return slices.DeleteFunc(slices.Clone(requests), func(r *request) bool { return !r.Due }), nil
 	}
-	if err := b.catchUp(ctx); err != nil { // it also refuses the archive of another log, whose ids mean other messages
+	if err := b.catchUp(ctx); err != nil { // this also rejects another log's archive, whose IDs refer to different messages
 		return nil, err
 	}
 	if b.dropped, err = lastDropped(ctx, log); err != nil {
@@ -55,7 +56,7 @@ func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*r
 	if b.torn != nil { // only the sweep of the next run can make sure that the old file is gone
 		return nil, b.torn
 	}
-	if len(failures) > 0 && len(done) > 0 { // no Write follows, but a verification needs the events about these erasures
+	if len(failures) > 0 && len(done) > 0 { // Write will not run, but verification needs the events of these erasures
 		if err := b.catchUp(ctx); err != nil {
 			done, failures = nil, append(failures, err)
 		}
@@ -63,7 +64,7 @@ func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*r
 	return done, errors.Join(failures...)
 }
 
-// hopeless reports whether an error would meet every other request too.
+// hopeless reports whether an error would also make every other request fail.
 func hopeless(ctx context.Context, err error) bool {
 	return ctx.Err() != nil || errors.Is(err, ErrUnavailable)
 }
@@ -89,9 +90,9 @@ func (b *batch) catchUp(ctx context.Context) error {
 	return err
 }
 
-// record plans a request, and lets the log erase those of its messages that it has no erasure of.
+// record plans a request, and has the log erase any of its messages that it has not yet recorded as erased.
 func (b *batch) record(ctx context.Context, r *request) error {
-	if r.plan == nil && b.dropped < b.m.Files[0].From { // the log has had everything
+	if r.plan == nil && b.dropped < b.m.Files[0].From { // retention has dropped nothing, so the log's own erasure found every message
 		return nil
 	} else if r.plan == nil {
 		r.plan = &ErasurePlan{selection: r.Selection, selected: r.Selected}
@@ -100,7 +101,7 @@ func (b *batch) record(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	var inLog []eventstore.MessageID // no selector finds these any more, but they may have relatives that the log did not know
+	var inLog []eventstore.MessageID // already erased and so no longer selectable, but they may have relatives that only the archive has
 	recorded := map[eventstore.MessageID]bool{}
 	for i := range events {
 		for _, id := range events[i].Messages {
@@ -121,7 +122,7 @@ func (b *batch) record(ctx context.Context, r *request) error {
 		return err
 	}
 	var ids []eventstore.MessageID
-	for _, m := range r.plan.Messages { // a running erasure counts what it selects in the log
+	for _, m := range r.plan.Messages { // leave a running log erasure its own messages, so that it counts them
 		if !recorded[m.MessageID] && (r.Due || m.Effect || eventstore.Position(m.MessageID) <= b.dropped) {
 			ids = append(ids, m.MessageID)
 		}
@@ -129,7 +130,7 @@ func (b *batch) record(ctx context.Context, r *request) error {
 	return b.eraseInLog(ctx, r, ids, nil)
 }
 
-// eraseInLog returns when the log shows the erasure to its readers.
+// eraseInLog erases messages in the log, and waits until the erasure is visible to readers.
 func (b *batch) eraseInLog(ctx context.Context, r *request, ids []eventstore.MessageID, keys []erasure.Key) error {
 	if len(ids)+len(keys) == 0 {
 		return nil
@@ -140,8 +141,8 @@ func (b *batch) eraseInLog(ctx context.Context, r *request, ids []eventstore.Mes
 	return b.seal(ctx)
 }
 
-// apply rewrites the files for some requests and for all erasures of the log. With only, it leaves out those that belong to other
-// requests, so the manifest goes on saying that the files lack them.
+// apply rewrites the files for the given requests and for all erasures in the log. If only is set, it skips the
+// erasures of other requests, which the manifest keeps marking as unapplied.
 func (b *batch) apply(ctx context.Context, requests []*request, only *request) error {
 	x := newErasures()
 	rest, last, err := b.addPending(ctx, x, 0, only)
@@ -159,12 +160,12 @@ func (b *batch) apply(ctx context.Context, requests []*request, only *request) e
 		if i := slices.IndexFunc(r.planned, func(id eventstore.MessageID) bool { return x.messages[id] == 0 }); i >= 0 {
 			return fmt.Errorf("the log has not recorded the erasure of message %d", r.planned[i])
 		}
-		ids := slices.Concat(r.planned, rest) // the first request also takes what none has planned
+		ids := slices.Concat(r.planned, rest) // the first request also handles the messages that no request has planned
 		slices.Sort(ids)
 		if r.left, err = b.planDropped(ctx, b.dropped, x, ids, r.Selection.erasure()); err != nil {
 			return err
 		}
-		if err := b.eraseInLog(ctx, r, r.left.Copies, r.left.Keys); err != nil { // before the files lose what has led to these
+		if err := b.eraseInLog(ctx, r, r.left.Copies, r.left.Keys); err != nil { // must precede the rewrite, after which these copies and keys cannot be found
 			return err
 		}
 		for _, id := range r.left.Copies {
@@ -226,8 +227,8 @@ func (b *batch) awaitsEdit(ctx context.Context, key string) (awaits bool, err er
 	return awaits, err
 }
 
-// addPending adds the erasures after a position that the files may lack, or only those of a request. It returns their messages, and the
-// position up to which it has looked.
+// addPending adds the erasures after a position that may not be applied to the files yet, optionally only for one
+// request. It returns their messages, and the last position examined.
 func (b *batch) addPending(ctx context.Context, x *erasures, after eventstore.Position, only *request) (ids []eventstore.MessageID, last eventstore.Position, err error) {
 	events, last, err := b.pending(ctx, b.since)
 	if err != nil {
@@ -239,7 +240,7 @@ func (b *batch) addPending(ctx context.Context, x *erasures, after eventstore.Po
 		case e.Position <= after:
 		case only == nil, only.owns(e), e.Position > only.Last && !slices.ContainsFunc(b.requests, func(r *request) bool { return r.Due && r.owns(e) }):
 			ids, err = append(ids, e.Messages...), x.note(e)
-		default: // the request's edits of this kind count members, and so rely on the earlier ones
+		default: // OpMembers edits address members by index, so they depend on earlier edits of that kind
 			err = x.noteEdits(e, func(d erasure.Edit) bool { return d.Op == erasure.OpMembers })
 		}
 		if err != nil {
@@ -249,7 +250,7 @@ func (b *batch) addPending(ctx context.Context, x *erasures, after eventstore.Po
 	return ids, last, nil
 }
 
-// spans reports whether the log got a message.erased event while the request was running there.
+// spans reports whether a message.erased event was appended while the request was running in the log.
 func (r *request) spans(e *wire.Event) bool {
 	return e.Position > r.Last && (r.DueAt.IsZero() || !e.At.After(r.DueAt))
 }

@@ -12,7 +12,8 @@ import (
 	"leat/eventstore/wire"
 )
 
-// session is the work of some erasures on an archive. All its steps share the files that it has downloaded, and their indexes.
+// session holds the state of an erasure run on an archive. Its steps share a cache of downloaded files and their
+// indexes.
 type session struct {
 	from   Source
 	dir    storage.Cache
@@ -26,7 +27,7 @@ func newSession(from Source, dir storage.Store) *session {
 	return &session{from: from, dir: cache, reader: &Reader{dir: cache, slots: make(chan struct{}, 1), erasing: true}}
 }
 
-// session begins one for a caller that holds the lock.
+// session starts an erasure session. The caller holds the archive's lock.
 func (m *Manifest) session(from Source, dir storage.Store) *session {
 	w := newSession(from, dir)
 	w.m = m
@@ -35,22 +36,22 @@ func (m *Manifest) session(from Source, dir storage.Store) *session {
 
 func (w *session) close() { w.dir.Close() }
 
-// read is Reader.Read under the manifest of the writer.
+// read is like Reader.Read, but uses the session's own manifest.
 func (w *session) read(ctx context.Context, use func(*Snapshot) error) error {
 	s := w.reader.view(ctx, w.m)
 	defer s.closeCursor()
 	return use(s)
 }
 
-// keep notes that an erasure will need the file of a position again.
+// keep keeps the file that contains a position in the cache, because the erasure will need it again.
 func (s *Snapshot) keep(p eventstore.Position) {
 	if cache, ok := s.dir.Store.(storage.Cache); ok {
 		cache.Keep(s.files[s.fileAt(p)].Name)
 	}
 }
 
-// Erase applies the erasures of the log to an archive, as Write does. Among the events that the log has dropped, it also
-// erases what a selection matches outside of messages: traces of the routing key, and former schedules.
+// Erase applies the log's erasures to an archive, as Write does. In events that the log has dropped, it also erases
+// other data that matches the selection: occurrences of the routing key, and former schedules.
 func Erase(ctx context.Context, from Source, dir string, r Selection) (left Leftovers, err error) {
 	err = edit(ctx, from, dir, func(dir storage.Store, m *Manifest) error {
 		left, err = m.eraseSelected(ctx, from, dir, m.last(), r.erasure())
@@ -116,10 +117,10 @@ func (w *session) advance(last eventstore.Position) error {
 	return w.m.saveEnd(w.dir)
 }
 
-// pending returns the message.erased events that the files may lack, and the position up to which it has looked. The log has
-// those after since.
+// pending returns the message.erased events that may not be applied to the files yet, and the last position examined.
+// Events after since are read from the log.
 func (w *session) pending(ctx context.Context, since eventstore.Position) (events []wire.Event, last eventstore.Position, err error) {
-	if last = max(w.m.last(), w.m.Erased); w.m.Erased < since && len(w.m.Files) > 0 { // an earlier run has ended before its erasures
+	if last = max(w.m.last(), w.m.Erased); w.m.Erased < since && len(w.m.Files) > 0 { // an earlier run was interrupted before it applied its erasures
 		err = w.read(ctx, func(s *Snapshot) error {
 			return s.each(search{low: w.m.Erased + 1, high: since, may: (*keys).mayErase}, func(e *wire.Event) (bool, error) {
 				if e.Kind == string(eventstore.MessageErased) {
@@ -141,7 +142,7 @@ func (w *session) pending(ctx context.Context, since eventstore.Position) (event
 	return events, last, nil
 }
 
-// filesOf returns the numbers of the files that have some positions, which are in order.
+// filesOf returns the indexes of the files that contain the given sorted positions.
 func (s *Snapshot) filesOf(positions []eventstore.Position) (numbers []int) {
 	for i, f := range s.files {
 		if n, _ := slices.BinarySearch(positions, f.From); n < len(positions) && positions[n] <= f.To {
@@ -151,7 +152,7 @@ func (s *Snapshot) filesOf(positions []eventstore.Position) (numbers []int) {
 	return numbers
 }
 
-// verify checks the files that have some positions, which are in order.
+// verify checks the files that contain the given sorted positions.
 func (w *session) verify(s *Snapshot, positions []eventstore.Position) error {
 	for _, i := range s.filesOf(positions) {
 		f := s.files[i]
@@ -166,9 +167,9 @@ func (w *session) verify(s *Snapshot, positions []eventstore.Position) error {
 	return nil
 }
 
-// rewriteAll writes each file anew that erasures change. It changes none unless all are whole: once a message has lost its
-// routing key, nothing leads to the other traces of that key. For the same reason it goes backwards, in case it is interrupted.
-// The log has dropped the events up to a position.
+// rewriteAll rewrites each file that the erasures change. It changes nothing unless all are intact: once a message has
+// lost its routing key, the other occurrences of that key can no longer be found. For the same reason it works
+// backwards, in case it is interrupted. dropped is the position up to which the log has dropped events.
 func (w *session) rewriteAll(ctx context.Context, to Source, x *erasures, last, dropped eventstore.Position) error {
 	var changed []int
 	err := w.read(ctx, func(s *Snapshot) error {
@@ -197,7 +198,7 @@ func (w *session) rewriteAll(ctx context.Context, to Source, x *erasures, last, 
 		}
 		name := w.m.Files[i].Name
 		err = w.m.redact(ctx, to, w.dir, i, last, dropped, func(e *wire.Event, limited bool) bool {
-			changed, _ := x.apply(e, limited) // it has just worked
+			changed, _ := x.apply(e, limited) // cannot fail: the same call has just succeeded
 			return changed
 		})
 		if err != nil {

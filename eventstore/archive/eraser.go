@@ -14,12 +14,12 @@ import (
 	"leat/eventstore/wire"
 )
 
-// ErasingLog is the log of an Eraser.
+// ErasingLog is the access to a broker's log that an Eraser needs.
 type ErasingLog interface {
 	ReceiptSource
 	ErasingSource
-	// Published visits the message.published events at some positions, which are in ascending order, and maybe others. It
-	// includes those that retention has kept, and returns the position from which the log is complete.
+	// Published visits at least the message.published events at the given ascending positions, including those that
+	// retention has kept. It returns the position from which the log is complete.
 	Published(ctx context.Context, positions []eventstore.Position, visit func(*wire.Event)) (begin eventstore.Position, err error)
 }
 
@@ -86,8 +86,8 @@ func (w *session) check(ctx context.Context) (closed bool, err error) {
 	return true, shareChannel(ctx, w.from, w.dir, declared)
 }
 
-// Plan finds the messages of an erasure, and what has become of them in the log. It checks that their files are whole. With list, it
-// has the effects even if the selection leaves them alone.
+// Plan finds an erasure's messages and their state in the log, and checks that their files are intact. If list is true,
+// it includes effects even if the selection does not erase them.
 func (e *Eraser) Plan(ctx context.Context, selection Selection, list bool) (*ErasurePlan, error) {
 	plan, err := e.session.reader.planErasure(ctx, selection, list)
 	if err != nil {
@@ -99,7 +99,8 @@ func (e *Eraser) Plan(ctx context.Context, selection Selection, list bool) (*Era
 	return plan, plan.matchLog(ctx, e.log)
 }
 
-// Apply erases in the archive, after the log. end is the last position of the log when its erasure began; later messages stay.
+// Apply erases the plan's messages in the archive. Call it after erasing in the log. end is the log's last position
+// when that erasure began; later messages stay.
 func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Position, reason string) (left Leftovers, err error) {
 	w, others := e.session, false
 	err = edit(ctx, e.log, e.location, func(dir storage.Store, m *Manifest) error {
@@ -112,18 +113,18 @@ func (e *Eraser) Apply(ctx context.Context, plan *ErasurePlan, end eventstore.Po
 		}
 		r := &request{Selection: plan.selection, Last: max(end, plan.searched), Reason: reason, Due: true, plan: plan}
 		done, err := w.carryOut(ctx, e.log, []*request{r})
-		if left, others = r.left, err != nil; len(done) > 0 { // leat archive reports why an earlier erasure fails
+		if left, others = r.left, err != nil; len(done) > 0 { // failures of earlier erasures are left for leat archive to report
 			return nil
 		}
 		return err
 	})
 	if err == nil && !e.closed && !others {
-		_, _, err = Write(ctx, e.log, e.location, "", func(_, _ eventstore.Position) {}) // the archive records the erasure
+		_, _, err = Write(ctx, e.log, e.location, "", func(_, _ eventstore.Position) {}) // archive the erasure's own events
 	}
 	return left, err
 }
 
-// Unerased returns how many messages of a plan the archive has now.
+// Unerased returns how many of a plan's messages are still unerased in the archive.
 func (e *Eraser) Unerased(ctx context.Context, plan *ErasurePlan) (n int, err error) {
 	if err := e.session.reader.Pin(ctx); err != nil {
 		return 0, err
@@ -151,20 +152,21 @@ func positionsOf(ids []eventstore.MessageID) []eventstore.Position {
 	return positions
 }
 
-// logMatch says which ids are free in the log. After a restore that nobody has detected, the log gives the ids of archived
-// messages to others, which an erasure must spare.
+// logMatch tells which IDs are unused in the log. After an undetected restore, the log reuses the IDs of archived
+// messages for new ones, which must not be erased.
 type logMatch struct {
 	dropped eventstore.Position      // before this, retention has dropped events, and no id is known to be reused
-	skipped [][2]eventstore.Position // restores have skipped the positions between these
+	skipped [][2]eventstore.Position // position ranges that restores have skipped
 }
 
-// vacant reports whether an id without an event is free in the log. Otherwise a copy of another message may have it.
+// vacant reports whether an ID that has no event is really unused in the log. If not, it may belong to a copy of
+// another message.
 func (m *logMatch) vacant(id eventstore.MessageID) bool {
 	p := eventstore.Position(id)
 	return p < m.dropped || slices.ContainsFunc(m.skipped, func(s [2]eventstore.Position) bool { return s[0] < p && p < s[1] })
 }
 
-// matchLog compares the messages with the log. An event is the same only if its time is.
+// matchLog looks up the plan's messages in the log. An event counts as the same only if its timestamp matches.
 func (plan *ErasurePlan) matchLog(ctx context.Context, log ErasingLog) error {
 	lost, positions := map[eventstore.Position]*PlannedMessage{}, make([]eventstore.Position, len(plan.Messages))
 	for i := range plan.Messages {

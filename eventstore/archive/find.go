@@ -20,7 +20,7 @@ type Selection struct {
 	RoutingKey *string
 	Headers    json.RawMessage
 
-	WithEffects bool // and the messages that those have caused, directly or not
+	WithEffects bool // also select the messages that the selected ones caused, transitively
 }
 
 func (r *Selection) check() error {
@@ -30,7 +30,7 @@ func (r *Selection) check() error {
 	return nil
 }
 
-// erasure returns what the selection matches outside of messages.
+// erasure converts the selection for matching data other than messages.
 func (r *Selection) erasure() erasure.Selection {
 	selection := erasure.Selection{RoutingKey: r.RoutingKey, Headers: erasure.ParseHeaders(r.Headers)}
 	if r.Channel != "" {
@@ -39,10 +39,9 @@ func (r *Selection) erasure() erasure.Selection {
 	return selection
 }
 
-// Find returns the messages of the archive that a request would erase in the log. The log may
-// have lost them. For a copy, it returns the origin, and for a message that forks have cut, also their parts.
-// Corrections and what they correct are found together. Messages that are erased already do not count. Those that an
-// interrupted EraseClosed has left do, whatever the selection.
+// Find returns the archived messages that match an erasure request, whether or not the log still has them. It returns
+// the origin in place of a copy, and includes partial copies in forks, corrections and the messages that they correct.
+// It skips messages that are already erased, and always includes those left by an interrupted EraseClosed.
 func Find(dir string, r Selection) ([]eventstore.MessageID, error) {
 	ctx := context.Background()
 	store, err := storage.At(ctx, dir)
@@ -61,8 +60,8 @@ func Find(dir string, r Selection) ([]eventstore.MessageID, error) {
 	return plan.erased(), nil
 }
 
-// PublishedAt returns the times of some messages, which are in ascending order. They tell the messages from others that
-// have got their ids after an undetected restore.
+// PublishedAt returns the publish times for ascending message IDs. The times distinguish these messages from others
+// that reused their IDs after an undetected restore.
 func PublishedAt(dir string, ids []eventstore.MessageID) (map[eventstore.MessageID]time.Time, error) {
 	times := map[eventstore.MessageID]time.Time{}
 	if len(ids) == 0 {
@@ -86,7 +85,7 @@ func originsOf(e *wire.Event) []eventstore.MessageID {
 	return e.Origins
 }
 
-// chooses reports whether a message is selected by its channel and routing key. It may lack the headers.
+// chooses reports whether a channel and routing key match the selection. It does not check headers.
 func (r *Selection) chooses(channel, key string) bool {
 	return r.MessageIDs == nil && (r.Channel == "" || channel == r.Channel) && (r.RoutingKey == nil || key == *r.RoutingKey)
 }

@@ -23,10 +23,10 @@ type Follower struct {
 	source   ErasingSource
 	dir      storage.Store
 	interval time.Duration
-	former   string // the location that the database keeps until a run has found its archive in dir
+	former   string // the previous location, which the database keeps until a run finds the archive in dir
 
-	manifest Manifest // as the last run has left it
-	sound    bool     // that run has succeeded
+	manifest Manifest // the manifest after the last run
+	sound    bool     // the last run succeeded
 	checker  checker
 }
 
@@ -41,7 +41,8 @@ func Locate(location string) (string, error) {
 	return filepath.Abs(dir.String())
 }
 
-// enrollSQL replaces an archive that has files only if $3 is true, and returns the location of one that has stayed.
+// enrollSQL registers the archive's location. It replaces a non-empty archive only if $3 is true, and otherwise returns
+// that archive's location.
 const enrollSQL = `-- archive.enroll
 with stays as (select a.location from leat.archiver a where a.location <> $1 and a.archived_to > 0 and not $3),
 other as (delete from leat.archiver a where a.location <> $1 and not exists (select from stays) returning a.location),
@@ -52,9 +53,10 @@ enrolled as (
 )
 select coalesce((select s.location from stays s), '')`
 
-// Follow makes the archive at a location the one that retention waits for, on all brokers of the database. The location is a
-// result of Locate. interval is how long an event may wait for its file. If the log has an archive elsewhere, that stays its
-// archive until a Run finds it at the new location. Call Unfollow first to begin a new one.
+// Follow registers a location as the continuous archive, for which retention waits on all brokers. The location must
+// come from Locate. interval is the longest that an event may stay unarchived. If the log already has an archive
+// elsewhere, that one stays registered until a Run finds it at the new location. Call Unfollow first to start a new
+// archive.
 func Follow(ctx context.Context, pool *pgxpool.Pool, source ErasingSource, location string, interval time.Duration) (*Follower, error) {
 	dir, err := storage.At(ctx, location)
 	if err != nil {
@@ -120,8 +122,8 @@ from leat.archiver earlier
 where a.location = $1
 returning a.archived_to, a.erased_to, earlier.unfinished, a.damaged`
 
-// advanceSQL stops before the first erasure that the files lack, which follows $4. Retention must keep that event: only it
-// stops brokers from serving the erased content from the archive.
+// advanceSQL records progress, but stops before the first unapplied erasure, which comes after $4. Retention must keep
+// that event, because nothing else stops brokers from serving the erased content from the archive.
 const advanceSQL = `-- archive.advance
 update leat.archiver
 set archived_to = greatest(archived_to, least($2, (select min(e.position) - 1 from leat_core.rare_log('{message.erased}', $4) e where e.position > $4))),
@@ -165,7 +167,7 @@ func (f *Follower) runLocked(ctx context.Context, dir storage.Store) (err error)
 	}
 	m := &f.manifest
 	advance := func(to, _ eventstore.Position) {
-		_, _ = f.pool.Exec(ctx, advanceSQL, dir.String(), to, len(m.Files), m.Erased) // lets retention go on during a long run
+		_, _ = f.pool.Exec(ctx, advanceSQL, dir.String(), to, len(m.Files), m.Erased) // lets retention proceed during a long run
 	}
 	done, err := f.apply(ctx, dir, requests, advance)
 	for repaired := true; repaired && len(blamed(err)) > 0; {
@@ -200,7 +202,7 @@ func (f *Follower) apply(ctx context.Context, dir storage.Store, requests []*req
 		return done, err
 	}
 	if _, err = f.manifest.write(ctx, f.source, dir, "", advance); err != nil {
-		return nil, err // the files may lack what the log has erased for these requests
+		return nil, err // the log's erasures for these requests may not be in the files yet
 	}
 	return done, nil
 }
@@ -210,7 +212,7 @@ func (f *Follower) reload(dir storage.Store) error {
 	m, err := readManifest(dir)
 	if err != nil {
 		return err
-	} else if m.version != f.manifest.version { // the claim of this run no longer holds
+	} else if m.version != f.manifest.version { // another writer has taken over the manifest
 		return fmt.Errorf("%s %w", dir.Path(manifestName), storage.ErrChanged)
 	}
 	m.writer, m.folds = f.manifest.writer, true
@@ -226,7 +228,7 @@ func (f *Follower) repairBlamed(ctx context.Context, dir storage.Store, suspects
 	return f.repair(ctx, dir, suspects)
 }
 
-// repair copies the damaged ones among some files from the log again, and records those that stay damaged.
+// repair recreates the damaged files among suspects from the log, and records those that it cannot repair.
 func (f *Follower) repair(ctx context.Context, dir storage.Store, suspects []string) (repaired bool, err error) {
 	if len(suspects) == 0 {
 		return false, nil
@@ -251,8 +253,8 @@ func (f *Follower) extendOnly(ctx context.Context, dir storage.Store, advance fu
 	return err
 }
 
-// resume reads what has changed in the manifest, and notes the files that the log may not know. It lists the archive only
-// if a run may have left files behind, or before an erasure, which must not miss any.
+// resume reloads the changed parts of the manifest, and records in the log any files that it may not know about. It
+// lists the archive only if a run may have left stray files, or before an erasure, which must not miss any.
 func (f *Follower) resume(ctx context.Context, dir storage.Store, before progress, erasing bool) (found swept, err error) {
 	if f.manifest, err = f.manifest.refresh(dir); err != nil {
 		return found, err

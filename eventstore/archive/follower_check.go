@@ -14,13 +14,14 @@ import (
 	"leat/eventstore/archive/internal/storage"
 )
 
-// The background check reads each file once in so many intervals, which is 30 days by default, unless that exceeds its rate.
+// The background scrub reads each file once per this many archive intervals, 30 days by default, but no faster than
+// scrubRate.
 const (
 	scrubIntervals = 720
 	scrubRate      = 1 << 20 // bytes per second
 )
 
-// checker is the state of the checks. They only read the archive, so they need not wait for a run.
+// checker holds the state of the integrity checks. They only read the archive, so they need not wait for a run.
 type checker struct {
 	sync.Mutex
 	manifest Manifest
@@ -37,10 +38,10 @@ select a.archived_to,
 from leat.archiver a
 where a.location = $1`
 
-// checks is what is due.
+// checks describes the integrity checks that are due.
 type checks struct {
 	archivedTo       eventstore.Position
-	begin, droppedAt eventstore.Position // of the complete log, and its log.dropped event
+	begin, droppedAt eventstore.Position // where the complete part of the log begins, and the position of the log.dropped event
 	wantedTo         eventstore.Position // 0: retention waits for no check
 	scrub            bool
 	scrubbedFrom     eventstore.Position
@@ -80,7 +81,7 @@ func (f *Follower) check(ctx context.Context, scrub bool) (released bool, err er
 	return released, nil
 }
 
-// The digest shows that the files are those of this log.
+// The digest proves that the checked files belong to this log.
 const checkedSQL = `-- archive.checked
 update leat.archiver set checked_to = $2, checked_at = clock_timestamp(), wanted_to = nullif(wanted_to, $2)
 where location = $1 and leat_core.digest_at($3) = $4`
@@ -126,7 +127,7 @@ func (f *Follower) scrub(ctx context.Context, dir storage.Store, c *checks) erro
 	return eventstore.FromPg(err)
 }
 
-// New damage makes a run due, and voids the last check.
+// Newly found damage triggers a run, and invalidates the last check.
 const damagedSQL = `-- archive.damaged
 update leat.archiver
 set damaged = array(select unnest(damaged) except select unnest($2::text[]) union select unnest($3::text[]) order by 1),

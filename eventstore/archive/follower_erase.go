@@ -11,10 +11,11 @@ import (
 	"leat/eventstore/erasure"
 )
 
-// ErasingSource is a Source that erases in the log what only the archive could tell.
+// ErasingSource is a Source that can erase data in the log that was found only through the archive.
 type ErasingSource interface {
 	Source
-	// Erase erases some messages, which the log may have dropped, and what it still has of some keys without messages.
+	// Erase erases messages, which the log may have dropped, and the remaining state of keys that have no messages
+	// left.
 	Erase(ctx context.Context, actor, reason string, ids []eventstore.MessageID, keys []erasure.Key) error
 }
 
@@ -22,16 +23,16 @@ type ErasingSource interface {
 type request struct {
 	ID            int64
 	Selection     Selection
-	Last          eventstore.Position // later messages stay
+	Last          eventstore.Position // messages after this position are not erased
 	Actor, Reason string
-	Due           bool      // otherwise it is still running in the log
-	DueAt         time.Time // when it finished there; zero: not known
+	Due           bool      // false while the erasure is still running in the log
+	DueAt         time.Time // when the erasure finished in the log; zero if unknown
 	// What the erasure in the log has found among the messages that retention had kept or dropped. Their files may have lost the key and
 	// the headers before the request is planned.
 	Selected []eventstore.MessageID
 
 	plan    *ErasurePlan
-	planned []eventstore.MessageID // in order
+	planned []eventstore.MessageID // the messages to erase, in ascending order
 	left    Leftovers
 }
 

@@ -23,38 +23,39 @@ import (
 
 const (
 	indexExtension = ".index"
-	indexFormat    = "leat-index-1" // a reader takes an index of another format for a damaged one
+	indexFormat    = "leat-index-1" // readers treat an index in any other format as damaged
 )
 
-// blockBytes is the size of the lines in a block. Tests use less.
+// blockBytes is the target size of a block, in bytes of NDJSON. Tests lower it.
 var blockBytes = 512 << 10
 
 // index says which parts of a file a lookup has to read. It has positions, ids, times, the names of channels, and filters
 // of routing keys. An erasure replaces it together with its file.
 type index struct {
-	Tail     int64       `json:"tail"` // offset of the end of the file, which has its nonce
+	Tail     int64       `json:"tail"` // offset of the file's trailer, which contains its nonce
 	Chunks   []fileChunk `json:"chunks"`
 	Blocks   []block     `json:"blocks"`
 	Channels []string    `json:"channels"`
-	Terms    filter      `json:"terms,omitempty"` // for the summary
+	Terms    filter      `json:"terms,omitempty"` // Bloom filter of the whole file, for its summary in the manifest
 }
 
-// detailed reports whether the keys of the blocks have their details.
+// detailed reports whether the blocks' search keys include the fields in details, which older indexes lack.
 func (x *index) detailed() bool { return len(x.Blocks) == 0 || x.Blocks[0].detailed() }
 
 // fileChunk is a range of bytes that can be decoded alone: a zstd frame, or a row group.
 type fileChunk struct {
 	Offset int64 `json:"offset"`
 	Size   int64 `json:"size"`
-	// The checksum covers the tail of the file too. Once an erasure has replaced the file, the checksum can confirm no guess.
+	// The checksum also covers the file's trailer with its nonce. So once an erasure has replaced the file, the
+	// checksum cannot be used to confirm a guess about erased data.
 	Sum []byte `json:"sum"`
 }
 
-// block is consecutive events of a chunk.
+// block is a sequence of consecutive events within a chunk.
 type block struct {
 	keys
 	Chunk  int                 `json:"chunk"`
-	Skip   int64               `json:"skip,omitempty"` // events of the chunk before it
+	Skip   int64               `json:"skip,omitempty"` // number of events that precede the block in its chunk
 	Events int64               `json:"events"`
 	First  eventstore.Position `json:"first"`
 	Last   eventstore.Position `json:"last"`
@@ -67,7 +68,7 @@ func chunkSum(tail []byte, data io.Reader) ([]byte, error) {
 	return sum.Sum(nil)[:checksumBytes], err
 }
 
-// buildIndex reads a file, which the caller has verified.
+// buildIndex builds the index of a file that the caller has verified.
 func (f *File) buildIndex(file io.ReaderAt) (x *index, err error) {
 	x = &index{}
 	if x.Chunks, x.Tail, err = f.Format.layout().chunks(file, f.Size); err != nil {
@@ -107,7 +108,8 @@ func (f *File) buildIndex(file io.ReaderAt) (x *index, err error) {
 	return x, nil
 }
 
-// addBlocks divides the events of a chunk into blocks. It adds their terms to ofFile, until that has too many for a filter.
+// addBlocks divides a chunk's events into blocks. It also collects their terms in ofFile, until there are too many for
+// a file-level Bloom filter.
 func (x *index) addBlocks(n int, events chunkReader, channels map[string]bool, ofFile map[term]bool) error {
 	b, size, terms := block{Chunk: n}, 0, map[term]bool{}
 	for {
@@ -142,7 +144,7 @@ func weight(e *wire.Event) int {
 	return 128 + len(e.Bytes()) + len(e.Headers) + len(e.Data) + 8*(len(e.Messages)+len(e.Origins))
 }
 
-// summary returns the keys of the whole file.
+// summary merges the search keys of all blocks into those of the whole file.
 func (x *index) summary() *keys {
 	all := &keys{}
 	for i := range x.Blocks {
@@ -177,7 +179,7 @@ func (f *File) readIndex(dir storage.Store) (*index, error) {
 	return nil, unlessMissing(err)
 }
 
-// maxTail is far more than the footer of any table.
+// maxTail limits a file's trailer. It is far larger than any Parquet footer.
 const maxTail = 64 << 20
 
 // fits reports whether the ranges of an index lie within its file, and end near the size that the manifest states.
@@ -198,7 +200,7 @@ func (f *File) readSummary() *keys {
 
 const checksumBytes = 16
 
-// These cannot fail without options that are wrong.
+// These constructors fail only on invalid options.
 var (
 	indexEncoder = sync.OnceValue(func() *zstd.Encoder { e, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1)); return e })
 	indexDecoder = sync.OnceValue(func() *zstd.Decoder { d, _ := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1)); return d })
@@ -223,7 +225,7 @@ func (f *File) checksum(packed []byte) []byte {
 	return sum[:checksumBytes]
 }
 
-// withVerified calls use with a file that has the digest of the manifest.
+// withVerified verifies the file against its digest in the manifest, and passes it to use.
 func (f *File) withVerified(dir storage.Store, use func(io.ReaderAt) error) error {
 	file, err := dir.Open(f.Name, f.Size)
 	if err != nil {
@@ -251,7 +253,7 @@ func (f *File) damaged(dir storage.Store) error {
 func AddIndexes(ctx context.Context, location string, progress func(done, end eventstore.Position)) (all Manifest, added int, err error) {
 	dir, err := storage.At(ctx, location)
 	if err == nil {
-		err = checkFilled(dir) // edit would begin an archive
+		err = checkFilled(dir) // otherwise edit would create a new archive
 	}
 	if err != nil {
 		return all, 0, err
@@ -266,7 +268,7 @@ func AddIndexes(ctx context.Context, location string, progress func(done, end ev
 			case x == nil || !x.detailed():
 				err = f.withVerified(dir, func(file io.ReaderAt) error { return f.writeIndex(dir, file) })
 				added++
-			case summary == nil || summary.detailed() != x.summary().detailed(): // an earlier release has saved the manifest, or a run has ended early
+			case summary == nil || summary.detailed() != x.summary().detailed(): // an older release dropped the summary from the manifest, or a run was interrupted
 				f.Index = base64.StdEncoding.EncodeToString(f.bind(x.summary()))
 				added++
 			}

@@ -34,11 +34,11 @@ func mix(n uint64) uint64 {
 	return n ^ n>>31
 }
 
-// The sizes of filters. That of a whole file is part of the manifest, which every reader loads. So it is coarse, and a
-// file with many terms has none.
+// Bloom filter sizes. A whole file's filter is stored in the manifest, which every reader loads. So it is coarse, and
+// is omitted for a file with many terms.
 const (
-	blockFilterBits = 20 // for each term: 1 false positive in 15,000
-	fileFilterBits  = 10 // 1 in 120
+	blockFilterBits = 20 // bits per term: 1 false positive in 15,000
+	fileFilterBits  = 10 // bits per term: 1 false positive in 120
 	fileFilterTerms = 2048
 )
 

@@ -13,15 +13,16 @@ import (
 	"leat/eventstore/wire"
 )
 
-// keys says what the events of a block or a file may be about. Each set can have too much, but never too little.
+// keys summarizes the events of a block or file, so that lookups can skip it. Each set may have false positives, but no
+// false negatives.
 type keys struct {
 	Earliest int64 `json:"earliest"` // Unix microseconds
 	Latest   int64 `json:"latest"`
-	Named    spans `json:"named,omitempty"`    // messages, and the events whose erasure is recorded
-	Causes   spans `json:"causes,omitempty"`   // of published messages
+	Named    spans `json:"named,omitempty"`    // IDs of the messages mentioned, and positions of the events that recorded erasures edit
+	Causes   spans `json:"causes,omitempty"`   // cause IDs of the published messages
 	Arrivals spans `json:"arrivals,omitempty"` // channelKey of the channels that got messages
 	Settings spans `json:"settings,omitempty"` // of those that were declared, altered or deleted, and of "" for a snapshot
-	Trims    spans `json:"trims,omitempty"`    // of the streams that were trimmed
+	Trims    spans `json:"trims,omitempty"`    // channelKey of the streams that were trimmed
 	details
 }
 
@@ -31,13 +32,13 @@ type details struct {
 	Terms    filter `json:"terms,omitempty"`   // routing keys and causes
 	Origins  spans  `json:"origins,omitempty"` // messages that were copied or corrected, or that a schedule has published
 	Forks    spans  `json:"forks,omitempty"`   // channelKey of the streams that were forked within a message
-	Streams  spans  `json:"streams,omitempty"` // and of erasure.Traces.Streams
+	Streams  spans  `json:"streams,omitempty"` // channelKey of the streams in erasure.Traces.Streams
 	Topics   uint   `json:"topics,omitzero"`   // see erasure.Traces
 	Erasures bool   `json:"erasures,omitzero"` // there is a message.erased event
 	Blanks   bool   `json:"blanks,omitzero"`   // there is an erased message or schedule
 }
 
-// detailsVersion has to grow if the same events get other details: a verification builds them again.
+// detailsVersion must be incremented whenever the computation of details changes, because verification recomputes them.
 const detailsVersion = 1
 
 // detailed reports whether the details can rule anything out.
@@ -47,7 +48,7 @@ func (k *keys) mayHaveTerm(terms []term) bool {
 	return len(terms) > 0 && (!k.detailed() || k.Terms.hasAny(terms, k.Earliest))
 }
 
-// mayDeriveFrom reports whether there may be a copy or a correction of one of some messages, which are in order.
+// mayDeriveFrom reports whether the events may include a copy or correction of any of the sorted ids.
 func (k *keys) mayDeriveFrom(ids []eventstore.MessageID) bool {
 	if !k.detailed() {
 		return len(ids) > 0
@@ -61,7 +62,7 @@ func (k *keys) mayFork(streams []int64) bool {
 
 func (k *keys) mayErase() bool { return k.Erasures || !k.detailed() }
 
-// mayTrace selects the files and blocks whose events may share something with some traces.
+// mayTrace returns a filter for the files and blocks whose events may match the given erasure.Traces.
 func mayTrace(t erasure.Traces) func(*keys) bool {
 	terms, streams := keyTerms(t.Keys...), channelKeys(t.Streams)
 	return func(k *keys) bool {
@@ -69,7 +70,7 @@ func mayTrace(t erasure.Traces) func(*keys) bool {
 	}
 }
 
-// How many ranges a set has at most, and the gap below which ranges are always joined.
+// The maximum number of ranges per set, and the gap below which ranges are always merged.
 const (
 	blockSpans = 64
 	fileSpans  = 32
@@ -199,7 +200,7 @@ func (k *keys) sets() []*spans {
 	return []*spans{&k.Named, &k.Causes, &k.Arrivals, &k.Settings, &k.Trims, &k.Origins, &k.Forks, &k.Streams}
 }
 
-// merge leaves out the filter.
+// merge adds the keys of other, except for its Bloom filter.
 func (k *keys) merge(other *keys) {
 	k.Version, k.Topics, k.Erasures, k.Blanks = other.Version, k.Topics|other.Topics, k.Erasures || other.Erasures, k.Blanks || other.Blanks
 	k.addTimes(other.Earliest, other.Latest)
@@ -215,7 +216,7 @@ func (k *keys) shrink(most int) {
 	}
 }
 
-// spans is a set of numbers, as ranges with both ends. After shrink they are in order.
+// spans is a set of numbers, stored as inclusive ranges. They are sorted after shrink.
 type spans [][2]int64
 
 func (s *spans) add(low, high int64) {
@@ -253,7 +254,7 @@ func (s *spans) join(gap int64) {
 	*s = joined
 }
 
-// hasAny reports whether the set has one of some numbers, which are in order.
+// hasAny reports whether the set contains any of the sorted numbers.
 func hasAny[T ~int64](s spans, numbers ...T) bool {
 	return slices.ContainsFunc(s, func(r [2]int64) bool {
 		i, _ := slices.BinarySearch(numbers, T(r[0]))

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	chunkBytes    = 4 << 20 // of the rows of one transaction
-	partitionSize = 1 << 23 // positions; the least of leat_core.partition_size
+	chunkBytes    = 4 << 20 // bytes of rows loaded per transaction
+	partitionSize = 1 << 23 // in positions; the minimum of leat_core.partition_size
 )
 
 const targetSQL = `-- archive.target
@@ -26,7 +26,7 @@ select (select r.archive from leat.archive_restore r),
 const beginRestoreSQL = `-- archive.beginRestore
 insert into leat.archive_restore (archive) values ($1)`
 
-// begin reserves an empty database for this archive, or finds that it is reserved already.
+// begin reserves an empty database for restoring this archive, unless an earlier attempt has done so.
 func (r *Restore) begin(ctx context.Context, tx pgx.Tx) error {
 	var (
 		reserved       *string
@@ -57,7 +57,7 @@ begin
 end
 $$`
 
-// The sequence is at the end of the last partition, so this makes exactly one.
+// addPartitionSQL first moves the sequence to the end of the last partition, so that it creates exactly one more.
 const addPartitionSQL = `-- archive.addPartition
 select leat_core.make_partitions($2 - setval('leat.position_seq', $1), 1)`
 
@@ -90,7 +90,7 @@ func (r *Restore) partition(ctx context.Context, tx pgx.Tx) error {
 	return tx.SendBatch(ctx, batch).Close()
 }
 
-// A log that has been cut lacks nothing.
+// Once the log has been truncated to the restore point, it counts as fully loaded.
 const loadedSQL = `-- archive.loaded
 select case when r.last_position is null then (select coalesce(max(e.position), 0) from leat.events e) else $1 end
 from leat.archive_restore r`
@@ -98,7 +98,7 @@ from leat.archive_restore r`
 // chunk is the input of one COPY.
 type chunk struct {
 	rows []byte
-	done int64 // events of the archive up to its end
+	done int64 // number of archived events up to the end of this chunk
 }
 
 // load copies the events that the log lacks. Decoding and writing overlap.

@@ -12,10 +12,10 @@ import (
 	"leat/eventstore/archive/internal/storage"
 )
 
-// companions are the extensions of the files that belong to a file of events, and have its name.
+// companions lists the extensions of an event file's sidecar files, which share its base name.
 var companions = []string{treeExtension, indexExtension}
 
-// edit lets change work on an archive as its only writer. from may be nil.
+// edit locks an archive for writing, and calls change. from may be nil.
 func edit(ctx context.Context, from Source, location string, change func(dir storage.Store, m *Manifest) error) (err error) {
 	dir, err := storage.At(ctx, location)
 	if err == nil {
@@ -41,7 +41,7 @@ func edit(ctx context.Context, from Source, location string, change func(dir sto
 	return errors.Join(change(dir, &m), found.spared)
 }
 
-// The form of File.Writer.
+// The format of File.Writer, the ID of the run that wrote a file.
 const (
 	writerLetters = "abcdefghijklmnopqrstuvwxyz234567"
 	writerLength  = 10

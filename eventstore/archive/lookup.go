@@ -33,8 +33,8 @@ func (s *Snapshot) Event(p eventstore.Position) (*wire.Event, error) {
 	return nil, err
 }
 
-// Naming visits the events up to a position that name some messages, in order, once for each of these messages. A range of ids
-// names only the messages of its event's channel, which the caller has to check.
+// Naming visits, in order, the events up to a position that refer to any of the messages, once per message. An ID range
+// covers only messages of its event's channel, which the caller has to check.
 func (s *Snapshot) Naming(ids []eventstore.MessageID, high eventstore.Position, visit func(eventstore.MessageID, *wire.Event) (more bool)) error {
 	if ids = slices.Compact(slices.Sorted(slices.Values(ids))); len(ids) == 0 {
 		return nil
@@ -58,7 +58,7 @@ func (s *Snapshot) Naming(ids []eventstore.MessageID, high eventstore.Position, 
 	})
 }
 
-// Effects returns the first messages up to a position that name one of some messages as a cause.
+// Effects returns the first messages, up to a position, that were caused by any of the given messages.
 func (s *Snapshot) Effects(causes []eventstore.MessageID, high eventstore.Position, limit int) (effects []eventstore.MessageID, err error) {
 	if causes = slices.Sorted(slices.Values(causes)); len(causes) == 0 {
 		return nil, nil
@@ -94,7 +94,8 @@ func (s *Snapshot) Arrivals(channels []string, low, high eventstore.Position, vi
 	return s.arrivals(channels, nil, low, high, visit)
 }
 
-// LastArrivals is Arrivals for a Window, and returns where that begins. With a routing key, it skips most events that lack it.
+// LastArrivals is like Arrivals, but reads only a Window and returns the window's start. Given a routing key, it skips
+// most events without that key.
 func (s *Snapshot) LastArrivals(
 	channels []string, key *string, low, high eventstore.Position, events int64, visit func(*wire.Event) (more bool, err error),
 ) (eventstore.Position, error) {
@@ -118,7 +119,8 @@ func (s *Snapshot) arrivals(channels []string, key *string, low, high eventstore
 	})
 }
 
-// FirstSince returns the position of the first event from low to high that has a time or a later one, or else high+1.
+// FirstSince returns the position of the first event from low to high whose time is at or after at, or high+1 if there
+// is none.
 func (s *Snapshot) FirstSince(at time.Time, low, high eventstore.Position) (eventstore.Position, error) {
 	first := max(low, high+1)
 	err := s.each(search{low: low, high: high, may: func(k *keys) bool { return k.Latest >= at.UnixMicro() }}, func(e *wire.Event) (bool, error) {
@@ -131,8 +133,8 @@ func (s *Snapshot) FirstSince(at time.Time, low, high eventstore.Position) (even
 	return first, err
 }
 
-// Window returns where Arrivals has to begin to read about so many events before a position. It takes whole chunks, which can
-// only be read forwards.
+// Window returns the position at which Arrivals must start in order to read about the given number of events before
+// high. It rounds to whole chunks, which can only be read forwards.
 func (s *Snapshot) Window(channels []string, low, high eventstore.Position, events int64) (eventstore.Position, error) {
 	return s.window(mayArrive(channels, nil), low, high, events)
 }

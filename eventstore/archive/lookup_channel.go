@@ -7,7 +7,7 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Channel is one life of a channel's name, as far as the archive knows it.
+// Channel is one incarnation of a channel name, from declaration to deletion, as far as the archive knows it.
 type Channel struct {
 	Kind     string              // "": unknown
 	Declared eventstore.Position // 0: unknown
@@ -16,7 +16,7 @@ type Channel struct {
 
 	firstOffset *eventstore.Offset
 	name        string
-	known       eventstore.Position // it has had the name at least since here
+	known       eventstore.Position // earliest position at which the channel is known to have had the name
 }
 
 // Channel returns the channel that had a name at a position.

@@ -23,7 +23,7 @@ func (s *Snapshot) End() (eventstore.Position, time.Time, error) {
 	if f.Seal == f.To+1 { // every sealed transaction had ended before the seal drew its position
 		return s.Last, at, nil
 	}
-	// The manifest leaves out the transactions whose events all have the same time. Those are short.
+	// The manifest omits transactions whose events share one timestamp. Those are short, so a small margin covers them.
 	at = at.Add(-time.Second)
 	end, err := s.FirstSince(at, s.First, s.Last)
 	if err != nil || f.Transactions == "" {

@@ -8,7 +8,7 @@ import (
 	"leat/eventstore/wire"
 )
 
-// sealed is a Snapshot as an eventstore.ArchivedLog.
+// sealed adapts a Snapshot to eventstore.ArchivedLog.
 type sealed struct{ *Snapshot }
 
 func (s sealed) End() eventstore.Position { return s.Last }
@@ -22,7 +22,7 @@ func (s sealed) segments(n int) (tree.Segments, error) {
 	if !found {
 		f := s.files[n].File
 		listed := f.Tree
-		f.Tree = true // an earlier release saves the manifest without this field
+		f.Tree = true // older releases drop this field when they save the manifest
 		t, _, err := f.openTree(s.dir)
 		if !listed {
 			err = unlessMissing(err)
@@ -76,8 +76,8 @@ func (s sealed) LastSigned() (*tree.Segment, error) {
 	return nil, nil
 }
 
-// SegmentOfLeaf counts back from the last file, because each event is a leaf. That finds the right file at once, except among
-// those of kept events.
+// SegmentOfLeaf finds the segment of a Merkle leaf by counting events back from the last file, since each event is one
+// leaf. That finds the right file at once, except among the files of events that retention kept.
 func (s sealed) SegmentOfLeaf(index int64) (*tree.Segment, error) {
 	for n := len(s.files) - 1; n >= 0; {
 		open, err := s.segments(n)

@@ -19,17 +19,17 @@ const (
 type Manifest struct {
 	Format string `json:"format"`
 	Files  []File `json:"files"`
-	// The messages that events up to this position have erased are erased in all files, too.
+	// All erasures up to this position have been applied to all files.
 	Erased eventstore.Position `json:"erased"`
-	// The messages of an erasure in a closed archive, until it has finished. Its selector may no longer find them.
+	// The messages of an unfinished erasure in a closed archive, because its selector may no longer find them.
 	Erasing []eventstore.MessageID `json:"erasing,omitempty"`
 
-	version storage.Version // of manifest.json, as it was read or saved
-	parts   []part          // the first files are listed in these
-	writer  string          // see File.Writer; that of this run
-	folds   bool            // saving may add parts
+	version storage.Version // version of manifest.json when it was last read or saved
+	parts   []part          // manifest parts, which list the older files
+	writer  string          // this run's ID; see File.Writer
+	folds   bool            // saving may move entries into new parts
 
-	suspects []string // files that the sweep before this run found missing or cut
+	suspects []string // files that the sweep before this run found missing or truncated
 }
 
 // File is a range of the log in a file.
@@ -39,26 +39,26 @@ type File struct {
 	From     eventstore.Position `json:"from"`
 	To       eventstore.Position `json:"to"`
 	Events   int64               `json:"events"`
-	Bytes    int64               `json:"bytes"` // of the lines
-	Size     int64               `json:"size"`  // of the file
+	Bytes    int64               `json:"bytes"` // uncompressed size, as NDJSON
+	Size     int64               `json:"size"`  // size of the stored file
 	SHA256   eventstore.Digest   `json:"sha256"`
-	Digest   eventstore.Digest   `json:"digest"`   // of the chain at To
-	Previous eventstore.Digest   `json:"previous"` // and before From
+	Digest   eventstore.Digest   `json:"digest"`   // digest of the hash chain at To
+	Previous eventstore.Digest   `json:"previous"` // digest of the hash chain before From
 	Seal     eventstore.Position `json:"seal"`     // the log.sealed event that ends it
-	// The file was written anew without the messages that this event, or an earlier one, has
-	// erased. 0: never.
+	// Position of the last erasure for which the file was rewritten, or 0 if it never was.
 	Erased eventstore.Position `json:"erased,omitempty"`
-	// The broker's confirmation of that, if the log could no longer continue the archive (evidence.Keys.Receipt).
+	// The broker's receipt for that rewrite, if the log could no longer append to the archive (evidence.Keys.Receipt).
 	Receipt string `json:"receipt,omitempty"`
 
-	// The positions after which a transaction continues, as a PostgreSQL multirange. A restore
-	// does not end there. Empty if the broker could not tell.
+	// The positions that lie in the middle of a transaction, as a PostgreSQL multirange. A restore never stops at one.
+	// Empty if the broker could not tell.
 	Transactions string `json:"transactions,omitempty"`
-	// Where the other seals end whose events come after the file. A restore computes them again.
+	// End positions of the file's other seals whose log.sealed events come after the file. A restore recomputes these
+	// seals.
 	SealEnds []eventstore.Position `json:"sealEnds,omitempty"`
-	// Whether a file with the further extension .tree has the salts and hashes of the events.
+	// Whether a .tree sidecar file holds the salts and hashes of the events.
 	Tree bool `json:"tree,omitempty"`
-	// A summary of the file with the further extension .index, by which a lookup skips both.
+	// A summary of the .index sidecar file, which lets a lookup skip both the index and the events.
 	Index string `json:"index,omitempty"`
 	// In a bucket: a random name of the run that has written the file. It is part of the file's name, so no two runs ever
 	// write the same object.
@@ -70,8 +70,8 @@ func (f *File) cursor() eventstore.ChainPoint {
 	return eventstore.ChainPoint{To: f.To, Digest: f.Digest, Seal: f.Seal}
 }
 
-// kept reports whether the file has events that retention had kept when the archive was started. The
-// chain does not advance over them, and Seal is the log.dropped event that has their digests.
+// kept reports whether the file holds compacted events, which retention had kept before the archive was started. The
+// hash chain does not advance over them, and Seal is the log.dropped event with their digests.
 func (f *File) kept() bool { return f.Digest == f.Previous }
 
 // completeFrom returns the position from which the archive has all events.
@@ -118,7 +118,7 @@ func (m *Manifest) checkSizes(dir storage.Store, sizes map[string]int64) error {
 	for i := range m.Files {
 		f := &m.Files[i]
 		if _, found := sizes[f.treeName()]; found {
-			f.Tree = true // the program of an earlier release saves the manifest without this field
+			f.Tree = true // older releases drop this field when they save the manifest
 		}
 		size, found := sizes[f.Name]
 		if !found {
@@ -134,7 +134,7 @@ func (m *Manifest) checkSizes(dir storage.Store, sizes map[string]int64) error {
 func (m *Manifest) check() error {
 	for i := range m.Files {
 		f := &m.Files[i]
-		if f.Format == "" { // from a version that had only this format
+		if f.Format == "" { // written by a release that supported only NDJSON
 			f.Format = NDJSON
 		}
 		if _, err := ParseFormat(string(f.Format)); err != nil {
@@ -150,8 +150,8 @@ func (m *Manifest) check() error {
 	return nil
 }
 
-// name returns the name that the file must have. A file that is written anew gets another name, so
-// that the old file stays whole until the manifest lists the new one.
+// name returns the name that the file must have. A rewritten file gets a new name, so that the old one stays intact
+// until the manifest lists the new one.
 func (f *File) name() string {
 	name := fmt.Sprintf("events-%019d-%019d", f.From, f.To)
 	if f.Erased > 0 {
@@ -163,7 +163,7 @@ func (f *File) name() string {
 	return name + f.Format.codec().extension()
 }
 
-// remove deletes the file and its companions.
+// remove deletes the file and its sidecar files.
 func (f *File) remove(dir storage.Store) error {
 	err := dir.Remove(f.Name)
 	for _, extension := range companions {

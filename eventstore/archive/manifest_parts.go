@@ -19,17 +19,18 @@ import (
 
 const (
 	partPrefix = "manifest-"
-	// partedFormat keeps earlier releases from taking the end of a manifest for all of it.
+	// partedFormat marks a manifest that is split into parts, so that older releases do not mistake its last entries
+	// for the whole.
 	partedFormat = "leat-archive-2"
 )
 
-const partBytes = 256 << 10 // of the entries that manifest.json may have before they move to a part
+const partBytes = 256 << 10 // size of the entries in manifest.json at which they move to a part
 
 // storedManifest is the content of manifest.json. Its Files are those after the parts.
 type storedManifest struct {
 	Manifest
 	Parts  []part `json:"parts,omitempty"`
-	Writer string `json:"writer,omitempty"` // makes the text of each writer differ
+	Writer string `json:"writer,omitempty"` // makes each writer's manifest content unique
 }
 
 // part is an immutable file with consecutive entries of the manifest. Thanks to parts, adding a file to an old archive
@@ -123,7 +124,7 @@ func writePart(dir storage.Store, text []byte, files int) (part, error) {
 	})
 }
 
-// save replaces the manifest in one step.
+// save replaces the manifest atomically.
 func (m *Manifest) save(dir storage.Store) error {
 	var replaced []string
 	rest := m.Files

@@ -21,7 +21,7 @@ const maxLine = 256 << 20
 var anyPayload = json.JoinOptions(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 
 type ndjsonCodec struct {
-	skip func(line []byte) bool // lines that read need not decode or visit; nil: none
+	skip func(line []byte) bool // reports lines that can be skipped without decoding; may be nil
 }
 
 func (ndjsonCodec) extension() string { return ".ndjson.zst" }
@@ -35,7 +35,7 @@ func (ndjsonCodec) write(to io.Writer) (io.WriteCloser, error) {
 type ndjsonWriter struct {
 	packed *zstd.Encoder
 	to     io.Writer
-	bytes  int  // in the frame
+	bytes  int  // bytes written to the current frame
 	full   bool // the next byte begins a frame
 }
 

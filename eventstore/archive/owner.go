@@ -11,9 +11,9 @@ import (
 	"leat/eventstore/archive/internal/storage"
 )
 
-// An archive belongs to the database whose log it ends in. A copy of that database has the same log at first, and then a
-// log.restored event that the archive lacks. Once a copy has taken over and added that event, the original's log no longer
-// continues the archive. So the archive needs no record of its owner.
+// An archive belongs to the database whose log continues it. A copy of that database starts with the same log, followed
+// by a log.restored event that the archive lacks. Once the copy has taken over and archived that event, the original's
+// log no longer continues the archive. So the archive needs no record of its owner.
 
 var errCopy = errors.New("this database is a copy of the one that writes the archive, and only reads it: " +
 	"if it replaces the original, run leat archive --takeover; otherwise start its brokers with another --archive, or with --archive off")
@@ -30,11 +30,11 @@ const ownSQL = `-- archive.own
 update leat.archiver set needs_takeover = $2, owned_since = case when $2 then owned_since else greatest(owned_since, $3) end
 where location = $1 and owned_since < $3`
 
-// owner is what the database knows about its archive and about its own past.
+// owner is the database's state that determines whether it owns the archive.
 type owner struct {
 	location         string
 	archivedTo       eventstore.Position
-	doubtful         bool // the archive has not been seen to contain copied
+	doubtful         bool // the archive is not known to contain the event at position copied
 	copied, restored eventstore.Position
 }
 
@@ -89,7 +89,7 @@ func (m *Manifest) checkEnd(reached eventstore.Position) error {
 		"the same directory, or begin a new archive after a start with --archive off", m.last(), reached, manifestName)
 }
 
-// guardedSource is a Source that knows of archives which its database must leave alone.
+// guardedSource is a Source that can tell which archives its database must not write to.
 type guardedSource interface {
 	// MayWrite returns an error if the database is a copy, and the archive at a location is that of the original.
 	MayWrite(ctx context.Context, location string) error

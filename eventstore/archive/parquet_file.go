@@ -13,14 +13,14 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Bounds of the memory for writing, and of the bytes that a reader needs for one row.
+// Size limits that cap the writer's memory, and how much a reader has to fetch for one row.
 const (
-	groupBytes = 32 << 20 // of the lines in a row group; the last line may exceed it
-	batchRows  = 64       // that the library gets at once
+	groupBytes = 32 << 20 // NDJSON bytes per row group; the last line may exceed it
+	batchRows  = 64       // rows per call of the Parquet library
 	batchBytes = 256 << 10
 )
 
-var groupRows = 100_000 // in a row group; tests use fewer
+var groupRows = 100_000 // rows per row group; tests lower it
 
 type parquetCodec struct{}
 
@@ -30,15 +30,15 @@ func (parquetCodec) write(to io.Writer) (io.WriteCloser, error) {
 	options := []parquet.WriterOption{
 		schema,
 		parquet.Compression(&parquet.Zstd),
-		// More readers know these settings than the defaults.
+		// These settings are compatible with more readers than the defaults.
 		parquet.DataPageVersion(1),
 		parquet.DefaultEncodingFor(parquet.ByteArray, &parquet.Plain),
-		parquet.DataPageStatistics(false), // row groups have them
+		parquet.DataPageStatistics(false), // row groups have their own statistics
 		parquet.KeyValueMetadata("leat.nonce", nonce()),
 		parquet.DictionaryMaxBytes(1 << 20),
 		parquet.SortingWriterConfig(parquet.SortingColumns(parquet.Ascending("position"))),
 	}
-	for _, blob := range []string{"payload", "headers", "data"} { // their bounds would be as long as the values
+	for _, blob := range []string{"payload", "headers", "data"} { // their min/max statistics would be as long as the values
 		options = append(options, parquet.SkipPageBounds(blob))
 	}
 	out := &footerHolder{to: to}
@@ -50,10 +50,10 @@ type parquetWriter struct {
 	out        *footerHolder
 	table      *parquet.GenericWriter[any]
 	rows       []parquet.Row
-	bytes      int    // of the lines in rows
-	groupRows  int    // already in the row group
-	groupBytes int    // of their lines
-	line       []byte // as a reader will get it from the row
+	bytes      int    // NDJSON size of the buffered rows
+	groupRows  int    // rows in the current row group
+	groupBytes int    // NDJSON size of the row group so far
+	line       []byte // the line as a reader will reconstruct it from the row
 }
 
 // Write writes whole lines.

@@ -10,7 +10,7 @@ import (
 	"github.com/parquet-go/parquet-go/format"
 )
 
-// footerHolder writes to another writer. While holding is set, it keeps the data instead.
+// footerHolder is a pass-through writer that buffers the data instead while holding is set.
 type footerHolder struct {
 	to      io.Writer
 	passed  int64
@@ -27,17 +27,17 @@ func (h *footerHolder) Write(data []byte) (int, error) {
 	return n, err
 }
 
-// pass writes the data that was kept, without the page index. The library always makes this index, and
-// marks columns without bounds as empty there, so that readers would skip pages with matching rows.
-// Row groups are small and have their own bounds, so readers do not need the index.
+// pass writes the buffered data without the page index. The library always writes that index, and marks columns without
+// min/max statistics as empty in it, which would make readers skip pages with matching rows. Row groups are small and
+// have their own statistics, so the index is not needed.
 func (h *footerHolder) pass() error {
-	const tail = 8 // the footer's size, and PAR1
+	const tail = 8 // the footer's size, and the magic number PAR1
 	data := h.held.Bytes()
 	if len(data) < tail {
 		return errors.New("parquet: a file without a footer")
 	}
 	size := int64(binary.LittleEndian.Uint32(data[len(data)-tail:]))
-	begin := int64(len(data)-tail) - size // of the footer
+	begin := int64(len(data)-tail) - size // start of the footer
 	if begin < 0 {
 		return errors.New("parquet: a footer that is longer than what was written last")
 	}
@@ -46,7 +46,7 @@ func (h *footerHolder) pass() error {
 	if err := thrift.Unmarshal(protocol, data[begin:begin+size], &meta); err != nil {
 		return err
 	}
-	end := begin // of the row groups
+	end := begin // end of the row groups
 	for _, group := range meta.RowGroups {
 		for i := range group.Columns {
 			c := &group.Columns[i]

@@ -19,7 +19,7 @@ import (
 // bound. Read checks the digest of a file before it visits the events of the file.
 func Read(dir string, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
 	store, m, err := openFilled(context.Background(), dir)
-	if _, one := errors.AsType[*fileError](err); one { // only the files of the range have to be there
+	if _, one := errors.AsType[*fileError](err); one { // tolerate missing files outside the requested range
 		err = m.checkRange(store, first, last)
 	}
 	if err != nil {
@@ -73,7 +73,7 @@ func (m *Manifest) read(dir storage.Store, first, last eventstore.Position, visi
 // ErrUnavailable marks the errors of a request to a bucket, apart from a missing file.
 var ErrUnavailable = storage.ErrUnavailable
 
-// Reach returns an error unless there is a manifest in dir, whatever its content.
+// Reach checks that dir is reachable and has a manifest, without validating it.
 func Reach(ctx context.Context, dir string) error {
 	store, err := storage.At(ctx, dir)
 	if err != nil {
@@ -129,7 +129,7 @@ func (f *File) verify(dir storage.Store) (err error) {
 	if eventstore.Digest(sum.Sum(nil)) == f.SHA256 {
 		return nil
 	}
-	if f.Format == Parquet { // the library must not read a damaged table
+	if f.Format == Parquet { // the Parquet library must not be given a damaged file
 		return fmt.Errorf("%s is not what was archived: its SHA-256 differs from the manifest's", path)
 	}
 	last := f.From - 1
@@ -143,7 +143,7 @@ func (f *File) verify(dir storage.Store) (err error) {
 	return fmt.Errorf("%s is not what was archived: it is damaged behind position %d: %w", path, last, err)
 }
 
-// errStop ends a visit early. It is not io.EOF, because reading a cut file may return that.
+// errStop ends an iteration early. It is not io.EOF, because reading a truncated file may return that.
 var errStop = errors.New("enough")
 
 // each visits the events of a file until an error.
@@ -155,7 +155,7 @@ func (f *File) each(dir storage.Store, visit func(e *wire.Event, line []byte) er
 	defer func() { err = errors.Join(err, file.Close()) }()
 	var (
 		events int64
-		failed error // of visit
+		failed error // error returned by visit
 	)
 	err = f.Format.codec().read(file, func(e *wire.Event, line []byte) error {
 		events++

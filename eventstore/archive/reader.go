@@ -15,20 +15,20 @@ import (
 	"leat/eventstore/wire"
 )
 
-// A Reader serves so many lookups at once. Others wait, up to a time.
+// The maximum number of concurrent lookups per Reader, and how long further ones wait.
 const (
 	readers        = 2
 	readerPatience = 30 * time.Second
 )
 
-// keptBlocks is how many entries of indexes a Reader keeps from one lookup to the next. Each takes some KiB. Tests use fewer.
+// keptBlocks is how many index entries a Reader caches between lookups. Each takes a few KiB. Tests lower it.
 var keptBlocks int64 = 20_000
 
-// mostBlocks bounds them within a lookup.
+// mostBlocks limits the cached index entries during a lookup.
 const mostBlocks = 50_000
 
-// How much a Reader keeps of decoded events, compressed chunks and trees. The proof of a flow is a lookup for each
-// message, and most of them need the same ones.
+// Sizes of a Reader's caches of decoded events, compressed chunks and trees. A flow proof does one lookup per message,
+// and most of these need the same data.
 const (
 	keptEventBytes = 32 << 20
 	keptChunkBytes = 32 << 20
@@ -40,9 +40,9 @@ const (
 type Reader struct {
 	dir     storage.Store
 	slots   chan struct{}
-	bytes   atomic.Int64 // read so far; tests and benchmarks measure lookups by it
-	indexed atomic.Int64 // blocks in the indexes that files hold
-	erasing bool         // it serves an erasure, which searches several times, so it also completes the indexes of earlier releases
+	bytes   atomic.Int64 // bytes read so far, for tests and benchmarks
+	indexed atomic.Int64 // number of blocks in the cached indexes
+	erasing bool         // used by an erasure, which searches repeatedly, so it also upgrades the indexes of older releases
 
 	blocks recent[[]*wire.Event]
 	chunks recent[pieces]
@@ -57,7 +57,7 @@ type Reader struct {
 // indexedFile is what a Reader knows of a file.
 type indexedFile struct {
 	File
-	summary atomic.Pointer[keys] // nil: only the index can tell
+	summary atomic.Pointer[keys] // nil: no summary, so the index must be read
 	index   atomic.Pointer[index]
 }
 
@@ -161,7 +161,7 @@ func (r *Reader) snapshot(ctx context.Context, stale bool) (*Snapshot, error) {
 func (r *Reader) forgetIndexes(files []*indexedFile) {
 	r.indexed.Store(0)
 	for _, f := range files {
-		f.index.Store(nil) // the summary stays, so a later lookup loads only those that it needs
+		f.index.Store(nil) // the summary stays, so later lookups reload only the indexes that they need
 	}
 }
 
@@ -171,7 +171,7 @@ func (r *Reader) forgetEvents() {
 	r.trees.clear()
 }
 
-// view returns the archive under a manifest. The caller holds mu, or is the only user of the Reader.
+// view returns a Snapshot of the archive for a manifest. The caller holds mu, or is the Reader's only user.
 func (r *Reader) view(ctx context.Context, m *Manifest) *Snapshot {
 	files := make([]*indexedFile, len(m.Files))
 	for i := range m.Files {
@@ -202,7 +202,7 @@ type countingStore struct {
 
 func (s countingStore) Open(name string, size int64) (storage.File, error) {
 	file, err := s.Store.Open(name, size)
-	if err == nil && size == storage.UnknownSize { // a tree, which is read as a whole
+	if err == nil && size == storage.UnknownSize { // a Merkle tree file, which is read whole
 		s.bytes.Add(file.Size())
 	}
 	return file, err

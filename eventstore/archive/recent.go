@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// recent keeps the values that were used last, up to a size. It is safe for concurrent use.
+// recent is a size-limited LRU cache. It is safe for concurrent use.
 type recent[T any] struct {
 	mu      sync.Mutex
 	entries []entry[T]

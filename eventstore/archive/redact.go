@@ -14,10 +14,10 @@ import (
 	"leat/eventstore/wire"
 )
 
-// redact writes a file anew, with the changes that edit makes, and destroys the salts of the old
-// values. An earlier release has sealed a limited event, so edit may only erase its payload and
-// headers. The old file stays until the manifest names the new one. The log gets the digest of the new file, and the
-// records that prove the erasure of the messages up to dropped.
+// redact rewrites a file with the changes that edit makes, and destroys the salts of the old values. An event is
+// limited if an earlier release sealed it; edit may then erase only its payload and headers. The old file stays until
+// the manifest lists the new one. The log records the new file's digest, and the proofs of erasure for messages up to
+// the position dropped.
 func (m *Manifest) redact(ctx context.Context, from Source, dir storage.Store, i int, last, dropped eventstore.Position,
 	edit func(e *wire.Event, limited bool) (changed bool),
 ) error {
@@ -31,7 +31,7 @@ func (m *Manifest) redact(ctx context.Context, from Source, dir storage.Store, i
 	}
 	var unrecorded []tree.Rewrite
 	f := old
-	f.Erased, f.Receipt = max(last, old.Erased+1), "" // the name must change
+	f.Erased, f.Receipt = max(last, old.Erased+1), "" // the rewritten file needs a different name
 	f.Writer = m.writer
 	f.Name = f.name()
 	err = f.pack(dir, old.Events, func(w io.Writer) error {
@@ -63,7 +63,7 @@ func (m *Manifest) redact(ctx context.Context, from Source, dir storage.Store, i
 	if err := recordRewrites(ctx, from, unrecorded); err != nil {
 		return err
 	}
-	if closed, ok := from.(closedSource); ok { // the archive verifies even if the run ends after this file
+	if closed, ok := from.(closedSource); ok { // so that the archive still verifies if the run stops after this file
 		if f.Receipt, err = closed.receipt(ctx, &f); err != nil {
 			return err
 		}
@@ -96,8 +96,9 @@ func redactEvent(open tree.Segments, e *wire.Event, edit func(*wire.Event, bool)
 	return true, added, err
 }
 
-// recordRewrites lets a broker's own log record what an erasure has rewritten in events that the log has dropped. Without the record,
-// a proof has to withhold what is left of those fields, such as the causes that were sealed together with a dedup id.
+// recordRewrites records in the broker's log which fields an erasure rewrote in events that exist only in the archive.
+// Without that record, a proof has to withhold the rest of those fields, such as causes that were sealed together with
+// a dedup ID.
 func recordRewrites(ctx context.Context, from Source, rewrites []tree.Rewrite) error {
 	log, ok := from.(interface {
 		NoteRewrites(ctx context.Context, rewrites json.RawMessage) error

@@ -34,8 +34,8 @@ type RestoreConfig struct {
 type Restored struct {
 	From  eventstore.Position `json:"from"`
 	To    eventstore.Position `json:"to"`
-	At    time.Time           `json:"at"`    // of the last restored event
-	Epoch eventstore.Position `json:"epoch"` // the new one of all streams
+	At    time.Time           `json:"at"`    // time of the last restored event
+	Epoch eventstore.Position `json:"epoch"` // the new epoch of all streams
 	Notes []string            `json:"notes"` // what is missing, or has to be set again
 }
 
@@ -47,8 +47,8 @@ type Restore struct {
 	events   int64
 	survey   *survey
 	guessed  []eventstore.GuessedChannel
-	seals    []eventstore.Seal       // whose events come after the archive
-	refuted  []eventstore.ChainFault // what Verify has found, and Reseal accepts
+	seals    []eventstore.Seal       // seals whose log.sealed events come after the archive's end
+	refuted  []eventstore.ChainFault // faults that Verify found, and that Reseal overrides
 	verified Verified
 
 	pool   *pgxpool.Pool
@@ -111,7 +111,7 @@ func (r *Restore) Run(ctx context.Context, pool *pgxpool.Pool, rebuild func(cont
 	return r.result, nil
 }
 
-// The lock waits for the last transaction of a run that was killed. Nobody else uses the database.
+// The lock makes a new run wait for a killed run's last transaction. Nothing else uses the database during a restore.
 const beginStep = `set local idle_in_transaction_session_timeout = 0; set local lock_timeout = 0; lock table leat.archive_restore in exclusive mode`
 
 func (r *Restore) step(ctx context.Context, do func(context.Context, pgx.Tx) error) error {

@@ -14,10 +14,10 @@ import (
 const beforeTimeSQL = `-- archive.beforeTime
 select least(min(e.position) - 1, $2) from leat.events e where e.at > $1`
 
-// boundarySQL moves the position $1 before the commands that continue after it. A span [a,b) says
-// that one command has the events a and b. $2 has the spans of the manifest. With $3, or before a
-// restore, the manifest lacks them, and the last three rules infer them from the events. They also replace
-// a span from an edited event to its erasure, which earlier releases took for one command.
+// boundarySQL moves the position $1 back until it no longer splits a command. A span [a,b) means that events a and b
+// belong to one command. $2 holds the manifest's spans. If $3 is set, or for events before a restore, the manifest has
+// none, and the last three rules infer them from the events. These also replace a span from an edited event to its
+// erasure, which earlier releases mistook for one command.
 const boundarySQL = `-- archive.boundary
 with recorded (span) as (
     select unnest(m::int8multirange) from unnest($2::text[]) m
@@ -43,7 +43,7 @@ with recorded (span) as (
     (select r.span from recorded r except select m.span from mistaken m)
     union all
     select int8range(min(n.position), greatest(max(n.position), max(n.last_copy))) from near n group by n.at
-    union all -- a batch whose rows read the clock one by one
+    union all -- a batch whose rows each have their own timestamp
     select int8range(i.previous, i.position) from inferred i
     where i.kind = 'message.published' and i.previous_kind = i.kind and i.pause < '500 microseconds'
     union all -- a dead letter and its copy
@@ -55,7 +55,8 @@ with recorded (span) as (
 )
 select coalesce((select lower(s) - 1 from unnest((select range_agg(span) from spans)) s where s @> $1::bigint), $1)`
 
-// Of the later events, those stay that describe the earlier ones. So an erasure is never undone.
+// cutSQL deletes the events after the restore point, except those that describe earlier events, so that an erasure is
+// never undone.
 const cutSQL = `-- archive.cut
 delete from leat.events e
 where e.position > $1 and e.position <= $2
@@ -122,8 +123,8 @@ func (r *Restore) cut(ctx context.Context, tx pgx.Tx) error {
 	return r.dropSegments(ctx, tx, last+1)
 }
 
-// The log of an archive that was started after retention begins where it began then. It needs the
-// files of the events that were kept ($2).
+// If the archive was started after retention had dropped events, the restored log begins where the original began at
+// that time. This requires the files with the events that retention kept ($2).
 const anchorSQL = `-- archive.anchor
 insert into leat.log_begin (first_position, event)
 select $1::bigint, e.position
@@ -169,7 +170,7 @@ select exists (
     select from leat.events e
     where e.kind = 'catalog.snapshot' and leat_core.is_rare(e.kind, e.data) and (e.data ->> 'as_of')::bigint >= $1::bigint - 1)`
 
-// anchor gives a log that does not begin at position 1 the state from before its beginning.
+// anchor records the initial state for a restored log that does not begin at position 1.
 func (r *Restore) anchor(ctx context.Context, tx pgx.Tx) error {
 	from := r.result.From
 	if from == 1 {
@@ -203,7 +204,7 @@ func (r *Restore) anchor(ctx context.Context, tx pgx.Tx) error {
 	for _, c := range r.survey.channels {
 		if id := c.id; c.declared == 0 {
 			if guessed[id] {
-				id = 0 // the verification may have corrected it
+				id = 0 // verification may have corrected the guessed ID
 			}
 			names, ids, firsts = append(names, c.name), append(ids, id), append(firsts, c.first)
 		}

@@ -8,7 +8,8 @@ import (
 	"leat/eventstore"
 )
 
-// unappliedSQL returns the events that erasures name although they have a payload, or that those after $1 edit.
+// unappliedSQL returns the events with unapplied erasures: erased messages that still have a payload, and events edited
+// by erasures after $1.
 const unappliedSQL = `-- archive.unapplied
 select e.position
 from leat.events x, unnest(x.message_ids) i (id), leat.events e
@@ -34,7 +35,7 @@ from (
     order by x.position
 ) x`
 
-// applyErasures completes the work of a run of leat archive that has ended before it applied erasures to the files.
+// applyErasures applies the erasures that an interrupted leat archive run did not apply to the files.
 func (r *Restore) applyErasures(ctx context.Context, tx pgx.Tx) error {
 	rows, _ := tx.Query(ctx, unappliedSQL, r.manifest.Erased)
 	positions, err := pgx.CollectRows(rows, pgx.RowTo[eventstore.Position])

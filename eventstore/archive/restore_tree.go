@@ -11,7 +11,7 @@ import (
 	"leat/eventstore/internal/tree"
 )
 
-// The next checkpoint begins a new origin, which names this one.
+// The next checkpoint gets a new origin, the log's name, and refers to this one as its predecessor.
 const originSQL = `-- archive.origin
 insert into leat.log_origin (origin, restored) values ($1, -1)`
 
@@ -44,7 +44,7 @@ func (r *Restore) loadTree(ctx context.Context, tx pgx.Tx) error {
 	return err
 }
 
-// A segment goes with its seal. Those of kept events have none.
+// A Merkle segment is deleted with its seal. Segments of events that retention kept have no seal.
 const dropSegmentsSQL = `-- archive.dropSegments
 delete from leat.tree_segments s where s.last_position >= $1 and s.last_position >= $2`
 
@@ -54,7 +54,7 @@ func (r *Restore) dropSegments(ctx context.Context, tx pgx.Tx, from eventstore.P
 	return err
 }
 
-// identifyAll gives channels their ids where only the tree states them.
+// identifyAll assigns the channel IDs that are recorded only in the tree files.
 func (s *survey) identifyAll(dir storage.Store, m *Manifest) error {
 	for i := range m.Files {
 		_, open, err := m.Files[i].openTree(dir)

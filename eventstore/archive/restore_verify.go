@@ -12,7 +12,7 @@ import (
 	"leat/eventstore"
 )
 
-// Nobody kept the digests of a message that was erased after it had left the log.
+// A message that was erased after it left the log cannot be verified, because its digests were not kept.
 const unprovableSQL = `-- archive.unprovable
 select exists (
     select
@@ -28,7 +28,7 @@ const dropSealsSQL = `-- archive.dropSeals
 delete from leat.events e
 where e.channel_id is null and e.message_ids is not null and e.kind = 'log.sealed' and (e.data ->> 'to')::bigint >= $1`
 
-// verifyFiles refuses what Verify refuses, unless Reseal is set.
+// verifyFiles fails if Verify does, unless Reseal is set.
 func (r *Restore) verifyFiles(ctx context.Context) error {
 	v := newVerifier(VerifyConfig{}, r.dir, &r.manifest, func(done int64) { r.config.Progress("verifying files", done, r.events) })
 	switch err := v.run(ctx); {
@@ -61,7 +61,7 @@ func (r *Restore) verify(ctx context.Context, tx pgx.Tx) error {
 		earlier, err = eventstore.ImportKeptTx(ctx, tx, first.Seal)
 		faults = slices.Concat(earlier, faults)
 	}
-	if len(faults) == 0 { // otherwise they locate the change better
+	if len(faults) == 0 { // existing faults would locate the change more precisely
 		faults = r.refuted
 	}
 	if err != nil || len(faults) == 0 {
@@ -119,7 +119,7 @@ func (r *Restore) faults(ctx context.Context, tx pgx.Tx) ([]eventstore.ChainFaul
 	return current.VerifyTx(ctx, tx)
 }
 
-// attempt keeps the effects of a verification only if it finds no fault.
+// attempt runs a verification, and rolls back its changes if it finds a fault.
 func attempt(ctx context.Context, tx pgx.Tx, log *eventstore.ImportedLog) (intact bool, err error) {
 	savepoint, err := tx.Begin(ctx)
 	if err != nil {

@@ -20,8 +20,8 @@ select (select max(e.position) from leat.events e), exists (select from leat_cor
 from leat_core.spend_undone($1)`
 )
 
-// spendVersions keeps keys from getting the versions again that they had after the end of the restore. It returns the
-// position of the last event before those that record this.
+// spendVersions prevents the reuse of key versions that were assigned after the restore point. It appends events to
+// record that, and returns the last position before them.
 func (r *Restore) spendVersions(ctx context.Context, tx pgx.Tx) (loaded eventstore.Position, err error) {
 	key, pseudonyms := r.config.PseudonymKey, false
 	batch := &pgx.Batch{}

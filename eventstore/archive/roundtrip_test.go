@@ -28,7 +28,7 @@ func message(payload []byte, contentType, headers string) wire.Event {
 	return e
 }
 
-// edges are events with every member, with none, and with values at the edges of both.
+// edges returns edge cases: events with all fields, with none, and with boundary values.
 func edges() (events []wire.Event) {
 	for _, kind := range eventstore.Kinds() {
 		events = append(events, wire.Event{Kind: string(kind)})
@@ -59,7 +59,7 @@ func edges() (events []wire.Event) {
 	return append(events, wire.Event{Kind: "k", Messages: many, Origins: many}, wire.Event{Kind: "k", Actor: "after many"})
 }
 
-// G8: what goes in comes out, byte for byte, of both formats.
+// G8: events survive a round trip byte for byte, in both formats.
 func TestG8ArchiveGivesBackEveryByte(t *testing.T) {
 	t.Parallel()
 	want := logOf(edges()...)
@@ -74,8 +74,7 @@ func TestG8ArchiveGivesBackEveryByte(t *testing.T) {
 	}
 }
 
-// G8: so do payloads that are large, in more than one row group, and values of which
-// there are too many for a dictionary.
+// G8: the round trip also holds for large payloads, several row groups, and too many distinct values for a dictionary.
 func TestG8ArchiveOfManyAndOfLarge(t *testing.T) {
 	t.Parallel()
 	random := rand.NewChaCha8([32]byte{1})
@@ -100,7 +99,7 @@ func TestG8ArchiveOfManyAndOfLarge(t *testing.T) {
 	equalLogs(t, want, got)
 }
 
-// G8: whatever the events are.
+// G8: the round trip holds for arbitrary events.
 func TestG8ArchiveOfAnything(t *testing.T) {
 	t.Parallel()
 	dirs := t.TempDir()
@@ -159,7 +158,7 @@ func anyEvent() *rapid.Generator[wire.Event] {
 	})
 }
 
-// What a table has no column for is not lost in silence.
+// A field that has no Parquet column is not silently dropped.
 func TestParquetOfWhatItDoesNotKnow(t *testing.T) {
 	t.Parallel()
 	for _, line := range []string{
@@ -175,7 +174,7 @@ func TestParquetOfWhatItDoesNotKnow(t *testing.T) {
 	}
 }
 
-// An archive goes on in its format, and has both where that is asked for.
+// An archive keeps its format by default, and mixes both formats on request.
 func TestFormatsOfAnArchive(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -183,7 +182,7 @@ func TestFormatsOfAnArchive(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, archive.NDJSON, m.Files[0].Format)
 
-	// A manifest from before there was another.
+	// A manifest from a release that had only one format.
 	path := filepath.Join(dir, "manifest.json")
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)

@@ -21,8 +21,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(dbtest.Main(m)) }
 
-// log is a broker with a log of lines, each of whose positions is one more than that
-// of the line before, all in one page of the chain.
+// log is a fake broker whose events are lines with consecutive positions, all in one page of the hash chain.
 type log [][]byte
 
 func (l log) Seal(context.Context) (eventstore.Position, error) { return 0, nil }
@@ -79,7 +78,7 @@ func write(t require.TestingT, l log, dir string, format archive.Format) (archiv
 	return m, err
 }
 
-// read gives the lines of an archive, which have to be of the events beside them.
+// read returns an archive's lines, and checks that each matches the event that comes with it.
 func read(t require.TestingT, dir string) (lines log, err error) {
 	if h, ok := t.(*testing.T); ok {
 		h.Helper()
@@ -94,7 +93,7 @@ func read(t require.TestingT, dir string) (lines log, err error) {
 	return lines, err
 }
 
-// equalLogs does not print what is very long.
+// equalLogs compares two logs, without printing very long lines.
 func equalLogs(t require.TestingT, want, got log) {
 	if h, ok := t.(*testing.T); ok {
 		h.Helper()

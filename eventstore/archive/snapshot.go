@@ -13,16 +13,16 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Snapshot is an archive under one manifest, for one query. Callers must not change the events that it returns.
+// Snapshot is a consistent view of an archive, for one query. Callers must not modify the events that it returns.
 type Snapshot struct {
-	First, Last eventstore.Position // the range of which it has all events; before it, it may have kept ones
+	First, Last eventstore.Position // the range with all events; before it there may be some that retention kept
 	Erased      eventstore.Position // the erasures of the log up to here are applied
 
 	ctx     context.Context //nolint:containedctx // like a transaction, it belongs to one call
 	dir     countingStore
 	files   []*indexedFile
 	reader  *Reader
-	failure error // the last error of reading
+	failure error // the most recent read error
 
 	erasing []eventstore.MessageID // see Manifest
 
@@ -37,7 +37,7 @@ type fragment struct {
 	n    int
 }
 
-// cursor is the chunk that was read last. Going on from there spares decoding its beginning again.
+// cursor is the read position in the most recently read chunk. Resuming there avoids decoding the chunk from its start.
 type cursor struct {
 	fragment
 	events chunkReader
@@ -67,7 +67,7 @@ func (s *Snapshot) each(q search, visit func(e *wire.Event) (more bool, err erro
 	})
 }
 
-// eachBlock is each without reading the blocks.
+// eachBlock visits the blocks that may match a search, without reading them.
 func (s *Snapshot) eachBlock(q search, visit func(f *indexedFile, x *index, n int) (more bool, err error)) error {
 	files := s.files[s.fileAt(q.low):]
 	files = files[:min(len(files), max(0, s.fileAt(q.high)+1-s.fileAt(q.low)))]
@@ -104,7 +104,7 @@ func (s *Snapshot) fileAt(p eventstore.Position) int {
 	return i
 }
 
-// failed notes an error of reading, by which Reader.Read tells it from the caller's own.
+// failed records a read error, so that Reader.Read can tell it from the caller's own errors.
 func (s *Snapshot) failed(err error) error {
 	if err != nil {
 		s.failure = err
@@ -133,7 +133,7 @@ func (s *Snapshot) index(f *indexedFile) (*index, error) {
 		s.reader.forgetIndexes(s.files)
 	}
 	if known := f.summary.Load(); known == nil || !known.detailed() {
-		f.summary.Store(x.summary()) // first, so that whoever finds the index finds a summary too
+		f.summary.Store(x.summary()) // stored first, so that any reader that sees the index also sees a summary
 	}
 	f.index.Store(x)
 	s.reader.indexed.Add(int64(len(x.Blocks)))

@@ -15,23 +15,23 @@ import (
 	"leat/eventstore/wire"
 )
 
-// survey is what a restore has to know before it loads the first event. Above all, events refer
-// to channels by id, and lines of an archive by name.
+// survey holds the metadata that a restore collects before loading any event. Above all it maps channel names, which
+// archives use, to the IDs that the log uses.
 type survey struct {
 	channels []*channel            // in the order of their first events
 	byName   map[string][]*channel // a name may be deleted and declared again
 	strays   map[eventstore.Position]*channel
 	relays   map[string]*channel
 
-	// Kept events may belong to any life of a name before the archive begins.
+	// Events that retention kept below this position may belong to any earlier channel of the same name.
 	keptBelow eventstore.Position
 	earlier   map[string][]*channel
 
-	format  int                 // 1 or 2, as the first settings of a channel show; 0: unknown
+	format  int                 // storage format 1 or 2, inferred from the first channel settings; 0: unknown
 	current eventstore.Position // from here on, no seal is of format 1; 0: unknown
 }
 
-// channel is one life of a channel name.
+// channel is one incarnation of a channel name, from declaration to deletion.
 type channel struct {
 	name     string
 	id       eventstore.ChannelID
@@ -39,14 +39,14 @@ type channel struct {
 	first    eventstore.Position
 }
 
-// clues are the keys of event data that identify channels.
+// clues holds the fields of event data from which channel IDs can be inferred.
 type clues struct {
 	ID       eventstore.ChannelID `json:"id"`
 	SourceID eventstore.ChannelID `json:"source_id"`
 	TargetID eventstore.ChannelID `json:"target_id"`
 	Target   string               `json:"target"`
 	Relay    string               `json:"relay"`
-	Audited  *bool                `json:"audited"` // every channel has it since format 2
+	Audited  *bool                `json:"audited"` // present for every channel since storage format 2
 	Archive  string               `json:"archive"`
 	Table    string               `json:"table"`
 	Rows     json.RawMessage      `json:"rows"`
@@ -64,7 +64,7 @@ func surveyOf(ctx context.Context, dir storage.Store, m *Manifest, progress func
 			return nil, err
 		}
 		reader := f.Format.codec()
-		if f.Format == NDJSON && begin == 1 { // otherwise a message may be the only trace of a channel
+		if f.Format == NDJSON && begin == 1 { // without the start of the log, a message may be the only trace of a channel
 			reader = ndjsonCodec{skip: aboutMessages}
 		}
 		file, err := dir.Open(f.Name, f.Size)
@@ -81,7 +81,8 @@ func surveyOf(ctx context.Context, dir storage.Store, m *Manifest, progress func
 	return s, nil
 }
 
-// aboutMessages relies on the kind coming before any text of a user.
+// aboutMessages reports whether a line is a message event, without parsing it. It relies on the kind preceding any
+// user-supplied text.
 func aboutMessages(line []byte) bool {
 	_, kind, _ := bytes.Cut(line, []byte(`"kind":"`))
 	return bytes.HasPrefix(kind, []byte("message."))
@@ -152,7 +153,7 @@ func (s *survey) noteSnapshot(page []byte, begin, position eventstore.Position) 
 		if row.Epoch < s.keptBelow && !slices.ContainsFunc(s.earlier[row.Name], func(c *channel) bool { return c.id == row.ID }) {
 			s.earlier[row.Name] = append(s.earlier[row.Name], &channel{name: row.Name, id: row.ID, declared: row.Epoch})
 		}
-		// Of the lives before the archive, the last one has its events.
+		// Of the channels that had this name before the archive begins, the archived events belong to the last.
 		if c := s.at(row.Name, row.Epoch); c.declared == row.Epoch || c.declared == 0 && row.Epoch < begin {
 			c.id = max(c.id, row.ID)
 		}
@@ -197,7 +198,7 @@ func (s *survey) channelOf(e *wire.Event) *channel {
 	return cmp.Or(s.strays[e.Position], life, s.at(e.Channel, position))
 }
 
-// guess numbers the channels that no event identifies, as their sequence would have.
+// guess assigns IDs to the channels that no event identifies, as the ID sequence would have done.
 func (s *survey) guess() (guessed []eventstore.GuessedChannel) {
 	taken := map[eventstore.ChannelID]bool{0: true}
 	for _, c := range s.channels {

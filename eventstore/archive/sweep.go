@@ -14,17 +14,19 @@ import (
 	"leat/eventstore/wire"
 )
 
-// swept is what a sweep has found wrong.
+// swept lists the problems that a sweep found.
 type swept struct {
-	incomplete []string // listed files that are missing or cut
-	// An unlisted file that has stayed, because the listed ones with its events are damaged. No erasure reaches it.
+	incomplete []string // listed files that are missing or truncated
+	// Reports an unlisted file that was kept because the listed files with its events are damaged. Erasures do not
+	// reach it.
 	spared error
 }
 
-// sweep claims the archive, and removes what a killed run has left: unfinished files, and files that the manifest does not
-// list. The manifest may be older than the files, so a file goes only if its events are elsewhere. from may be nil.
+// sweep fences off earlier writers, and removes what a killed run left behind: unfinished files, and files that the
+// manifest does not list. The manifest may be older than the files, so a file is deleted only if its events exist
+// elsewhere. from may be nil.
 func (m *Manifest) sweep(ctx context.Context, from Source, dir storage.Store) (found swept, err error) {
-	sizes, err := dir.List() // before the claim, after which no writer of these files can add them to the manifest
+	sizes, err := dir.List() // list before the claim, which stops the writers of these files from adding them to the manifest
 	if err != nil {
 		return found, err
 	}
@@ -45,7 +47,7 @@ func (m *Manifest) sweep(ctx context.Context, from Source, dir storage.Store) (f
 			return found, err
 		case redundant:
 			continue
-		case from == nil: // the next run of an archiver can tell
+		case from == nil: // without the log, leave the decision to the archiver's next run
 		case f.To > m.last():
 			return found, fmt.Errorf("%s does not list %s, whose events the log does not have: put back the newest %[1]s, or move that file away",
 				manifestName, dir.Path(name))
@@ -90,7 +92,8 @@ func (m *Manifest) redundant(ctx context.Context, from Source, dir storage.Store
 	if f.From > log.dropped || f.To > log.dropped {
 		return f.From > log.dropped, nil
 	}
-	// A new archive begins with the events that retention has kept. Those are all in the log if their number is the same.
+	// A new archive begins with the events that retention has kept. If their count is unchanged, they are all still in
+	// the log.
 	kept := &counter{to: io.Discard}
 	if err := from.Copy(ctx, kept, f.From, f.To, true); err != nil {
 		return false, err
@@ -99,11 +102,11 @@ func (m *Manifest) redundant(ctx context.Context, from Source, dir storage.Store
 	return f.each(dir, func(*wire.Event, []byte) error { return nil }) == nil, nil
 }
 
-// extent is which events a log has lost.
+// extent describes which events are missing from a log.
 type extent struct {
-	dropped   eventstore.Position      // by retention, up to here
+	dropped   eventstore.Position      // retention has dropped events up to here
 	droppedAt eventstore.Position      // the log.dropped event that says so
-	undone    [][2]eventstore.Position // by restores: the first and last position of each range
+	undone    [][2]eventstore.Position // ranges undone by restores, with their first and last position
 }
 
 func readExtent(ctx context.Context, from Source) (x extent, err error) {

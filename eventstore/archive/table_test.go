@@ -17,7 +17,7 @@ import (
 	"leat/eventstore/wire"
 )
 
-// What docs/operations/archives.md says that readers find.
+// The Parquet schema that docs/operations/archives.md documents.
 const tableColumns = `message columns {
 	required int64 position (INT(64,true));
 	required int64 at (TIMESTAMP(isAdjustedToUTC=true,unit=MICROS));
@@ -54,8 +54,8 @@ const tableColumns = `message columns {
 	optional binary data (JSON);
 }`
 
-// A table has the columns that are documented, in bounded row groups, with bounds by
-// which readers leave groups out; and none where those would be long or wrong.
+// A Parquet file has the documented columns, in row groups of limited size. It has min/max statistics for skipping row
+// groups, except where they would be long or wrong.
 func TestParquetTable(t *testing.T) {
 	t.Parallel()
 	events := make([]wire.Event, 1_100)
@@ -135,7 +135,7 @@ func openTable(t *testing.T, l log) (table *parquet.File, done func()) {
 	return table, func() { require.NoError(t, file.Close()) }
 }
 
-// meanwhile does something while its log is copied.
+// meanwhile is a log that runs a callback while it is being copied.
 type meanwhile struct {
 	log
 	do func()
@@ -146,8 +146,7 @@ func (l meanwhile) Copy(ctx context.Context, w io.Writer, from, to eventstore.Po
 	return l.log.Copy(ctx, w, from, to, kept)
 }
 
-// Two runs do not write into one archive at once. What a run left that was killed is
-// removed by the next one, and nothing else.
+// Two runs cannot write to one archive at once. The next run removes the leftovers of a killed run, and nothing else.
 func TestArchiveHasOneWriter(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -33,7 +33,7 @@ type treeFile struct {
 	Seals map[eventstore.Position]eventstore.Seal `json:"seals,omitempty"`
 }
 
-// nonce makes the checksum of a file useless for guessing what an erasure has removed from it.
+// nonce returns a random value to embed in a file, so that the file's checksum cannot be used to guess erased content.
 func nonce() string { return rand.Text() }
 
 // readSegments asks the broker for the segments of a file. first is set for the archive's first file.
@@ -66,8 +66,7 @@ func readSegments(ctx context.Context, from Source, f *File, first bool) (all []
 	return all, nil
 }
 
-// addTrees copies the files again that lack their tree although the log has it. The program of an earlier release
-// writes such files.
+// addTrees recreates the files that have no Merkle tree although the log has one. Older releases write such files.
 func (m *Manifest) addTrees(ctx context.Context, from Source, dir storage.Store) error {
 	if !slices.ContainsFunc(m.Files, func(f File) bool { return !f.Tree }) {
 		return nil

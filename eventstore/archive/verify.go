@@ -20,8 +20,8 @@ import (
 // compared with its own seals, which someone who changes it can compute anew.
 type VerifyConfig struct {
 	Dir        string               // a directory, or s3://bucket/prefix
-	Keys       *evidence.Trusted    // the archive must end at a checkpoint that one of them has signed
-	Checkpoint *evidence.Checkpoint // the archive must begin with the log of this one
+	Keys       *evidence.Trusted    // the archive must end at a checkpoint signed by one of these keys
+	Checkpoint *evidence.Checkpoint // the archive must be consistent with this earlier checkpoint
 }
 
 // Verified describes an archive that has passed its verification.
@@ -30,12 +30,13 @@ type Verified struct {
 	Events     int64                `json:"events"`
 	From       eventstore.Position  `json:"from"` // retention had dropped events before it
 	To         eventstore.Position  `json:"to"`
-	Erased     int                  `json:"erasedEvents"`         // whose fields an erasure has rewritten
-	Checkpoint *evidence.Checkpoint `json:"checkpoint,omitempty"` // at its end
+	Erased     int                  `json:"erasedEvents"`         // number of events with fields that an erasure rewrote
+	Checkpoint *evidence.Checkpoint `json:"checkpoint,omitempty"` // the checkpoint at the end of the archive
 	Unproven   []string             `json:"unproven,omitempty"`   // files in which an earlier release has erased without leaving a digest
-	// Without keys: the files whose erasures only a receipt confirms. Anybody can write one without a signature.
+	// If no keys were given: the files whose erasures are confirmed only by a receipt, which anyone could forge unless
+	// its signature is checked.
 	UncheckedReceipts []string `json:"uncheckedReceipts,omitempty"`
-	// The message.erased events that the given checkpoint does not cover; nil without one.
+	// The number of message.erased events after the given checkpoint; nil if none was given.
 	ErasuresSince *int `json:"erasuresSinceCheckpoint,omitempty"`
 }
 
@@ -50,13 +51,13 @@ type verifier struct {
 	doubt    eventstore.Position // after an error: the archive is unverified from here on
 
 	last     tree.Stored         // the last segment so far
-	treeFrom eventstore.Position // where the first one begins; earlier releases have sealed the events before
+	treeFrom eventstore.Position // start of the first segment; older releases sealed the events before it
 	unsigned int                 // index of the first file with events after the last trusted checkpoint
 	signed   bool                // the last segment has a trusted checkpoint
 	met      bool                // the tree has reached the size of Checkpoint
 
 	unsalted map[int]bool         // files with events that the tree lacks
-	claims   map[int][]tree.Claim // by file
+	claims   map[int][]tree.Claim // claimed erasure rewrites, by file index
 	records
 }
 
@@ -117,7 +118,7 @@ func (v *verifier) unproven(f *File) {
 	}
 }
 
-// suspects names the files from the last trusted checkpoint up to one.
+// suspects names the files that may have been tampered with: from the last trusted checkpoint up to file i.
 func (v *verifier) suspects(i int) string {
 	if first := min(v.unsigned, i); first < i {
 		return "one of the files from " + v.manifest.Files[first].Name + " to " + v.manifest.Files[i].Name
@@ -186,7 +187,7 @@ func (v *verifier) segment(i int, s *tree.Segment) error {
 	}
 	given, due := eventstore.Digest{}, v.Checkpoint != nil && !v.met && v.Checkpoint.Size <= s.Size
 	if due {
-		given, _ = s.RootAt(v.Checkpoint.Size) // before Verify forgets the events
+		given, _ = s.RootAt(v.Checkpoint.Size) // must run before Verify discards the leaf hashes
 	}
 	claims, err := s.Verify()
 	if err != nil {
@@ -213,7 +214,7 @@ func (v *verifier) checkpoint(i int, s *tree.Segment) error {
 		c, err = v.Keys.Open(s.Checkpoint)
 	}
 	switch {
-	case errors.Is(err, evidence.ErrUnknownKey): // a later one may have the key
+	case errors.Is(err, evidence.ErrUnknownKey): // a later checkpoint may be signed with a trusted key
 		return nil
 	case err != nil:
 		return v.changed(i, "%w", err)

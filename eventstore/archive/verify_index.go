@@ -39,7 +39,7 @@ func (f *File) verifyIndex(dir storage.Store) error {
 	})
 }
 
-// forgetDetails leaves what release 1.3.0 would have written.
+// forgetDetails reduces the index to the fields that release 1.3.0 wrote.
 func (x *index) forgetDetails() {
 	x.Terms = nil
 	for i := range x.Blocks {

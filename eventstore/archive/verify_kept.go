@@ -9,7 +9,7 @@ import (
 	"leat/eventstore/wire"
 )
 
-// checkBegin makes sure that retention has dropped what the archive lacks at its beginning.
+// checkBegin verifies that any events missing at the start of the archive were dropped by retention.
 func (v *verifier) checkBegin(context.Context) error {
 	first := &v.manifest.Files[0]
 	for position, d := range v.drops {
@@ -41,7 +41,7 @@ func (c *unsaltedCheck) checkKept(ctx context.Context) error {
 
 type keptCheck struct {
 	*unsaltedCheck
-	blocks []eventstore.Block // that are still to come
+	blocks []eventstore.Block // blocks still to check
 	leaves map[eventstore.Position]eventstore.Digest
 }
 
@@ -59,7 +59,7 @@ func (k *keptCheck) file(ctx context.Context, i int) error {
 			return k.changed(i, "retention has not kept event %d", e.Position)
 		}
 		if s := open.At(e.Position); s != nil {
-			leaf, _ := s.Hash(e) // it has passed before
+			leaf, _ := s.Hash(e) // this event has already been verified
 			k.leaves[e.Position] = eventstore.Digest(leaf)
 		} else {
 			k.erased = k.erased || isErased(e)
@@ -68,7 +68,7 @@ func (k *keptCheck) file(ctx context.Context, i int) error {
 	})
 }
 
-// compare compares the blocks that end up to a position. The same exceptions apply as for seals.
+// compare checks the blocks that end at or before a position, with the same exceptions as for seals.
 func (k *keptCheck) compare(to eventstore.Position) error {
 	for ; len(k.blocks) > 0 && k.blocks[0].To <= to; k.blocks, k.rows, k.erased = k.blocks[1:], nil, false {
 		block, i := k.blocks[0], k.fileOf(k.blocks[0].To)

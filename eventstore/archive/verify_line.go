@@ -14,7 +14,8 @@ import (
 	"leat/eventstore/wire"
 )
 
-// checkLine refuses a line that says more than the digest of its event covers. Readers of the archive get the line as it is.
+// checkLine rejects a line with content that its event's digest does not cover, because readers of the archive get the
+// line verbatim.
 func checkLine(e *wire.Event, line []byte) error {
 	published := e.Kind == string(eventstore.MessagePublished)
 	switch {

@@ -10,13 +10,13 @@ import (
 	"leat/eventstore/wire"
 )
 
-// records is what the events of an archive say about other events.
+// records collects an archive's bookkeeping events: rewrites, archived ranges, retention and restores.
 type records struct {
 	chain    eventstore.OfflineChain
 	erasures tree.Erasures
-	recorded map[tree.Rewrite]bool                          // in log.resealed events
+	recorded map[tree.Rewrite]bool                          // rewrites recorded in log.resealed events
 	archived map[eventstore.Digest]eventstore.ArchivedRange // by the checksum of the file
-	noted    map[eventstore.Position]bool                   // the ends of the rewritten files among them
+	noted    map[eventstore.Position]bool                   // end positions of the archived files that were rewritten
 	drops    map[eventstore.Position]drop
 	dropped  eventstore.Position // the end of what retention has dropped
 	restored eventstore.Position // the last log.restored event
@@ -61,7 +61,8 @@ func (r *records) note(e *wire.Event) (err error) {
 	return err
 }
 
-// checkReceipts takes the receipt of a file in a closed archive for the events of its erasure, which only the log has.
+// checkReceipts accepts a file's receipt in a closed archive as a substitute for the erasure events, which only the log
+// has.
 func (v *verifier) checkReceipts(context.Context) error {
 	for i := range v.manifest.Files {
 		f := &v.manifest.Files[i]
@@ -81,14 +82,15 @@ func (v *verifier) checkReceipts(context.Context) error {
 	return nil
 }
 
-// mayLackErasure reports whether an intact archive can be without the erasure of a claim. A restore may have undone it.
-// Retention may have dropped it before the archive began. And no erasure lists the edits of dropped events, which have no marker.
+// mayLackErasure reports whether an intact archive may lack the erasure event for a rewritten field. A restore may have
+// undone that event, or retention may have dropped it before the archive began. Also, no erasure lists the edits of
+// dropped events, which have no marker.
 func (v *verifier) mayLackErasure(c *tree.Claim) bool {
 	return c.Position <= v.restored || c.Position <= v.dropped && c.Marker < v.result.From
 }
 
-// checkClaims finds the erasure behind each rewritten field. Where the new value does not follow from the erasure alone,
-// the log has to confirm it, or the file as a whole: an archive rewrites its files with salts of its own.
+// checkClaims finds the erasure behind each rewritten field. If the erasure alone does not determine the new value, the
+// log must confirm either the value or the whole file, because an archive uses its own salts for rewrites.
 func (v *verifier) checkClaims(context.Context) error {
 	for i := range v.manifest.Files {
 		f, claims := &v.manifest.Files[i], v.claims[i]

@@ -44,15 +44,16 @@ func (v *verifier) checkChain(ctx context.Context) error {
 	return c.checkKept(ctx)
 }
 
-// unsaltedCheck turns lines into rows, as a restore does, and compares them seal by seal.
+// unsaltedCheck verifies events sealed by earlier releases: it converts lines into rows, as a restore does, and checks
+// them seal by seal.
 type unsaltedCheck struct {
 	*verifier
 	survey  *survey
 	guessed []eventstore.GuessedChannel
-	seals   []eventstore.Seal // that are still to come
+	seals   []eventstore.Seal // seals still to check
 
-	rows   [][][]byte // of the first of them
-	erased bool       // one of them was erased
+	rows   [][][]byte // rows of the current seal
+	erased bool       // one of these rows was erased
 }
 
 func (c *unsaltedCheck) file(ctx context.Context, i int) error {
@@ -92,8 +93,8 @@ func (c *unsaltedCheck) addRow(i int, e *wire.Event) error {
 	return nil
 }
 
-// compare compares the seals that end up to a position. Some erasures have left no digests that
-// could be checked here: then the checksum in the log has to do.
+// compare checks the seals that end at or before a position. Some erasures left no digests to check, in which case the
+// file checksum in the log has to suffice.
 func (c *unsaltedCheck) compare(i int, to eventstore.Position) error {
 	f := &c.manifest.Files[i]
 	for ; len(c.seals) > 0 && c.seals[0].To <= to; c.seals, c.rows, c.erased = c.seals[1:], nil, false {

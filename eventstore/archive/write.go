@@ -46,7 +46,7 @@ func Write(ctx context.Context, from Source, dir string, format Format, progress
 	}
 	err = edit(ctx, from, dir, func(store storage.Store, current *Manifest) error {
 		defer func() { m = *current }()
-		for _, f := range current.Files { // a run may have ended before it noted its last file
+		for _, f := range current.Files { // a run may have ended before recording its last file in the log
 			if err := note(ctx, from, &f); err != nil && !left(err) {
 				return err
 			}
@@ -71,7 +71,7 @@ func (m *Manifest) write(ctx context.Context, from Source, dir storage.Store, fo
 		return 0, err
 	}
 	since := m.last()
-	if len(m.Files) == 0 { // what was erased before is erased in the new files
+	if len(m.Files) == 0 { // new files already reflect all earlier erasures
 		since, m.Erased = sealed, sealed
 	}
 	if added, err = m.extend(ctx, from, dir, format, progress); err != nil {
@@ -84,7 +84,8 @@ func (m *Manifest) write(ctx context.Context, from Source, dir storage.Store, fo
 	if err := m.erase(ctx, from, dir, since); err != nil || m.digest() == before && m.Erased <= m.last() {
 		return added, err
 	}
-	// A verification needs the erasures that the files show, and the log.archived events about rewritten files.
+	// Verification needs the events of the applied erasures, and the log.archived events of the rewritten files, so
+	// archive those too.
 	since = m.last()
 	if _, err := from.Seal(ctx); err != nil {
 		return added, err
@@ -123,7 +124,7 @@ func (m *Manifest) extend(ctx context.Context, from Source, dir storage.Store, f
 	return added, nil
 }
 
-// verifyPage verifies the page of the chain after a point, and takes a fault for an error.
+// verifyPage verifies the next page of the hash chain, and returns any fault as an error.
 func verifyPage(ctx context.Context, from Source, after eventstore.ChainPoint) (eventstore.ChainPage, error) {
 	page, err := from.Verify(ctx, after)
 	if err == nil && len(page.Faults) > 0 {
@@ -143,7 +144,7 @@ func (m *Manifest) end() eventstore.ChainPoint {
 
 // note appends a log.archived event about a file.
 func note(ctx context.Context, from Source, f *File) error {
-	if f.kept() && f.Erased == 0 { // log.dropped has the digests of its events
+	if f.kept() && f.Erased == 0 { // not needed for compacted events, whose digests are in log.dropped
 		return nil
 	}
 	if err := from.Note(ctx, f.archived()); err != nil {
@@ -156,8 +157,8 @@ func (f *File) archived() eventstore.ArchivedRange {
 	return eventstore.ArchivedRange{From: f.From, To: f.To, Events: f.Events, File: f.Name, SHA256: f.SHA256, Digest: f.Digest, Erased: f.Erased}
 }
 
-// left reports whether the broker does not know a seal. The seal may have left the log with its
-// partition. If the archive belongs to another log, the next verification finds that.
+// left reports whether an error means that the broker does not know a seal, which retention may have dropped. If the
+// archive instead belongs to another log, the next verification detects that.
 func left(err error) bool {
 	return errors.Is(err, &eventstore.Error{Code: eventstore.InvalidField})
 }
@@ -255,8 +256,8 @@ func (f *File) pack(dir storage.Store, events int64, lines func(io.Writer) error
 	})
 }
 
-// proof reads a new table back, which must give the same lines. The log may be dropped after
-// this, so an error of the Parquet library must not go unnoticed.
+// proof reads a new Parquet file back, and checks that it yields the same lines. The log may be dropped afterwards, so
+// a bug in the Parquet library must not go unnoticed.
 func proof(file *os.File, lines eventstore.Digest) error {
 	table, err := storage.Local(file)
 	if err != nil {

@@ -47,6 +47,6 @@ func CausesIn(data []byte) []MessageID {
 		return nil
 	}
 	list, _, _ := bytes.Cut(bytes.TrimLeft(rest, " ["), []byte("]"))
-	ids, _ := ParseCauses(string(list)) // Leat writes no other list
+	ids, _ := ParseCauses(string(list)) // cannot fail for a list that Leat wrote
 	return ids
 }

@@ -2,7 +2,7 @@ package domain
 
 import "time"
 
-// Connection is one through which a consumer gets the messages of a queue.
+// Connection describes a connection over which a consumer receives a queue's messages.
 type Connection struct {
 	Client   string    `json:"client" doc:"address from which the consumer is connected"`
 	Prefetch int       `json:"prefetch" doc:"how many messages the consumer may have at once; 65535 if it set no limit"`

@@ -10,15 +10,15 @@ import (
 // Code names a kind of error, for programs. Codes are never renamed.
 type Code string
 
-// All codes. The last three belong to single receipts, inside an answer.
+// All error codes. The last three apply to individual receipts within a response.
 const (
 	InvalidRequest      Code = "invalid_request"      // the request cannot be read
 	UnknownField        Code = "unknown_field"        // the request has a field that does not exist
 	InvalidField        Code = "invalid_field"        // a value is not allowed
 	BatchEmpty          Code = "batch_empty"          // the request has no items
 	BatchTooLarge       Code = "batch_too_large"      // the request has too many items, or too many bytes
-	PayloadTooLarge     Code = "payload_too_large"    // the payload of one message
-	HeadersTooLarge     Code = "headers_too_large"    // the headers of one message
+	PayloadTooLarge     Code = "payload_too_large"    // a message's payload exceeds the limit
+	HeadersTooLarge     Code = "headers_too_large"    // a message's headers exceed the limit
 	KeyTooLong          Code = "key_too_long"         // a routing key has more than 255 bytes
 	ReceiptMalformed    Code = "receipt_malformed"    // the text is not a receipt
 	ChannelNotFound     Code = "channel_not_found"    //
@@ -107,11 +107,11 @@ func (c Code) Temporary() bool {
 // Error is the error of every command and query that refuses a call. Find it with
 // errors.As.
 type Error struct {
-	Code       Code          // for programs
-	Message    string        // one sentence for people; with a Field, a text in lower case continues the field's name
+	Code       Code          // machine-readable
+	Message    string        // a human-readable sentence; if it starts in lower case, it follows the name in Field
 	Field      string        // of the bad item, such as "routingKey"; "" if there is none
-	Index      int           // of the bad item in the request; -1 if there is none
-	Line       int           // of the bad item in a file, from 1; 0 if there is none
+	Index      int           // index of the invalid item in the request; -1 if none
+	Line       int           // line of the invalid item in a file, from 1; 0 if none
 	Errors     []Error       // all bad items, if there are several
 	RetryAfter time.Duration // greater than 0: the same call may succeed later
 	Uncertain  bool          // it is not known whether the call was carried out

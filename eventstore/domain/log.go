@@ -55,10 +55,10 @@ type Seal struct {
 	Previous  Digest   `json:"previous"` // digest of the seal before; zeros for the first seal
 	Algorithm string   `json:"algorithm"`
 	Blocks    []Block  `json:"blocks"`
-	Size      int64    `json:"size,omitempty"` // of the Merkle tree at To; earlier releases have none
-	Root      Digest   `json:"root,omitzero"`  // of that tree
+	Size      int64    `json:"size,omitempty"` // size of the Merkle tree at To; absent in seals of earlier releases
+	Root      Digest   `json:"root,omitzero"`  // root hash of the Merkle tree
 
-	Position Position `json:"-"` // of the log.sealed event
+	Position Position `json:"-"` // position of the log.sealed event
 }
 
 // FaultKind says what is wrong with a part of the log.
@@ -81,7 +81,7 @@ type ChainFault struct {
 	Seal   Position // position of the log.sealed event
 	Sealed int64    // number of events that were sealed, for faults of events
 	Found  int64    // number of events in the log
-	Detail string   // one sentence for people
+	Detail string   // a human-readable sentence
 }
 
 // ChainPoint is a place in the chain. Its digest covers all events up to To.
@@ -130,7 +130,7 @@ type ChainPage struct {
 	Erasures []Position // the message.erased events of the page, and those that account for its changes, in order
 }
 
-// LogPin is something that needs the log from a position on.
+// LogPin is something that keeps retention from dropping the log from a position on.
 type LogPin struct {
 	What     string // messages, stream, dedup, republish, checkpoint, projection, mirror or unplaced; for partitions also open, young, unsealed or unarchived
 	Channel  string // name of the channel, projection or mirror; "" if there is none
@@ -147,8 +147,8 @@ type LogPartition struct {
 	Name     string
 	Low      Position
 	High     Position
-	Bytes    int64      // on disk, with indexes
-	Events   int64      // an estimate; -1 when not known yet
+	Bytes    int64      // size on disk, including indexes
+	Events   int64      // estimated number of events; -1 if not yet known
 	FirstAt  *time.Time // nil if the partition is empty
 	LastAt   *time.Time
 	Settled  bool    // no open transaction can add events

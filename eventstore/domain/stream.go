@@ -116,9 +116,9 @@ type StreamMessage struct {
 	Payload         []byte
 	ContentType     string          // never ""
 	Headers         json.RawMessage // nil means {}
-	PublishedAt     time.Time       // of a copy: the time of copying
-	Version         int64           // among the messages of its routing key, from 1; 0 unless the stream is versioned
-	CausedBy        []MessageID     // of a copy: those of its origin
+	PublishedAt     time.Time       // for a copy, the time when it was copied
+	Version         int64           // sequence number within its routing key, from 1; 0 unless the stream is versioned
+	CausedBy        []MessageID     // a copy has the causes of its origin
 
 	encoded atomic.Pointer[[]byte]
 }
@@ -150,10 +150,10 @@ type StartKind int
 
 // Places where a subscription may begin.
 const (
-	StartLatest   StartKind = iota // with messages that are published from now on
-	StartEarliest                  // with the first message in the stream
-	StartOffset                    // with a given offset
-	StartTime                      // with the first message that was published at a given time or later
+	StartLatest   StartKind = iota // start with the messages published from now on
+	StartEarliest                  // start with the first message in the stream
+	StartOffset                    // start at a given offset
+	StartTime                      // start with the first message published at or after a given time
 )
 
 // Start is where a subscription begins. If its replication point exists, the subscription
@@ -186,8 +186,8 @@ type SubscribeRequest struct {
 	// Window is how many messages may be delivered and not acknowledged. 0 means no limit.
 	Window int
 	Actor  string // name of the subscriber, for the log
-	// Handover keeps a partition that a member of a group loses from the next member, until the
-	// subscriber calls Subscribed.HandOver or leaves.
+	// Handover delays reassigning a partition that this group member loses, until it calls Subscribed.HandOver or
+	// leaves.
 	Handover bool
 	// Reader is that of the subscriber's last connection, so that it can still commit the messages that it got there.
 	Reader Reader
@@ -224,7 +224,7 @@ type Subscribed struct {
 
 // StreamBatch is the result of one read from a subscription.
 type StreamBatch struct {
-	Messages []*StreamMessage // at least one message, unless Assigned is set or the batch only shows that the connection works
+	Messages []*StreamMessage // empty only if Assigned is set or the batch is a heartbeat
 	// Leases has the lease of each message. It is nil without a group.
 	Leases []Lease
 	// Next is the position after all messages that were delivered, or that did not match

@@ -17,12 +17,13 @@ type claim struct {
 
 func claimOf(e *wire.Event) claim { return claim{e.Channel, e.At.UnixMicro()} }
 
-// recentClaims is how many claims a Subject remembers at least, in case a later event of one names an erased message.
+// recentClaims is the minimum number of claims that a Subject remembers, in case a later event of the same claim names
+// an erased message.
 const recentClaims = 10_000
 
 type claims struct {
-	erased        map[claim]bool     // those that have delivered an erased message
-	recent, older map[claim][]*event // the others
+	erased        map[claim]bool     // claims that delivered an erased message
+	recent, older map[claim][]*event // the events of other claims, in two generations
 }
 
 func keyedDelivery(e *wire.Event) bool {

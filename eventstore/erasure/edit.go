@@ -16,7 +16,7 @@ import (
 // Op is the operation of an Edit.
 type Op string
 
-// The operations. Repeating one changes nothing, and those of one erasure commute.
+// The edit operations. They are idempotent, and those of one erasure commute.
 const (
 	OpRoutingKey  Op = "routingKey"  // sets the routing key to Value, or removes it
 	OpContentType Op = "contentType" // resets the content type
@@ -33,7 +33,7 @@ type Edit struct {
 	Op      Op                `json:"op"`
 	Path    []string          `json:"path,omitempty"`
 	Value   json.RawMessage   `json:"value,omitempty"`
-	Indexes []int             `json:"indexes,omitempty"` // members count in the order of jsonb
+	Indexes []int             `json:"indexes,omitempty"` // object members are numbered in jsonb key order
 	Size    int               `json:"size,omitempty"`
 }
 

@@ -33,7 +33,7 @@ type Rename struct {
 // erasedText replaces a text that must not be empty.
 const erasedText = "erased"
 
-// Fields, as Plan.Sealed has them.
+// The field names used in Plan.Sealed.
 const (
 	fieldKeys      = "routing keys"
 	fieldDedup     = "dedup ids"
@@ -47,18 +47,18 @@ const (
 type planner struct {
 	*Subject
 	pseudonyms map[string]string
-	keys       map[Key]bool // of the messages
+	keys       map[Key]bool // routing keys of the erased messages
 	sealedKeys map[Key]bool
 	places     map[Place]*Message
 	files      map[string]bool
 	edits      []Edit
-	same       map[string]int // the index of each edit, apart from its events
+	same       map[string]int // index of each distinct edit, ignoring which events it applies to
 	renames    map[Rename]bool
 	sealed     map[string]bool
 }
 
-// Names returns the identifiers that the broker must still recognize, so that Plan needs pseudonyms for them: producer
-// ids, and the digests of configuration files.
+// Names returns the identifiers for which Plan needs pseudonyms, because the broker must still recognize them: producer
+// IDs, and the digests of configuration files.
 func (s *Subject) Names() []string {
 	names := slices.Collect(maps.Keys(s.schedules.files(s)))
 	for k := range s.producers {
@@ -191,7 +191,7 @@ func (p *planner) copied(e *event) {
 			p.edit(e, fieldKeys, Edit{Op: OpItems, Path: []string{"keyVersions"}, Indexes: keyed})
 		}
 	}
-	// The copies of an event share its headers, so they belong to each copy that is left.
+	// An event's copies share its headers, so these must stay while any copy is not erased.
 	left := slices.ContainsFunc(e.origins, func(id eventstore.MessageID) bool {
 		_, erased := p.origins[id]
 		return !erased
@@ -215,7 +215,7 @@ func (p *planner) indexed(e *event) {
 	}
 }
 
-// stopped matches why leat_core.count_failure has paused a point.
+// stopped matches the reason that leat_core.count_failure records when it pauses a point.
 var stopped = regexp.MustCompile(`^offset (\d+) failed[^:]*: `)
 
 func (p *planner) paused(e *event, channel string, path ...string) {
@@ -229,8 +229,8 @@ func (p *planner) paused(e *event, channel string, path ...string) {
 	}
 }
 
-// eachKey visits the routing keys that an event has for a circuit or for the versions of a stream, with the edits that
-// remove them. A member of keyVersions has none.
+// eachKey visits the routing keys in an event's circuit or stream version state, with the edits that remove them. A
+// member of keyVersions comes without edits.
 func (s *Subject) eachKey(e *event, visit func(Key, ...Edit)) {
 	if e.key != "" && e.ids == nil {
 		edits := []Edit{{Op: OpRoutingKey}}
@@ -254,7 +254,7 @@ func (s *Subject) eachKey(e *event, visit func(Key, ...Edit)) {
 	}
 }
 
-// forgets reports whether a routing key has to leave circuits and versions.
+// forgets reports whether a routing key must be removed from circuits and stream versions.
 func (p *planner) forgets(k Key) bool {
 	if !p.keys[k] && !p.selection.SelectsKey(k) {
 		return false
@@ -295,7 +295,8 @@ func (s *Subject) eachProducer(e *event, visit func(channel string, path ...stri
 	}
 }
 
-// spareSealedProducers keeps one name for each producer: its state must not be split between two.
+// spareSealedProducers does not rename a producer that appears in an event under an old seal, because its state must
+// not be split between two names.
 func (p *planner) spareSealedProducers(e *event) {
 	p.eachProducer(e, func(channel string, path ...string) {
 		if k := (Key{channel, text(at(e.data, with(path, "producer")...))}); e.sealed && p.producers[k] {

@@ -16,16 +16,16 @@ import (
 // scheduleHeader names the schedule that has published a message.
 const scheduleHeader = "leat-schedule"
 
-// definition is the message of a schedule, spelled alike wherever the log has it.
+// definition is a schedule's message in normalized form, so that it compares equal wherever it appears in the log.
 type definition struct{ name, key, payload, headers string }
 
-// scheduled is a place where an event has a definition.
+// scheduled is one occurrence of a schedule's definition in an event.
 type scheduled struct {
 	definition
 	channel string
 	headers map[string]any
 	since   eventstore.Position
-	listed  bool // in a configuration, which the schedule may no longer follow
+	listed  bool // it occurs in a configuration, from which the schedule may have diverged
 	edits   []Edit
 }
 
@@ -37,7 +37,7 @@ type schedules struct {
 	erased map[definition]bool
 }
 
-// learn follows the schedules, and reports whether the event has nothing else to offer.
+// learn tracks the schedules in an event, and reports whether the event needs no further processing.
 func (c *schedules) learn(s *Subject, e *event) (done bool) {
 	name := text(at(e.data, "schedule"))
 	switch e.kind {
@@ -75,7 +75,8 @@ func (s *Subject) SetSchedules(rows json.RawMessage) {
 	}
 }
 
-// Follow erases the definitions that an earlier erasure has removed from one event wherever else they are.
+// Follow extends an earlier erasure: schedule definitions that it removed from one event are erased wherever else they
+// occur.
 func (s *Subject) Follow(before, after *wire.Event) {
 	definitions := func(e *wire.Event) []*scheduled {
 		return s.definitions(&event{kind: eventstore.Kind(e.Kind), data: decode(e.Data)})
@@ -98,12 +99,12 @@ func (s *Subject) definitions(e *event) (all []*scheduled) {
 		}
 	}
 	if encoded, has := at(e.data, "payload").(string); has && e.kind == eventstore.ScheduleDeclared {
-		payload, _ := base64.StdEncoding.DecodeString(encoded) // PostgreSQL has decoded it before
+		payload, _ := base64.StdEncoding.DecodeString(encoded) // cannot fail: PostgreSQL has already decoded it
 		add(&scheduled{channel: e.channel, since: e.position, edits: emptied("")},
 			text(at(e.data, "schedule")), at(e.data, "routing_key"), at(e.data, "headers"), payload)
 	}
 	for i, row := range rowsOf(e, "schedules") {
-		payload, _ := hex.DecodeString(strings.TrimPrefix(text(at(row, "payload")), `\x`)) // PostgreSQL has encoded it
+		payload, _ := hex.DecodeString(strings.TrimPrefix(text(at(row, "payload")), `\x`)) // cannot fail: PostgreSQL encoded it
 		add(&scheduled{channel: s.channel(at(row, "channel_id")), since: eventstore.Position(number(at(e.data, "as_of"))), edits: emptied(`\x`, "rows", strconv.Itoa(i))},
 			text(at(row, "name")), at(row, "routing_key"), at(row, "headers"), payload)
 	}
@@ -113,9 +114,9 @@ func (s *Subject) definitions(e *event) (all []*scheduled) {
 		spec := at(e.data, with(path, name)...)
 		payload := appendJSONB(nil, at(spec, "payload"))
 		if encoded, has := at(spec, "payloadBase64").(string); has {
-			payload, _ = base64.StdEncoding.DecodeString(encoded) // Go has encoded it
+			payload, _ = base64.StdEncoding.DecodeString(encoded) // cannot fail: the broker encoded it
 		}
-		// The whole entry goes, or applying the configuration again would declare a schedule without a message.
+		// Remove the whole entry. Otherwise reapplying the configuration would declare a schedule without a message.
 		if ok {
 			add(&scheduled{channel: text(at(spec, "channel")), since: e.position, listed: true, edits: []Edit{remove(with(path, name)...)}},
 				name, at(spec, "routingKey"), at(spec, "headers"), payload)
@@ -139,7 +140,7 @@ func emptied(payload string, path ...string) []Edit {
 	}
 }
 
-// canonical spells JSON in one way, because jsonb keeps neither its white space nor its order.
+// canonical normalizes JSON, because jsonb preserves neither white space nor key order.
 func canonical(payload []byte) string {
 	var value any
 	if json.Unmarshal(payload, &value) != nil {
@@ -173,8 +174,8 @@ func (c *schedules) choose(s *Subject) {
 	}
 }
 
-// inForce returns the definition that a schedule had at a position. The log may have lost it, and then has the
-// next one in a snapshot. Earlier releases logged the message only in configurations.
+// inForce returns a schedule's definition as of a position. If retention has dropped it, the next one from a catalog
+// snapshot is used. Earlier releases logged the message only in configurations.
 func inForce(all []*scheduled, position eventstore.Position) (found *scheduled) {
 	if own := slices.DeleteFunc(slices.Clone(all), func(d *scheduled) bool { return d.listed || d.since > position }); len(own) > 0 {
 		all = own
@@ -205,7 +206,8 @@ func (c *schedules) stillLive() (names []string) {
 	return names
 }
 
-// files returns the digests of the configuration files with an erased definition. They would confirm a guess of it.
+// files returns the digests of the configuration files that contain an erased definition. They could be used to confirm
+// a guess of it.
 func (c *schedules) files(s *Subject) map[string]bool {
 	c.choose(s)
 	digests := map[string]bool{}

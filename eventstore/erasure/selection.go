@@ -11,7 +11,7 @@ import (
 
 // Selection selects messages by all fields that are set. Without a routing key or headers it selects none.
 type Selection struct {
-	Channels   []string // by the names that the events have for them; nil: all
+	Channels   []string // channels, identified as in the events; nil: all
 	RoutingKey *string
 	Headers    Headers
 }
@@ -26,7 +26,8 @@ func (s *Selection) SelectsKey(k Key) bool {
 	return s.Headers == nil && k.Name != "" && s.selects(k.Channel, k.Name, nil)
 }
 
-// shortestQuote is the length from which a selected value in a text is taken for a quotation, and not for chance.
+// shortestQuote is the minimum length at which a selected value inside a text counts as a real occurrence rather than a
+// coincidence.
 const shortestQuote = 4
 
 // Conceal removes the selected values from the reason of an erasure, because the log keeps it.

@@ -29,8 +29,8 @@ type Message struct {
 	Place                        // the offset is -1 outside of streams
 	ID      eventstore.MessageID `json:"id"`
 	Key     string               `json:"key"`
-	Version int64                `json:"version"` // in a versioned stream; otherwise -1
-	Sealed  bool                 `json:"sealed"`  // an old seal keeps its key
+	Version int64                `json:"version"` // the key's version in a versioned stream; otherwise -1
+	Sealed  bool                 `json:"sealed"`  // a seal of an earlier release prevents erasing its routing key
 }
 
 // event is what a Subject keeps of an event that it may have to edit.
@@ -47,14 +47,14 @@ type event struct {
 	overlaid     bool // its copies have headers of their own
 }
 
-// Subject collects what belongs to the messages of an erasure. Give it the events of the messages before those that
-// refer to them; the order of the log does that. Further events do no harm, and neither does repeating one.
+// Subject collects all data that belongs to the messages of an erasure. Feed it the messages' own events before the
+// events that refer to them, as log order does. Irrelevant or repeated events are harmless.
 type Subject struct {
 	selection Selection
 	origins   map[eventstore.MessageID]bool // true: is being erased; false: was erased before
 	messages  map[eventstore.MessageID]*Message
 	events    map[eventstore.Position]*event
-	channels  map[string]string // by id, where events name channels otherwise
+	channels  map[string]string // maps channel IDs to names, if the events identify channels by name
 	held      map[Key]bool
 	producers map[Key]bool
 	sequences map[Key]bool // values of Stream-Seq
@@ -63,8 +63,8 @@ type Subject struct {
 	relatives []eventstore.MessageID
 }
 
-// NewSubject returns a Subject without messages. What the selection matches outside of messages is erased as well: the
-// traces of its routing key, and former schedules.
+// NewSubject returns a Subject without messages. Other data that matches the selection is erased as well: occurrences
+// of its routing key, and former schedules.
 func NewSubject(selection Selection) *Subject {
 	return &Subject{
 		selection: selection,
@@ -195,7 +195,7 @@ func (s *Subject) learnMessages(e *wire.Event, kept *event) {
 	}
 }
 
-// Blame names the producer.advanced event of a request that has appended one of the messages.
+// Blame marks a producer for erasure, given the producer.advanced event of a request that appended one of the messages.
 func (s *Subject) Blame(e *wire.Event) {
 	data := decode(e.Data)
 	if producer := text(at(data, "producer")); producer == "" {
@@ -244,7 +244,7 @@ func (s *Subject) Keys() map[Key]bool {
 	return keys
 }
 
-// Producers returns the blamed producers. The name "" stands for the Stream-Seq of a channel.
+// Producers returns the producers marked by Blame. The name "" stands for a channel's Stream-Seq.
 func (s *Subject) Producers() []Key {
 	all := slices.AppendSeq([]Key{}, maps.Keys(s.producers))
 	for k := range s.sequences {
@@ -263,8 +263,8 @@ func (s *Subject) Failures() (positions []eventstore.Position) {
 	return positions
 }
 
-// SealedKeys returns the routing keys that an old seal keeps in the state of a circuit or of a stream. The later events
-// of such a key must keep it as well, or they would no longer end that state.
+// SealedKeys returns the routing keys that cannot be erased from circuit or stream state, because an old seal covers
+// them. Later events must keep such a key too, or they could no longer clear that state.
 func (s *Subject) SealedKeys() map[Key]bool {
 	keys := map[Key]bool{}
 	for _, e := range s.events {
@@ -275,7 +275,7 @@ func (s *Subject) SealedKeys() map[Key]bool {
 	return keys
 }
 
-// channel returns what the events call the channel with an id.
+// channel translates a channel ID into the identifier that the events use.
 func (s *Subject) channel(id any) string { return cmp.Or(s.channels[text(id)], text(id)) }
 
 // pseudonymPrefix begins the results of leat_core.pseudonym.

@@ -7,18 +7,18 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Traces describes what ties an event to an erasure, apart from the ids of messages. An index that has the Traces of its
-// events can find all that a Subject has to learn: those whose Traces share something with the Subject's.
+// Traces holds the attributes, other than message IDs, that can link an event to an erasure. An index of Traces can
+// find all events that a Subject needs: those whose Traces overlap with the Subject's.
 type Traces struct {
 	Keys    []string // routing keys
-	Streams []string // whose messages an event refers to by their offsets, or whose producer it has
-	Topics  uint     // a set of bits
+	Streams []string // streams whose offsets or producers the event refers to
+	Topics  uint     // bit set of the topic constants
 }
 
 // The bits of Traces.Topics. Archives store them.
 const (
-	topicChannels  = 1 << iota // ties the name of a channel to its id, or ends a channel
-	topicSchedules             // defines or ends a schedule
+	topicChannels  = 1 << iota // maps a channel's name to its ID, or deletes a channel
+	topicSchedules             // declares or deletes a schedule
 	topicProducers             // a snapshot of producers
 	topicPoints                // the state of points that a failure has paused
 	topicReaders               // the failure of a projection or a log mirror, which may quote any event
@@ -64,7 +64,7 @@ func (s *Subject) traceState(t *Traces, e *event) {
 		t.addKey(d.key)
 		t.Topics |= topicSchedules
 	}
-	_, configured := configurationOf(e) // it has the digests of earlier files too
+	_, configured := configurationOf(e) // a configuration also lists the digests of earlier files
 	paused := func(point any) bool { return stopped.MatchString(text(at(point, "paused"))) }
 	for topic, has := range map[uint]bool{
 		topicSchedules: configured || e.kind == eventstore.ScheduleDeclared,
@@ -78,12 +78,13 @@ func (s *Subject) traceState(t *Traces, e *event) {
 	}
 }
 
-// Traces returns what leads to further events that the Subject may have to learn. It can grow with each event that it has learned.
+// Traces returns the attributes by which to search for further relevant events. The result can grow with each call of
+// Learn.
 func (s *Subject) Traces() Traces {
 	t, keys, streams := Traces{Topics: topicReaders}, map[string]bool{}, map[string]bool{}
 	if key := s.selection.RoutingKey; key != nil && *key != "" {
 		keys[*key] = true
-	} else if key != nil || s.selection.Headers != nil { // no routing key leads to the schedules that it selects
+	} else if key != nil || s.selection.Headers != nil { // the selected schedules cannot be found by routing key
 		t.Topics |= topicSchedules
 	}
 	for _, m := range s.messages {
@@ -112,7 +113,7 @@ func (s *Subject) Traces() Traces {
 			t.Topics |= topicChannels
 		}
 	}
-	if t.Topics&topicSchedules != 0 { // a schedule ends with its channel
+	if t.Topics&topicSchedules != 0 { // deleting a channel also deletes its schedules
 		t.Topics |= topicChannels
 	}
 	return t

@@ -37,7 +37,8 @@ func (p *Proof) records() (*tree.Segment, error) {
 	return tree.Open(all)
 }
 
-// checkFamily makes sure that each event concerns the family of the message, or is the record of a rewritten one.
+// checkFamily verifies that each event concerns the message's family (its origin, copies and corrections), or records
+// the rewrite of such an event.
 func checkFamily(id domain.MessageID, events []VerifiedEvent) error {
 	all, rewritten := make([]*wire.Event, len(events)), map[domain.Position]bool{}
 	for i := range events {
@@ -47,7 +48,7 @@ func checkFamily(id domain.MessageID, events []VerifiedEvent) error {
 	for _, e := range all {
 		belongs := relatives.Concerns(e)
 		if e.Kind == resealed {
-			rewrites, _ := rewritesOf(e.Data) // without them, it does not belong
+			rewrites, _ := rewritesOf(e.Data) // an unreadable record is rejected as unrelated
 			belongs = slices.ContainsFunc(rewrites, func(r tree.Rewrite) bool { return rewritten[r.Position] })
 		}
 		if !belongs {
@@ -57,8 +58,8 @@ func checkFamily(id domain.MessageID, events []VerifiedEvent) error {
 	return nil
 }
 
-// checkErasures finds the erasure of each rewritten field. Proofs of release 1.2.0 lack the erasures of other messages that
-// have changed a shared event. Such a field counts as withheld, and the event loses its value.
+// checkErasures finds the erasure behind each rewritten field. Proofs from release 1.2.0 omit the erasures of other
+// messages that changed a shared event. Such a field is treated as withheld, and its value is removed from the result.
 func checkErasures(events []VerifiedEvent) error {
 	var erasures tree.Erasures
 	for i := range events {

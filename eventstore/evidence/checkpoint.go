@@ -99,7 +99,7 @@ func (c Checkpoint) Extends(older Checkpoint, proof [][]byte) error {
 	return c.Mismatch(older)
 }
 
-// Mismatch explains why a log with this checkpoint may not begin with the log of an older one.
+// Mismatch explains why this checkpoint may be inconsistent with an older one.
 func (c Checkpoint) Mismatch(older Checkpoint) error {
 	switch {
 	case c.Previous == older.Origin:

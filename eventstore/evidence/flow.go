@@ -23,23 +23,24 @@ const FlowProofFormat = "leat-flow-proof-1"
 type FlowProof struct {
 	Format    string   `json:"format"`
 	Truncated bool     `json:"truncated,omitempty"`
-	Proofs    []*Proof `json:"proofs"` // that of the message in question, and then the others by ascending id
-	// If the proofs have several checkpoints, these lead from each to the latest one.
+	Proofs    []*Proof `json:"proofs"` // the requested message's proof first, then the others by ascending ID
+	// If the proofs have different checkpoints, these consistency proofs link each to the latest.
 	Extensions []Extension `json:"extensions,omitempty"`
 }
 
 // VerifiedFlow is what a FlowProof shows.
 type VerifiedFlow struct {
 	MessageID  domain.MessageID  `json:"messageId"`
-	Checkpoint Checkpoint        `json:"checkpoint"`          // the latest one; its log has all the events
-	Truncated  bool              `json:"truncated,omitempty"` // as the proof claims
+	Checkpoint Checkpoint        `json:"checkpoint"`          // the latest checkpoint, which covers all events
+	Truncated  bool              `json:"truncated,omitempty"` // as stated by the proof; not verifiable
 	Messages   []VerifiedMessage `json:"messages"`            // by ascending id
 	Proofs     []Verified        `json:"proofs"`
-	// How many of the published messages neither led to the message nor follow from it.
+	// The number of published messages that are neither ancestors nor descendants of the message.
 	Relatives int `json:"relatives"`
-	// The messages that the proof lacks, although its events show that they led to the message. Unlike Truncated, this is no claim.
+	// Ancestors of the message that the proof's events name, but that the proof omits. Unlike Truncated, this is
+	// verified.
 	MissingCauses []domain.MessageID `json:"missingCauses,omitempty"`
-	// The message.erased events that the older checkpoint does not cover; nil without one.
+	// The number of message.erased events after the older checkpoint; nil if none was given.
 	ErasuresSince *int `json:"erasuresSinceCheckpoint,omitempty"`
 }
 
@@ -49,12 +50,12 @@ type VerifiedMessage struct {
 	MessageID domain.MessageID   `json:"messageId"`
 	Channel   string             `json:"channel"`
 	At        time.Time          `json:"at"`
-	CopyOf    domain.MessageID   `json:"copyOf,omitempty"` // its origin
+	CopyOf    domain.MessageID   `json:"copyOf,omitempty"` // for a copy, its origin
 	Corrects  domain.MessageID   `json:"corrects,omitempty"`
 	CausedBy  []domain.MessageID `json:"causedBy,omitempty"`
 	// An erasure has rewritten the field with Corrects and CausedBy. They were sealed with the erasure, not with the publish.
 	Rewritten bool `json:"rewritten,omitempty"`
-	// The proof lacks that field, so the message may have causes.
+	// The proof withholds the field that holds Corrects and CausedBy, so the message may have unlisted causes.
 	Withheld bool `json:"withheld,omitempty"`
 }
 
@@ -75,9 +76,9 @@ func ParseFlowProof(text []byte) (*FlowProof, error) {
 	return &p, nil
 }
 
-// ProveFlow makes the proof of a message's flow. others are the messages of that flow, and prove returns the proof of
-// one for an older checkpoint of a size, or nil if it has none.
-// Families that no proven edge connects with the message are left out.
+// ProveFlow builds the proof of a message's flow. others lists the flow's messages. prove returns one message's proof,
+// with a consistency proof from the given tree size, or nil if there is none. Families that no proven edge connects to
+// the message are omitted.
 func ProveFlow(own *Proof, others []domain.MessageID, prove func(id domain.MessageID, since int64) (*Proof, error)) (*FlowProof, error) {
 	flow := &FlowProof{Format: FlowProofFormat}
 	var parts []part
@@ -169,14 +170,14 @@ func (p *FlowProof) erasuresSince(size int64) int {
 	return len(erasures)
 }
 
-// part is a family in a flow.
+// part is one family in a flow: a published message with its copies and corrections.
 type part struct {
 	proof    *Proof
 	messages []VerifiedMessage
-	parents  map[domain.MessageID]domain.MessageID // of the copies whose events name one besides the origin
+	parents  map[domain.MessageID]domain.MessageID // parent of each copy that was not made directly from its origin
 }
 
-// unsignedPart is for whoever makes a proof, and has no key.
+// unsignedPart reads a proof's family without checking the signature, for the proof's creator, who has no key.
 func (p *Proof) unsignedPart() (part, error) {
 	checkpoint, err := ParseCheckpoint(p.Checkpoint)
 	if err != nil {
@@ -201,7 +202,7 @@ func partOf(proof *Proof, events []VerifiedEvent) part {
 			var data struct {
 				Parents []domain.MessageID `json:"parents"`
 			}
-			_ = json.Unmarshal(e.Data, &data) // it may be absent or withheld
+			_ = json.Unmarshal(e.Data, &data) // the data may be absent or withheld
 			for n := range min(len(e.Messages), len(e.Origins)) {
 				p.messages = append(p.messages, VerifiedMessage{MessageID: e.Messages[n], Channel: e.Channel, At: e.At, CopyOf: e.Origins[n]})
 				if n < len(data.Parents) && relatives.Has(e.Messages[n]) {

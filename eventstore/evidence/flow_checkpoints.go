@@ -13,17 +13,17 @@ import (
 // The broker may seal the log between the proofs of two families. Their checkpoints then differ, and signatures alone do not
 // show that both are of one history.
 
-// Extension shows that the log of a checkpoint begins with that of an earlier checkpoint of a FlowProof.
+// Extension is a consistency proof between two checkpoints of a FlowProof.
 type Extension struct {
 	Checkpoint  string   `json:"checkpoint"`
 	Since       int64    `json:"since"`       // size of the earlier checkpoint
 	Consistency [][]byte `json:"consistency"` // RFC 6962 consistency proof from that size
 }
 
-// extraExtensions is how many new checkpoints may appear while those of a flow are being extended.
+// extraExtensions is how many new checkpoints may appear while a flow's consistency proofs are being collected.
 const extraExtensions = 20
 
-// extend adds extensions until they lead from each checkpoint to the latest one.
+// extend adds consistency proofs until every checkpoint is linked to the latest one.
 func (p *FlowProof) extend(prove func(id domain.MessageID, since int64) (*Proof, error)) error {
 	open := map[int64]bool{}
 	note := func(signed string) error {
@@ -53,7 +53,7 @@ func (p *FlowProof) extend(prove func(id domain.MessageID, since int64) (*Proof,
 
 // latest verifies that the extensions lead from the checkpoint of each proof to a single one, and returns that.
 func (p *FlowProof) latest(keys *Trusted, proofs []Verified) (Checkpoint, error) {
-	open := map[int64]Checkpoint{} // by size: those that nothing has extended yet
+	open := map[int64]Checkpoint{} // checkpoints not yet linked to a later one, by tree size
 	fits := func(c Checkpoint) bool {
 		same, known := open[c.Size]
 		open[c.Size] = c

@@ -7,8 +7,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// Relatives returns what Verify will report under that name. It needs no key, so whoever has made a proof can see how much it
-// discloses before they hand it over.
+// Relatives returns the value that Verify will report as VerifiedFlow.Relatives. It needs no key, so a proof's creator
+// can see how much it discloses before handing it over.
 func (p *FlowProof) Relatives() (int, error) {
 	parts := make([]part, len(p.Proofs))
 	for i, proof := range p.Proofs {
@@ -21,8 +21,8 @@ func (p *FlowProof) Relatives() (int, error) {
 	return relatives, nil
 }
 
-// directLine follows the edges from the message of the first part to its ancestors and its descendants. It counts the published
-// messages of the families that have none of these, and lists the ancestors that no part has.
+// directLine finds the ancestors and descendants of the proof's main message. It counts the published messages in
+// families outside that line, and lists the ancestors that the proof lacks.
 func directLine(parts []part) (relatives int, missing []domain.MessageID) {
 	if len(parts) == 0 {
 		return 0, nil
@@ -59,10 +59,10 @@ func directLine(parts []part) (relatives int, missing []domain.MessageID) {
 	return len(others), missing
 }
 
-// edges lead from messages to others.
+// edges is an adjacency list of messages.
 type edges map[domain.MessageID][]domain.MessageID
 
-// reach returns a message, and those that edges lead to from it.
+// reach returns a message and all messages reachable from it.
 func (e edges) reach(id domain.MessageID) map[domain.MessageID]bool {
 	reached := map[domain.MessageID]bool{}
 	for next := []domain.MessageID{id}; len(next) > 0; next = next[1:] {

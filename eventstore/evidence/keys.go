@@ -66,7 +66,7 @@ func (k Keys) signers() ([]note.Signer, error) {
 // Create writes a key file that only its owner can read. It fails with fs.ErrExist if there is one.
 func (k Keys) Create(path string) error { return k.write(path, os.Link) }
 
-// Replace replaces a key file in one step.
+// Replace replaces a key file atomically.
 func (k Keys) Replace(path string) error { return k.write(path, os.Rename) }
 
 func (k Keys) write(path string, publish func(from, to string) error) error {
@@ -74,7 +74,7 @@ func (k Keys) write(path string, publish func(from, to string) error) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.Remove(file.Name()) }() // a rename has removed it already
+	defer func() { _ = os.Remove(file.Name()) }() // fails harmlessly if the file was renamed
 	_, err = file.WriteString(strings.Join(k, "\n") + "\n")
 	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
 		return err

@@ -48,9 +48,9 @@ type ProofField struct {
 type Verified struct {
 	MessageID  domain.MessageID `json:"messageId"`
 	Checkpoint Checkpoint       `json:"checkpoint"`
-	Truncated  bool             `json:"truncated,omitempty"` // as the proof claims
+	Truncated  bool             `json:"truncated,omitempty"` // as stated by the proof; not verifiable
 	Events     []VerifiedEvent  `json:"events"`
-	// The message.erased events of the proof that the older checkpoint does not cover; nil without one.
+	// The number of the proof's message.erased events after the older checkpoint; nil if none was given.
 	ErasuresSince *int `json:"erasuresSinceCheckpoint,omitempty"`
 }
 

@@ -10,7 +10,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// receiptText is no checkpoint, whose second line is a number. So neither signature can stand for the other.
+// receiptText returns the text that a receipt signs. It cannot be mistaken for a checkpoint, whose second line is a
+// number, so neither signature can be reused for the other.
 func receiptText(file domain.Digest) string {
 	return fmt.Sprintf("leat-erasure-receipt-1\nsha256 %s\n", file)
 }

@@ -43,7 +43,7 @@ func TextReader(r io.Reader) io.Reader {
 	from := bufio.NewReader(r)
 	head, err := from.Peek(len(mark))
 	if order := orderOf(head); order != nil {
-		_, _ = from.Discard(2) // they are buffered
+		_, _ = from.Discard(2) // cannot fail: the bytes are buffered
 		return &textReader{from: from, order: order, err: err}
 	}
 	if err != nil {

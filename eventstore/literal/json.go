@@ -24,9 +24,9 @@ var expectations = [][2]string{
 	{"in literal", "true, false, null, or text in double quotes"},
 }
 
-// JSONFault says in which line data stops being JSON, and what is wrong there. For JSON, the fault is "".
+// JSONFault returns the line and a description of the first JSON syntax error in data. For valid JSON, fault is "".
 func JSONFault(data []byte) (line int, fault string) {
-	// The added space tells a wrong last character from a missing one.
+	// The appended space distinguishes an invalid last character from truncated input.
 	e, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(append(slices.Clip(data), ' '), new(json.RawMessage)))
 	switch {
 	case !ok:

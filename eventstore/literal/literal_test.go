@@ -83,7 +83,7 @@ func TestText(t *testing.T) {
 	}
 }
 
-// What is accepted means the same when it is printed and parsed again.
+// Any accepted value survives a round trip through printing and parsing.
 func FuzzLiterals(f *testing.F) {
 	for _, seed := range []string{"1w 2.5d", "PT1H30M", "1.5 GiB", "0_10", "2030-07-01 10:00:01,5 +02:00"} {
 		f.Add(seed)

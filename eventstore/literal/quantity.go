@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// maxQuantity bounds the text of a quantity, and with it the cost of exact arithmetic.
+// maxQuantity limits the length of a quantity's text, and thus the cost of exact arithmetic.
 const maxQuantity = 100
 
 const day = 24 * time.Hour

@@ -88,7 +88,7 @@ func inZone(wall time.Time, zone *time.Location, dateOnly bool) (t time.Time, ca
 
 var (
 	zoneWord  = regexp.MustCompile(`[a-z]+`)
-	zoneWords = []string{"UTC", "GMT", "US", "of", "es", "au", "McMurdo", "DumontDUrville"} // not in title case
+	zoneWords = []string{"UTC", "GMT", "US", "of", "es", "au", "McMurdo", "DumontDUrville"} // words in zone names that are not in title case
 )
 
 // Zone returns the IANA time zone with a name in any case, such as utc or america/new_york. "" is UTC.

@@ -14,7 +14,7 @@ import (
 // Filter reports whether a message with this routing key and these headers is selected.
 type Filter func(routingKey string, headers []byte) bool
 
-// maxFilterHeaders bounds the headers of a filter, in bytes.
+// maxFilterHeaders is the maximum size of a filter's headers, in bytes.
 const maxFilterHeaders = 32 << 10
 
 // NewFilter compiles a filter of the kind that replication points have, with the rules of leat_core.checked_match. The
@@ -36,7 +36,7 @@ func NewFilter(match *spec.Match) (Filter, error) {
 	case "exact":
 		selects = func(key string) bool { return key == *m.Pattern }
 	default:
-		pattern, _ := eventstore.ParsePattern(*m.Pattern) // faultOf has parsed it
+		pattern, _ := eventstore.ParsePattern(*m.Pattern) // cannot fail: faultOf has parsed it
 		selects = pattern.Match
 	}
 	return func(key string, headers []byte) bool {

@@ -89,8 +89,8 @@ func (r Rule) has(h Headers, p pair) bool {
 // inexact matches the JSON form of a string that is not UTF-8, or of a very large or small float.
 var inexact = regexp.MustCompile(`\x{FFFD}|^-?[0-9.]+e[+-]`)
 
-// standsFor reports whether an entry of valuesHeader can be another form of a header. It is outdated if a correction, or a
-// client that passes the message on, has changed only the header.
+// standsFor reports whether an entry of valuesHeader can be another encoding of a header's value. The entry is stale if
+// a correction, or a client that forwarded the message, changed only the header.
 func standsFor(other, header any) bool {
 	shown, isText := header.(string)
 	text, ofBytes := other.(string)

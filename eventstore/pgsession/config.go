@@ -35,7 +35,7 @@ type Config struct {
 	patience patience
 	probing  sync.Mutex
 
-	writes    bool     // it is for a primary
+	writes    bool     // connections must go to a primary
 	primaries sync.Map // see primaryOf
 }
 
@@ -78,7 +78,8 @@ func ParseStandby(url string) (*Config, error) {
 	return c, nil
 }
 
-// sessionLifetime bounds the memory of PostgreSQL's sessions, whose caches grow with every plan and partition that they use.
+// sessionLifetime limits a connection's age, because a PostgreSQL session's caches grow with every plan and partition
+// that it uses.
 const sessionLifetime = 5 * time.Minute
 
 func parse(url string) (*Config, error) {
@@ -134,7 +135,7 @@ func (c *Config) Replication(application string) *pgconn.Config {
 	return config
 }
 
-// route is what a connection assumes about its session.
+// route says whether a connection has a server session to itself, or shares sessions through a pooler.
 type route int
 
 const (
@@ -167,7 +168,8 @@ func (c *Config) pin(way route) pgconn.AfterConnectFunc {
 // adapt prepares a new connection for the pooler, if there is one, and watches it for silence.
 func (c *Config) adapt(config *pgx.ConnConfig) {
 	pooled := c.preamble.Load() != nil
-	// In the mode exec, pgx writes batches past the frontend. This mode needs no named statements either.
+	// In exec mode, pgx writes batches directly, bypassing the wrapped frontend. The mode chosen here needs no named
+	// statements either.
 	if pooled && !c.prepares || config.DefaultQueryExecMode == pgx.QueryExecModeExec {
 		config.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe
 	}

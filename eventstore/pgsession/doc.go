@@ -10,7 +10,7 @@
 //   - A pool fits the connection limits that it finds when it opens (TestPoolFitsConnectionLimits).
 //   - A request that is lost on its way fails, also without a deadline: usually within 30 s, and after 10 minutes if the
 //     server cannot be asked about it (TestSilentConnectionsFail, TestSilenceInOtherSetups_System). Long statements, slow
-//     uploads and listeners go on (TestQuietConnectionsStay, TestSlowUploadStays).
+//     uploads and listeners are unaffected (TestQuietConnectionsStay, TestSlowUploadStays).
 //   - Once a new connection has reached another primary, the connections to the earlier one end, and new ones try its host
 //     first. Requests leave a hung primary within 30 s of the promotion (TestRequestsLeaveAHungPrimary_System).
 //   - Errors about a URL do not quote it (TestMalformedURLsKeepTheirPassword).
@@ -28,11 +28,11 @@
 //
 // # Silent connections
 //
-// A proxy or firewall can drop a connection silently, and a timeout alone cannot tell that from a long statement. So while a
-// response is overdue, Leat asks the server about the session every 10 s, over one extra connection. The request fails if
-// the session is idle or gone twice in a row.
+// A proxy or firewall can drop a connection silently, and a timeout alone cannot tell that from a long statement. So
+// while a response is overdue, Leat asks the server about the session every 10 s, over one extra connection. The
+// request fails if the session is idle or gone twice in a row.
 //
-// A large request gets one more second for each 32 KiB, up to 16 MiB, because it may still be on its way. Behind a pooler
-// the session is not known, so a request goes on while any session of the broker's login is in a long statement.
-// default_query_exec_mode=exec in the URL means cache_describe, because Leat could not watch its batches.
+// A large request gets one more second for each 32 KiB, up to 16 MiB, because it may still be on its way. Behind a
+// pooler the session is not known, so a request keeps waiting while any session of the broker's login is in a long
+// statement. default_query_exec_mode=exec in the URL means cache_describe, because Leat could not watch its batches.
 package pgsession

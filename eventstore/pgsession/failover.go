@@ -9,16 +9,17 @@ import (
 )
 
 const (
-	// connectWithin bounds the connection to one host, if the URL has no connect_timeout. Another host is tried then.
+	// connectWithin is the connect timeout per host, if the URL has no connect_timeout. The next host is tried after
+	// it.
 	connectWithin = 5 * time.Second
-	// deadAfter is how long a machine may not answer before its connections end.
+	// deadAfter is how long a host may be unresponsive before its connections are closed.
 	deadAfter = 10 * time.Second
 )
 
-// Survive makes connections survive the failover of a server. All connections of a broker use it.
+// Survive configures connections to handle a server failover. All of a broker's connections use it.
 //
-//   - A machine that died without a word is noticed after some seconds, and not after minutes.
-//   - A session that can no longer write ends, and so does one that did not commit as safely as it should.
+//   - A host that dies silently is detected within seconds rather than minutes.
+//   - A session is closed if it can no longer write, or if a commit was not replicated as required.
 func Survive(config *pgconn.Config) {
 	config.OnPgError, config.OnNotice = keep, doubt
 	if config.ConnectTimeout == 0 {
@@ -46,8 +47,8 @@ func Recovering(pg *pgconn.PgError) bool {
 	return pg.Code == "0A000" && pg.Routine == "get_relation_info"
 }
 
-// keep reports whether the session can go on after an error. After a failover, the address may
-// lead to another server, but the pool would keep connections to the old one.
+// keep reports whether a session is still usable after an error. After a failover, the address may lead to another
+// server, but the pool would keep its connections to the old one.
 func keep(_ *pgconn.PgConn, err *pgconn.PgError) bool {
 	return err.SeverityUnlocalized != "FATAL" && err.Code != "25006" && !Recovering(err)
 }

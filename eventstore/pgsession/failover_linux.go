@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// giveUpAfter ends a connection if the other side does not confirm data for so long. Keep-alive notices only idle
-// connections. Without this, Linux tries for a quarter of an hour.
+// giveUpAfter sets TCP_USER_TIMEOUT, which closes a connection whose data stays unacknowledged for that long.
+// Keep-alive covers only idle connections, and by default Linux retransmits for a quarter of an hour.
 func giveUpAfter(patience time.Duration) func(network, address string, c syscall.RawConn) error {
 	return func(network, _ string, c syscall.RawConn) (err error) {
 		if !strings.HasPrefix(network, "tcp") {

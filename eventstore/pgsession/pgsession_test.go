@@ -140,7 +140,7 @@ func TestThroughPgBouncer_System(t *testing.T) {
 			keeps, err := config.KeepsSession(t.Context(), conn)
 			require.NoError(t, err)
 			require.Equal(t, mode == "session", keeps)
-			text(t, conn, sample) // describes the statement
+			text(t, conn, sample) // warm-up, so that pgx caches the statement description
 			writes.Store(0)
 			require.Equal(t, pinned, text(t, conn, sample))
 			require.EqualValues(t, 1, writes.Load(), "round trips")

@@ -31,7 +31,7 @@ func Open(ctx context.Context, url string) (*pgxpool.Pool, error) {
 
 // Limit is the connection limit that leaves the least room.
 type Limit struct {
-	Name string // of the limit, for messages
+	Name string // the limit's name, for error messages
 	Free int32  // connections that it still allows
 }
 
@@ -69,7 +69,7 @@ func (c *Config) Fit(ctx context.Context) (*Limit, error) {
 	if own, err := c.KeepsSession(ctx, conn); err != nil || !own {
 		return nil, err
 	}
-	var server, role, database int32 // connections in use; where the view is revoked, only the limits are known
+	var server, role, database int32 // connections in use; unknown if access to pg_stat_activity is revoked
 	if err := conn.QueryRow(ctx, usedSQL).Scan(&server, &role, &database); err != nil && !denied(err) {
 		return nil, fmt.Errorf("count connections: %w", err)
 	}

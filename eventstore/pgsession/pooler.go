@@ -18,7 +18,7 @@ type preamble struct {
 	// simple takes no snapshot, so a BEGIN after it can still choose its isolation level. pgx sends BEGIN as a simple
 	// query, except in Batch.BeginTx.
 	simple     string
-	statements int32 // in simple
+	statements int32 // number of statements in simple
 	// extended has two statements and no Sync, so it shares the transaction of what follows. SET LOCAL would log a
 	// warning here.
 	extended []byte
@@ -68,11 +68,11 @@ func (w *pooledWire) Write(request []byte) (int, error) {
 	}
 	p, out := w.preamble.Load(), request
 	switch kind := request[0]; {
-	case kind == 'Q' && !vacuum.Match(request[header:]): // Query
+	case kind == 'Q' && !vacuum.Match(request[header:]): // a Query message (simple protocol)
 		out = slices.Concat(request[:header], []byte(p.simple), request[header:])
 		binary.BigEndian.PutUint32(out[1:], binary.BigEndian.Uint32(request[1:])+uint32(len(p.simple)))
 		w.pending.Store(p.statements)
-	case kind == 'P', kind == 'B': // Parse, Bind
+	case kind == 'P', kind == 'B': // a Parse or Bind message (extended protocol)
 		out = slices.Concat(p.extended, request)
 		w.pending.Store(2)
 	}
@@ -112,9 +112,9 @@ func (w *pooledWire) next() error {
 		}
 		w.pending.Store(0)
 		w.idle.Store(head[header] == 'I')
-	case '1', '2', 'D': // ParseComplete, BindComplete, DataRow
+	case '1', '2', 'D': // a ParseComplete, BindComplete or DataRow message
 		w.hidden = w.pending.Load() > 0
-	case 'C': // CommandComplete
+	case 'C': // a CommandComplete message
 		if w.hidden = w.pending.Load() > 0; w.hidden {
 			w.pending.Add(-1)
 		}
@@ -134,7 +134,8 @@ func (c *Config) KeepsSession(ctx context.Context, conn *pgx.Conn) (bool, error)
 		return false, err
 	}
 	defer other.Close(ctx)
-	// A transaction pooler reuses the last session or rotates them. Either way, this order shows one to both clients.
+	// A transaction pooler either reuses the last session or rotates them. In both cases, this order of queries makes
+	// both clients see the same session.
 	owners := map[uint32]*pgx.Conn{}
 	for _, client := range []*pgx.Conn{conn, conn, other, conn, other, other} {
 		var pid uint32

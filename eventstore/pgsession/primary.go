@@ -27,7 +27,7 @@ func endpoints(config *pgconn.Config) []endpoint {
 	return slices.Compact(all)
 }
 
-// place is where a connection has found its server.
+// place is the host and address at which a connection reached its server.
 type place struct {
 	endpoint
 	ip string // that the host resolved to; "" for a Unix socket
@@ -39,7 +39,7 @@ type primary struct {
 	mu      sync.Mutex
 	started string    // the start time of the server, which identifies it
 	since   time.Time // when a connection first reached it
-	place   place     // of the latest connection to it
+	place   place     // where the latest connection reached it
 	links   []*link   // the connections to it, and to earlier primaries
 }
 
@@ -143,7 +143,7 @@ func (p *primary) reached(l *link) {
 	}
 	p.place = l.place
 	for _, old := range p.links {
-		// A pooler that now leads to the new primary does so for its old clients too.
+		// If a pooler now routes to the new primary, it does so for its existing clients too.
 		if old.session.started != p.started && (old.session.pid != nil || old.place != p.place) {
 			old.replaced.Store(true)
 			old.sever()

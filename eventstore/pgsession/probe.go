@@ -12,7 +12,7 @@ import (
 // session identifies the server's end of a connection, as far as that is known.
 type session struct {
 	pid     *int64 // nil behind a pooler, where any session of the login may serve a request
-	standby bool   // its address may lead a probe to another standby
+	standby bool   // the server is a standby, so a probe to the same address may reach a different one
 	started string // when the server started
 }
 
@@ -35,12 +35,12 @@ type verdict int
 
 const (
 	unknown   verdict = iota // the probe failed, or reached another server
-	working                  // the server may be working on it
-	abandoned                // its session is gone, or waits for the client
+	working                  // the server may still be working on the request
+	abandoned                // the session is gone, or is waiting for the client
 )
 
-// The probe reads only sessions of its own login, which it may do also where the view pg_stat_activity is revoked. Behind a
-// pooler, a request can only be in a session that has been at work for a while.
+// The probe reads only sessions of its own login, which works even if access to pg_stat_activity is revoked. Behind a
+// pooler, the request's session is unknown, but it must be one that has been active for a while.
 const workingSQL = `-- pgsession.working
 select case when $2 then ` + serverStart + ` = $3 and $1::bigint is not null else not pg_is_in_recovery() end, exists (
     select from pg_catalog.pg_stat_get_activity(null) a
@@ -80,10 +80,10 @@ func (c *Config) probe(s session) verdict {
 	}
 }
 
-// patience says how long a response may be overdue.
+// patience holds the intervals and limits for detecting a lost response.
 type patience struct {
 	probeEvery time.Duration
-	blindFor   time.Duration // the deadline while no probe finds out anything
+	blindFor   time.Duration // how long to wait if all probes are inconclusive
 }
 
 var defaultPatience = patience{probeEvery: 10 * time.Second, blindFor: 10 * time.Minute}

@@ -28,11 +28,11 @@ var handshake = settings{
 	"timezone":                    "UTC",
 }
 
-// required is what correctness depends on.
+// required lists the settings that correctness depends on.
 var required = settings{
 	"default_transaction_isolation": "read committed",
 
-	// Commands bound their own time, and a rebuild must run to its end.
+	// Commands set their own timeouts, and a rebuild must run to completion.
 	"statement_timeout":    "0",
 	"lock_timeout":         "0",
 	"transaction_timeout":  "0",
@@ -47,7 +47,7 @@ var required = settings{
 	"quote_all_identifiers":  "off",
 	"transform_null_equals":  "off",
 
-	"client_min_messages": "notice", // a cancelled wait for a synchronous standby is only a warning
+	"client_min_messages": "notice", // needed to see the warning about a cancelled wait for a synchronous standby
 	"exit_on_error":       "off",
 }
 
@@ -55,7 +55,7 @@ var required = settings{
 var tunable = settings{
 	"idle_in_transaction_session_timeout": IdleTimeout.String(),
 
-	// Query plans are tested with these.
+	// Query plans are tested with these planner settings.
 	"jit":              "off",
 	"plan_cache_mode":  "auto",
 	"random_page_cost": "1.1",
@@ -115,10 +115,11 @@ func (s settings) resolve(ctx context.Context, conn *pgconn.PgConn) (pins settin
 	conn.CustomData()[startedKey] = string(row[3])
 	pins = settings{"synchronous_commit": string(row[4])}
 	maps.Copy(pins, s)
-	if row[1] == nil { // before PostgreSQL 17
+	if row[1] == nil { // transaction_timeout does not exist before PostgreSQL 17
 		delete(pins, "transaction_timeout")
 	}
-	// This value disables triggers and cascading deletes. Changing it takes a privilege, so the others are left alone.
+	// The value replica disables triggers and cascading deletes. Changing the setting requires a privilege, so other
+	// values are left alone.
 	if string(row[2]) == "replica" {
 		pins["session_replication_role"] = "origin"
 	}

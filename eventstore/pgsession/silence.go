@@ -12,7 +12,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// silenceError is a timeout. pgx reports the cause of those also for a simple query, and of other errors only "conn closed".
+// silenceError presents itself as a timeout, because for a simple query pgx passes on only timeouts, and reports other
+// errors as "conn closed".
 type silenceError string
 
 func (e silenceError) Error() string {
@@ -37,7 +38,7 @@ func (c *Config) watchSilence(config *pgconn.Config, pooled bool) {
 	build, pin := config.BuildFrontend, config.AfterConnect
 	config.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
 		wire = &watchedWire{r: r, w: w, config: c, link: link}
-		wire.checking.Store(true) // the deadlines of connecting apply so far
+		wire.checking.Store(true) // until the connection is established, the connect timeout applies instead
 		return build(wire, wire)
 	}
 	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
@@ -51,8 +52,8 @@ func (c *Config) watchSilence(config *pgconn.Config, pooled bool) {
 	}
 }
 
-// watchedWire sits between pgx and the server. A Read only counts itself. While requests go on, a timer looks at that
-// count every few seconds, and closes the connection if one Read has waited for a response in vain.
+// watchedWire sits between pgx and the server. Each Read only increments a counter. While requests are active, a timer
+// checks that counter every few seconds, and closes the connection if one Read is stuck waiting for a lost response.
 type watchedWire struct {
 	r      io.Reader
 	w      io.Writer
@@ -64,8 +65,8 @@ type watchedWire struct {
 	reads    atomic.Uint64 // counts the starts and ends of watched reads, so it is odd during one
 	checking atomic.Bool   // a check is scheduled or runs
 	silent   atomic.Pointer[silenceError]
-	copying  atomic.Bool // the server is in COPY FROM,
-	copied   atomic.Bool // and pgx has sent the end of the data
+	copying  atomic.Bool // the server is in COPY FROM
+	copied   atomic.Bool // pgx has sent the end of the COPY data
 
 	head []byte // the beginning of a header that a Read has split
 	left int    // unread bytes of the current message
@@ -73,7 +74,7 @@ type watchedWire struct {
 
 func (w *watchedWire) Write(request []byte) (int, error) {
 	w.sent.Add(int64(len(request)))
-	w.copied.Store(len(request) > 0 && (request[0] == 'c' || request[0] == 'f')) // CopyDone, CopyFail
+	w.copied.Store(len(request) > 0 && (request[0] == 'c' || request[0] == 'f')) // a CopyDone or CopyFail message
 	return w.w.Write(request)
 }
 
@@ -111,10 +112,10 @@ func (w *watchedWire) follow(data []byte) {
 			head, w.head = w.head, w.head[:0]
 		}
 		switch head[0] {
-		case 'Z': // ReadyForQuery
+		case 'Z': // a ReadyForQuery message ends the request
 			w.sent.Store(0)
 			w.copying.Store(false)
-		case 'G': // CopyInResponse
+		case 'G': // a CopyInResponse message starts COPY FROM
 			w.copying.Store(true)
 		}
 		w.left = max(0, int(binary.BigEndian.Uint32(head[1:]))-(header-1))
@@ -122,7 +123,7 @@ func (w *watchedWire) follow(data []byte) {
 	w.left -= len(data)
 }
 
-// schedule starts the checks, unless they go on.
+// schedule starts the periodic checks, unless they are already running.
 func (w *watchedWire) schedule() {
 	if !w.checking.Load() && w.checking.CompareAndSwap(false, true) {
 		w.checkLater(wait{read: w.reads.Load(), since: time.Now()}, w.config.patience.probeEvery/2)
@@ -140,8 +141,8 @@ func (w *watchedWire) checkLater(last wait, after time.Duration) {
 	time.AfterFunc(after, func() { w.check(last) })
 }
 
-// check closes the connection if two probes in a row find the session abandoned during one Read, or if none finds out
-// anything until the deadline.
+// check closes the connection if two consecutive probes find the session abandoned during one Read, or if all probes
+// are inconclusive until the deadline.
 func (w *watchedWire) check(last wait) {
 	if last.read%2 == 0 || w.reads.Load() != last.read {
 		w.checking.Store(false)

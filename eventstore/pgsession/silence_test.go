@@ -38,7 +38,7 @@ func watchedAt(t *testing.T, server *pgx.ConnConfig, parameters string, blindFor
 	require.NoError(t, err)
 	config.Pool.ConnConfig.User, config.Pool.ConnConfig.Password = server.User, server.Password
 	config.SetPatience(probeEvery, blindFor)
-	_, err = config.Fit(t.Context()) // it finds a pooler
+	_, err = config.Fit(t.Context()) // Fit detects a pooler
 	require.NoError(t, err)
 	pool, err := pgxpool.NewWithConfig(t.Context(), config.Pool)
 	require.NoError(t, err)
@@ -143,7 +143,7 @@ func TestSilenceInOtherSetups_System(t *testing.T) {
 		check(t, conn, proxy, confirmed)
 	})
 	t.Run("no free connection", func(t *testing.T) {
-		conn, proxy := watchedAt(t, at(t, primary.URL(), "limited"), "", 30*probeEvery) // the long statement has to end within it
+		conn, proxy := watchedAt(t, at(t, primary.URL(), "limited"), "", 30*probeEvery) // the timeout must outlast the long statement
 		_, err := admin.Exec(t.Context(), `alter role limited connection limit 0`)
 		require.NoError(t, err)
 		check(t, conn, proxy, "no other connection could find out")

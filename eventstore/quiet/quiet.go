@@ -1,4 +1,4 @@
-// Package quiet lets the broker's periodic scans rest while the log does not move.
+// Package quiet lets the broker skip its periodic scans while the log is idle.
 package quiet
 
 import (
@@ -9,9 +9,10 @@ import (
 )
 
 const (
-	// longestRest bounds how late a scan finds a change that drew no position, such as a manual edit of a table.
+	// longestRest is the longest time between scans. It catches changes that bypass the log, such as a manual edit of a
+	// table.
 	longestRest = 10 * time.Second
-	// few items cost no more to scan than the log costs to check.
+	// few is the number of items up to which scanning is as cheap as checking whether the log has changed.
 	few = 8
 )
 
@@ -19,7 +20,7 @@ const (
 // It is not safe for concurrent use.
 type Scan struct {
 	covered int64     // the settled position before the last scan
-	began   time.Time // of the last scan
+	began   time.Time // start of the last scan
 }
 
 // An open transaction keeps the settled position below the last one, so the scans continue until it has ended.

@@ -7,8 +7,8 @@ import (
 	"leat/eventstore/domain"
 )
 
-// Configuration declares channels, links, replication points, relays, mirrors, schedules, users and virtual hosts. Settings that it leaves out
-// have their defaults. It says nothing about a kind that it leaves out as a whole.
+// Configuration declares channels, links, replication points, relays, mirrors, schedules, users and virtual hosts.
+// Omitted settings take their defaults. An omitted section leaves all objects of its kind unmanaged.
 type Configuration struct {
 	Channels  map[string]ChannelSpec  `json:"channels,omitzero" doc:"queues, streams and exchanges by name"`
 	Links     []LinkSpec              `json:"links,omitzero" nullable:"false" doc:"links between channels"`
@@ -21,7 +21,7 @@ type Configuration struct {
 	Points []PointSettings `json:"points,omitzero" nullable:"false" doc:"replication points of streams"`
 }
 
-// Plan says what has to change, so that everything is as a configuration says.
+// Plan lists the changes needed to make the catalog match a configuration.
 type Plan struct {
 	Changes  []Change        `json:"changes" nullable:"false"`
 	Position domain.Position `json:"position,omitempty" doc:"of the config.applied event; absent if nothing was applied, or nothing was to be done"`
@@ -74,10 +74,10 @@ type ProblemItem struct {
 
 // Catalog is everything that is declared, in the form that plans compare.
 type Catalog struct {
-	Configuration                        // declares everything, without defaults
+	Configuration                        // all declared objects, with default settings omitted
 	Exclusive     map[string]bool        // channels that belong to an AMQP connection
-	LinkIDs       []domain.LinkID        // of Links
-	Defaults      map[string]PolicyPatch // of new channels, by kind followed by mode
+	LinkIDs       []domain.LinkID        // parallel to Links
+	Defaults      map[string]PolicyPatch // default policy of new channels, keyed by kind followed by mode
 	Applied       *Applied               // nil if no configuration was applied; without Drift
-	AppliedData   json.RawMessage        // payload of its event
+	AppliedData   json.RawMessage        // data of the last config.applied event
 }

@@ -45,7 +45,7 @@ type LimitPatch struct {
 	Overflow *string `json:"overflow,omitempty" column:"overflow" flag:"limit-overflow" enum:"reject,deadLetterOldest,dropOldest" doc:"what a full queue does: reject refuses publishes; deadLetterOldest makes dead letters of its oldest messages; dropOldest removes them, or sends them to deadLetterTo; default reject"`
 }
 
-// RetentionPatch sets some bounds of a stream.
+// RetentionPatch sets some of a stream's retention limits.
 type RetentionPatch struct {
 	Age      *Duration `json:"age,omitempty" doc:"how long a stream keeps messages; default 0s: forever"`
 	Bytes    *int64    `json:"bytes,omitempty" minimum:"0" doc:"how many bytes of payloads a stream keeps; default 0: no limit"`

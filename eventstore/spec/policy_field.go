@@ -9,19 +9,20 @@ import (
 	"sync"
 )
 
-// PolicyField describes a field of PolicyPatch, from its struct tags. A field inherits for and topic from its group.
+// PolicyField describes a field of PolicyPatch, from its struct tags. A field inherits the tags "for" and "topic" from
+// its group.
 type PolicyField struct {
-	Path     string   // in JSON, such as retry.baseDelay
-	Column   string   // of leat.channels: tag column, or the path in snake case
-	Flag     string   // of the CLI: tag flag, or the column with dashes
-	For      []string // kinds and modes of channels that have the field: tag for, or queue
+	Path     string   // JSON path, such as retry.baseDelay
+	Column   string   // column of leat.channels: the column tag, or the path in snake case
+	Flag     string   // CLI flag: the flag tag, or the column name with dashes
+	For      []string // channel kinds and modes that have the field: the for tag, by default queue
 	Topic    string   // heading in the console: tag topic; "" if its forms omit the field
-	Doc      string   // tag doc, without the default
+	Doc      string   // the doc tag, without the default value
 	Default  string   // as tag doc states it, after "; default "
 	Min, Max string   // tags minimum and maximum, or tag range of a duration; "" if there is no bound
-	Enum     []string // tag enum
+	Enum     []string // allowed values, from the enum tag
 	Rule     string   // validation of text: tag rule, one of channel, key, classes and producers; "" for a label. A duration has timeout, or ""
-	Index    []int    // in PolicyPatch, for reflect
+	Index    []int    // the field's index path in PolicyPatch, for reflection
 }
 
 // PolicyFields lists the fields of a policy, in the order of PolicyPatch.

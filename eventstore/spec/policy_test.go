@@ -44,8 +44,8 @@ func TestGeneratedPolicy(t *testing.T) {
 type member struct {
 	spec.PolicyField
 	Name, JSON string
-	Selector   string // of the value in the generated struct
-	Type, Wire string // in Go's form and in the JSON form
+	Selector   string // Go selector of the value in the generated struct
+	Type, Wire string // its type in the Go struct and in the JSON struct
 	Members    []member
 }
 

@@ -2,7 +2,7 @@ package spec
 
 import "reflect"
 
-// WithoutEmptySections returns the configuration as if it did not mention the kinds of which it lists nothing.
+// WithoutEmptySections returns the configuration with its empty sections omitted.
 func (c Configuration) WithoutEmptySections() Configuration {
 	for _, section := range reflect.ValueOf(&c).Elem().Fields() {
 		if section.Len() == 0 {

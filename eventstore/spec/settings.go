@@ -68,7 +68,7 @@ func (s Settings) Until(to Settings) (changes []SettingChange) {
 // canonical returns JSON without white space, and with the members of objects in order.
 func canonical(value []byte) string {
 	v := jsontext.Value(value).Clone()
-	_ = v.Canonicalize(jsontext.CanonicalizeRawInts(false), jsontext.CanonicalizeRawFloats(false)) // other text stays as it is
+	_ = v.Canonicalize(jsontext.CanonicalizeRawInts(false), jsontext.CanonicalizeRawFloats(false)) // invalid JSON is left unchanged
 	if !bytes.ContainsAny(v, "eE-") || len(v) > maxExpanded {
 		return string(v)
 	}
@@ -82,7 +82,7 @@ var stringOrNumber = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|-?[\d.]+(?:[eE][+-]?\
 
 // storedNumber writes a number as jsonb returns it: without an exponent, and without the sign of a zero.
 func storedNumber(token string) string {
-	const most = 400 // digits, and places that an exponent shifts
+	const most = 400 // maximum number of digits, and maximum exponent
 	if token[0] == '"' || len(token) > most {
 		return token
 	}
@@ -104,7 +104,7 @@ func (s ScheduleSpec) Settings() Settings {
 	if s.PayloadBase64 != nil {
 		s.ContentType = cmp.Or(s.ContentType, ContentBytes)
 	}
-	if s.Payload == nil && wire.NewContent(s.PayloadBase64, ContentJSON, nil).Payload != nil { // the database does not know which field had the bytes
+	if s.Payload == nil && wire.NewContent(s.PayloadBase64, ContentJSON, nil).Payload != nil { // the database does not record whether Payload or PayloadBase64 was used
 		s.Payload, s.PayloadBase64 = s.PayloadBase64, nil
 	}
 	payload, headers := canonical(s.Payload), canonical(s.Headers)

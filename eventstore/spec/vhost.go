@@ -32,7 +32,7 @@ type VHostPolicy struct {
 func (s VHostSpec) Settings() Settings {
 	all := Settings{}
 	set := func(path string, value any) {
-		text, _ := json.Marshal(value) // it was parsed before
+		text, _ := json.Marshal(value) // cannot fail: the value was decoded from JSON
 		all[path] = canonical(text)
 	}
 	set("defaultQueueType", cmp.Or(s.DefaultQueueType, "classic"))

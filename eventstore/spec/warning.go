@@ -2,7 +2,7 @@ package spec
 
 import "fmt"
 
-// Warning describes settings that are valid together, but seldom meant. It is "" if there are none.
+// Warning describes a combination of settings that is valid but probably unintended, or returns "".
 func (p *PolicyPatch) Warning() string {
 	r := p.Retention
 	if isSet(p.Versioned) && (isSet(r.Age) || isSet(r.Bytes) || isSet(r.Messages)) {

@@ -23,7 +23,7 @@ const (
 	// pageSpan is the number of positions that a page searches at first. A partition of the
 	// log has at least as many, so a page opens at most two partitions.
 	pageSpan = 8 << 20
-	// mostSpan bounds the partitions, and so the locks, of a page of rare messages.
+	// mostSpan limits the partitions, and thus the locks, that one page needs for a sparse stream.
 	mostSpan = 16 * pageSpan
 	// slabMessages is the number of messages that share one allocation. A subscriber that
 	// keeps one message keeps the memory of all of them.
@@ -42,8 +42,8 @@ type Cursor struct {
 	position eventstore.Position
 }
 
-// After takes the message before the cursor, which saves Read the search for its row: positions follow the order
-// of the offsets. After a copy, the same row may contain more messages.
+// After tells the cursor its preceding message, which saves Read a search, because positions increase with offsets. If
+// that message is a copy, its row may contain further messages.
 func (c *Cursor) After(m *eventstore.StreamMessage) {
 	if m != nil && m.Offset == c.Next-1 && m.MessageID == m.OriginMessageID {
 		c.row, c.position = c.Next, eventstore.Position(m.MessageID)+1
@@ -52,15 +52,15 @@ func (c *Cursor) After(m *eventstore.StreamMessage) {
 
 // Page is the result of one read.
 type Page struct {
-	Messages []*eventstore.StreamMessage // from the cursor on, without gaps
+	Messages []*eventstore.StreamMessage // consecutive messages, starting at the cursor
 	First    *eventstore.Offset          // the stream's first offset; nil if there are no rows or no stream
 	Bytes    int                         // the sum of the messages' Size
 	Batches  []Batch                     // the rows of the copies among the messages, in order
 }
 
-// Batch is a row of copies.
+// Batch is one message.copied event, which holds several messages.
 type Batch struct {
-	Offset   eventstore.Offset // of its first message
+	Offset   eventstore.Offset // offset of the batch's first message
 	Position eventstore.Position
 	At       time.Time
 }
@@ -87,7 +87,7 @@ func (c *Cursor) Read(ctx context.Context, conn *pgx.Conn, below eventstore.Offs
 // located is the row of a stream that contains an offset, or the last row before it.
 type located struct {
 	ok       bool
-	offset   eventstore.Offset // of the row's first message
+	offset   eventstore.Offset // offset of the row's first message
 	position eventstore.Position
 	at       time.Time
 }
@@ -219,7 +219,7 @@ func readRows(ctx context.Context, conn *pgx.Conn, c *Cursor, below eventstore.O
 	return b.page, nil
 }
 
-// adapt makes the next page search more positions while messages of the stream are rare.
+// adapt widens the range of positions that the next page searches while the stream's messages are sparse.
 func (c *Cursor) adapt(rare bool) {
 	if rare {
 		c.Span = min(4*c.Span, mostSpan)
@@ -230,9 +230,9 @@ func (c *Cursor) adapt(rare bool) {
 
 // builder makes messages from rows.
 type builder struct {
-	cursor Cursor // after the last message taken
+	cursor Cursor // points after the last message added to the page
 	below  eventstore.Offset
-	bytes  int // bound for the payloads and headers
+	bytes  int // size limit for the page's payloads and headers
 	row    streamRow
 	page   Page
 	slab   []eventstore.StreamMessage
@@ -242,7 +242,7 @@ type builder struct {
 
 // copied is a message whose payload is in the row of the original message.
 type copied struct {
-	index   int     // in the page
+	index   int     // the message's index in the page
 	overlay *string // the copy's own headers, as JSON
 }
 

@@ -107,7 +107,7 @@ func BlockPartition(t testing.TB, pool *pgxpool.Pool, n int) (release func()) {
 // Cost is what a statement takes of the database. Unlike time, it does not depend on the machine.
 type Cost struct {
 	Locks  int // the most that a transaction holds after the statement, including those of planning
-	Blocks int // those that an execution reads once its plans are made
+	Blocks int // blocks that an execution reads, excluding planning
 }
 
 // Measure runs a statement in a new session, until PostgreSQL has tried both custom and generic plans. Each run is
@@ -147,7 +147,8 @@ func Measure(t testing.TB, pool *pgxpool.Pool, setup, sql string, args ...any) (
 	return cost
 }
 
-// RequireFlat fails unless a cost at ten times the size is about what it was. Indexes may have got a level deeper.
+// RequireFlat fails unless a cost stays about the same at ten times the data size. It allows for indexes growing one
+// level deeper.
 func RequireFlat(t testing.TB, name string, small, large Cost) {
 	t.Helper()
 	require.LessOrEqual(t, large.Locks, small.Locks+5, "locks of %s", name)

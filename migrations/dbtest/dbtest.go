@@ -27,7 +27,7 @@ import (
 // URLEnv names the environment variable with the URL of a server for the tests.
 const URLEnv = "LEAT_TEST_DATABASE_URL"
 
-// patience bounds work that has no deadline of its own.
+// patience is the default deadline for work that has none of its own.
 const patience = 2 * time.Minute
 
 // shared belongs to all tests of this binary.
@@ -35,8 +35,8 @@ var shared environment
 
 type environment struct {
 	functions []fs.FS
-	cluster   func() (dir string, err error) // prepareCluster, once; nil until Main runs
-	prepared  string                         // its folder
+	cluster   func() (dir string, err error) // runs prepareCluster once; nil until Main runs
+	prepared  string                         // folder of the prepared cluster
 
 	once     sync.Once
 	err      error
@@ -180,7 +180,8 @@ func (e *environment) migrate(ctx context.Context, pool *pgxpool.Pool) error {
 	if _, err := pool.Exec(ctx, "vacuum (full, analyze) pg_proc, pg_class, pg_attribute, pg_type, pg_depend, pg_index, pg_constraint"); err != nil {
 		return err
 	}
-	// That has removed the cache file of the catalogs. A new session writes it, so that not every copy has to.
+	// The vacuum has removed the catalog cache file. Let a new session write it here, so that each clone does not have
+	// to.
 	pool.Reset()
 	return pool.Ping(ctx)
 }
@@ -255,7 +256,7 @@ func (e *environment) connect(ctx context.Context, database string) (*pgxpool.Po
 		return nil, err
 	}
 	config.MaxConns = 10
-	config.ConnConfig.ConnectTimeout, config.PingTimeout = patience, patience // a busy machine is no dead server
+	config.ConnConfig.ConnectTimeout, config.PingTimeout = patience, patience // long timeouts, so that a busy machine is not mistaken for a dead server
 	return pgxpool.NewWithConfig(ctx, config)
 }
 

@@ -9,17 +9,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Proxy passes TCP connections on to a server, and breaks them in the ways of networks.
+// Proxy forwards TCP connections to a server, and injects network faults.
 type Proxy struct {
 	listener net.Listener
 	accepts  sync.WaitGroup
 	copies   sync.WaitGroup
 
 	mu               sync.Mutex
-	network, address string // of the server
+	network, address string // the upstream server's address
 	silent           bool
-	pairs            []*pair // that pass on what they get
-	broken           []*pair // to be closed in the end
+	pairs            []*pair // connections that are still forwarded
+	broken           []*pair // broken connections, closed during cleanup
 }
 
 // pair is one connection through the proxy.
@@ -72,8 +72,8 @@ func (p *Proxy) CutServer() {
 	}
 }
 
-// Silence takes what is sent and passes nothing on, as a NAT does that forgot the
-// connections. New connections are silent too, until Speak.
+// Silence drops all traffic without closing any connection, like a NAT that has lost its state. This applies to new
+// connections too, until Speak.
 func (p *Proxy) Silence() {
 	p.mu.Lock()
 	p.silent = true
@@ -110,7 +110,7 @@ func (p *Proxy) accept(ctx context.Context) {
 		p.mu.Unlock()
 		far, err := new(net.Dialer).DialContext(ctx, network, address)
 		if err != nil {
-			_ = near.Close() // the client notices
+			_ = near.Close() // the client sees a closed connection
 			continue
 		}
 		c := &pair{near: near, far: far, silent: make(chan struct{})}
@@ -127,7 +127,7 @@ func (p *Proxy) accept(ctx context.Context) {
 	}
 }
 
-// copy passes on what comes. What comes on a silent connection is dropped.
+// copy forwards data in one direction, or drops it if the connection is silenced.
 func (c *pair) copy(from, to net.Conn) {
 	buffer := make([]byte, 32<<10)
 	for {
@@ -151,6 +151,6 @@ func (c *pair) copy(from, to net.Conn) {
 }
 
 func (c *pair) close() {
-	_ = c.near.Close() // closed twice is no harm
+	_ = c.near.Close() // closing twice is harmless
 	_ = c.far.Close()
 }

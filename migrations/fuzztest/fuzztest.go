@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-const mutations = 500 // of each corpus entry
+const mutations = 500 // mutations per corpus entry
 
 // Mutating wraps a target, so that each corpus entry is followed by mutations from a fixed seed. Under go test -fuzz
 // it returns the target itself.

@@ -24,7 +24,7 @@ func (c *cluster) adopt(log *slog.Logger) error {
 	}
 	included := strings.Contains(string(conf), "leat.conf")
 	if _, err := os.Stat(filepath.Join(c.pgdata, "leat.conf")); err == nil && included {
-		return nil // later edits are the user's
+		return nil // already configured; keep the user's later edits
 	}
 	hba, err := os.ReadFile(hbaFile)
 	if err != nil {

@@ -112,7 +112,7 @@ func candidates(ctx context.Context) []string {
 		dirs = append(dirs, matches...)
 	}
 	if path, err := exec.LookPath("postgres"); err == nil {
-		// The folder of a link on the PATH has no initdb.
+		// Resolve symlinks, because initdb is next to the real binary, not next to a link on the PATH.
 		if target, err := filepath.EvalSymlinks(path); err == nil {
 			path = target
 		}
@@ -131,7 +131,7 @@ func inspect(ctx context.Context, dir string) (binaries, error) {
 	if err != nil {
 		return b, err
 	}
-	// "postgres (PostgreSQL) 15.14 (Debian 15.14-0+deb12u1)"
+	// The output looks like "postgres (PostgreSQL) 15.14 (Debian 15.14-0+deb12u1)".
 	_, rest, _ := strings.Cut(string(out), "(PostgreSQL) ")
 	words := strings.Fields(rest)
 	if len(words) == 0 {
@@ -142,7 +142,7 @@ func inspect(ctx context.Context, dir string) (binaries, error) {
 	return b, nil
 }
 
-// firstNumber reads the first number in a string. It answers 0 if there is none.
+// firstNumber returns the first number in a string, or 0 if there is none.
 func firstNumber(s string) int {
 	start := strings.IndexAny(s, "0123456789")
 	if start < 0 {

@@ -115,7 +115,7 @@ func (c *cluster) command(ctx context.Context, program string, args ...string) *
 	return cmd
 }
 
-// seen returns how a program of command has to name a path below dir.
+// seen translates a path below dir into the form that a process started by command can access.
 func (c *cluster) seen(path string) string {
 	if c.handle == nil {
 		return path
@@ -167,8 +167,7 @@ func (c *cluster) initdb(ctx context.Context, bin binaries) error {
 	if c.noSync {
 		args = append(args, "--no-sync")
 	}
-	// For the thread see process.run. If initdb is asked to end, it removes what it has
-	// made.
+	// See process.run for why the thread is locked. If initdb is told to exit, it cleans up after itself.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := c.command(ctx, bin.path("initdb"), args...)

@@ -11,7 +11,7 @@ import (
 // LockedError says that another process owns a data folder.
 type LockedError struct {
 	Dir string
-	PID int // of the owner; 0 when not known
+	PID int // the owner's process ID; 0 if unknown
 }
 
 func (e *LockedError) Error() string {

@@ -33,7 +33,7 @@ func helper(dir string) int {
 		return 1
 	}
 	fmt.Println(s.PID(), s.URL())
-	_, _ = os.Stdin.Read(make([]byte, 1)) // until the test closes it
+	_, _ = os.Stdin.Read(make([]byte, 1)) // blocks until the test closes stdin
 	if err := s.Stop(context.Background()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
@@ -139,8 +139,7 @@ func (w *waitingLog) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// TestNormalUser runs as a normal user, because root runs the other tests in some
-// environments.
+// The server also works for a non-root user. In some environments, root runs all other tests.
 func TestNormalUser_System(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
@@ -177,7 +176,7 @@ func TestNormalUser_System(t *testing.T) {
 	require.NoError(t, end())
 }
 
-// TestClosedParent uses a folder whose parent is closed to other users, like root's home.
+// The server works in a folder whose parent is closed to other users, like root's home.
 func TestClosedParent_System(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {

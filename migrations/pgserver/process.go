@@ -47,7 +47,8 @@ func startProcess(cmd *exec.Cmd, log *slog.Logger) (*process, error) {
 // parent-death signal when the thread that forked ends, not the process.
 func (p *process) run(started chan<- error, out, in *os.File, log *slog.Logger) {
 	runtime.LockOSThread()
-	// A goroutine that ends while locked takes its thread along, which signals other children that the thread has forked.
+	// A goroutine that exits while locked terminates its thread, which would send the parent-death signal to other
+	// children of that thread.
 	defer runtime.UnlockOSThread()
 	defer out.Close()
 	err := p.cmd.Start()
@@ -144,7 +145,7 @@ func (t *tail) copy(from io.Reader, log *slog.Logger) {
 		if s, ok := severityOf(line); ok {
 			level, keep = s.level, s.keep && !strings.HasPrefix(line, notReady)
 		}
-		if keep || strings.Contains(line, diskFull) { // after it, the last line may only say that a checkpoint failed
+		if keep || strings.Contains(line, diskFull) { // keep a disk-full line, because later lines may only report a failed checkpoint
 			t.add(line)
 		}
 		log.Log(context.Background(), level, line, "from", "postgres")

@@ -129,9 +129,8 @@ func (s *Server) lookAgain(ctx context.Context) (err error) {
 	return err
 }
 
-// leftovers is how long a start waits for the rest of a killed server. leftoverWords are
-// the server's messages about it: a dead process that is still listed, or backends that
-// still hold the memory.
+// leftovers is how long a start waits for the remaining processes of a killed server. leftoverWords are the server's
+// messages about them: a dead process that is still listed, or backends that still hold shared memory.
 const leftovers = 30 * time.Second
 
 var leftoverWords = []string{`lock file "postmaster.pid" already exists`, "pre-existing shared memory block"}

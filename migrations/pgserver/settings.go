@@ -14,8 +14,8 @@ include 'leat.conf'
 
 `
 
-// probed returns the only setting that initdb found out by trying: not every container has
-// a usable /dev/shm.
+// probed returns the one setting that initdb determines by probing the system, since not every container has a usable
+// /dev/shm.
 func probed(conf string) string {
 	for line := range strings.Lines(conf) {
 		if strings.HasPrefix(line, "dynamic_shared_memory_type") {

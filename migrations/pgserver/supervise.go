@@ -61,8 +61,7 @@ func (s *Server) Run(ctx context.Context) error {
 	}
 }
 
-// Failure returns why the server ended, until Run has started it again. It answers nil
-// while the server runs.
+// Failure returns why the server exited, until Run has restarted it. It returns nil while the server is running.
 func (s *Server) Failure() error {
 	if failure := s.failure.Load(); failure != nil {
 		return *failure
@@ -151,7 +150,7 @@ func (s *Server) stopChild(ctx context.Context, child *process) {
 	}
 }
 
-// pause waits. It answers false if it was interrupted.
+// pause sleeps, and returns false if it was interrupted.
 func (s *Server) pause(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():

@@ -20,17 +20,17 @@ type batch struct {
 	targets              []*target
 }
 
-// target is a generation that takes a batch.
+// target is a projection generation to which a batch is applied.
 type target struct {
 	Projection
 	generation int
 	done       eventstore.Position // last position that it has applied
-	failed     error               // error of the event after done
+	failed     error               // the error from the first event after position done
 }
 
 // outcome is what the runner learns from one transaction of the subscriber.
 type outcome struct {
-	fetched bool   // nextSQL has answered
+	fetched bool   // nextSQL has returned its row
 	batch   *batch // nil: there is nothing to do
 	more    bool   // there is more to do after the batch
 	retired bool   // there are rows of retired generations to remove
@@ -44,8 +44,8 @@ func (l *outcome) fail(err error) {
 	}
 }
 
-// schema tells the subscriber how to read the log. Its query always answers a row. So if
-// there is no row, the query has failed.
+// schema tells the subscriber how to read the log. Its query always returns a row, so a missing row means that the
+// query failed.
 type schema struct{ runner *runner }
 
 // nextSQL chooses the next batch for generations in one state, and locks their rows. So only one

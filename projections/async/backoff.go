@@ -12,11 +12,11 @@ import (
 // leastWait is the wait after a first error. It doubles with each further error.
 const leastWait = 50 * time.Millisecond
 
-// errNothingFetched stands for an error that the subscriber reports as "no messages".
+// errNothingFetched represents a read error that watermill's subscriber reports as "no messages".
 var errNothingFetched = errors.New("the log could not be read: no result and no error")
 
-// backoff decides when the subscriber begins its next transaction. It blocks until then, so
-// that a wake-up can end the wait. Watermill would only let it answer a time to sleep.
+// backoff decides when the subscriber begins its next transaction. It blocks until then, so that a wake-up can end the
+// wait. Watermill would only let it return a fixed time to sleep.
 type backoff struct {
 	runner *runner
 	done   <-chan struct{}
@@ -29,8 +29,8 @@ func (c Config) task(name string) *supervise.Task {
 	return &supervise.Task{Name: name, Logger: c.Logger, Backoff: supervise.Backoff{Min: leastWait, Max: c.mostWait}}
 }
 
-// HandleError examines the last transaction. It ignores noMsg, because the subscriber also
-// sets it after errors of fetching. It gets no errors of commits from the subscriber.
+// HandleError examines the last transaction's outcome. It ignores noMsg, which the subscriber also sets after a failed
+// read. The subscriber does not pass it commit errors.
 func (b *backoff) HandleError(_ watermill.LoggerAdapter, _ bool, err error) time.Duration {
 	r := b.runner
 	select {

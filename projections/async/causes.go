@@ -13,7 +13,7 @@ type Causes struct{}
 // Name is "causes".
 func (Causes) Name() string { return "causes" }
 
-// Version is the version of its code.
+// Version implements Projection.
 func (Causes) Version() int { return 1 }
 
 const causesSQL = `-- async.causes
@@ -28,7 +28,7 @@ with pairs as materialized (
 insert into leat.channel_flows as f (generation, day, source_id, target_id, messages, last_at, last_message)
 select $1, (p.at at time zone 'UTC')::date, c.channel_id, p.channel_id, count(distinct p.effect), max(p.at), max(p.effect)
 from pairs p
-full join leat_core.channels_of(array(select distinct cause from pairs order by 1), false) c on c.message_id = p.cause -- never a nested loop
+full join leat_core.channels_of(array(select distinct cause from pairs order by 1), false) c on c.message_id = p.cause -- a full join prevents a nested loop plan
 where num_nulls(c.channel_id, p.channel_id) = 0
 group by 2, 3, 4
 on conflict (generation, day, source_id, target_id) do update
@@ -36,7 +36,7 @@ set messages = f.messages + excluded.messages,
     last_at = greatest(f.last_at, excluded.last_at),
     last_message = greatest(f.last_message, excluded.last_message)`
 
-// Apply writes the effects in one statement. A range without causes needs none.
+// Apply updates the projection in one statement. It does nothing for a range without causes.
 func (Causes) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	log, err := r.read(ctx, tx)
 	if err != nil || !slices.ContainsFunc(log.first, func(p published) bool { return p.Caused }) {

@@ -13,7 +13,7 @@ type Consumers struct{}
 // Name is "consumers".
 func (Consumers) Name() string { return "consumers" }
 
-// Version is the version of its code.
+// Version implements Projection.
 func (Consumers) Version() int { return 1 }
 
 // The broker itself dead-letters messages when a lease or a time to live ends. These do not
@@ -32,7 +32,7 @@ set first_seen = least(c.first_seen, excluded.first_seen),
     failed = c.failed + excluded.failed,
     released = c.released + excluded.released`
 
-// activitySQL sums the events of a relation e.
+// activitySQL aggregates consumer activity from the events in a relation named e.
 //
 // kinds: leases + settles - message.lease_expired
 const activitySQL = `
@@ -50,7 +50,7 @@ where e.kind in ('message.delivered', 'message.extended', 'message.acked', 'mess
    or (e.kind = 'message.dead_lettered' and e.reason <> 'circuit_open' and e.actor <> 'leat')
 group by e.channel, e.actor`
 
-// Apply writes the effects in one statement.
+// Apply updates the projection in one statement.
 func (Consumers) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	log, err := r.read(ctx, tx)
 	if err != nil || len(log.then) == 0 {

@@ -31,13 +31,13 @@ select leat_core.append(case when $2 then 'projection.stopped' else 'projection.
            jsonb_build_object('projection', $1::text))
 where exists (select from changed)`
 
-// Stop stops a projection at every broker. When it returns, no batch of the projection is
-// running. It answers false if the projection was already stopped.
+// Stop stops a projection on every broker, and waits for its running batch. It returns false if the projection was
+// already stopped.
 func (s *Service) Stop(ctx context.Context, name, actor string) (bool, error) {
 	return s.change(ctx, "stop", name, stopSQL, true, actor)
 }
 
-// Start starts a stopped projection. It answers false if the projection was not stopped.
+// Start starts a stopped projection. It returns false if the projection was not stopped.
 func (s *Service) Start(ctx context.Context, name, actor string) (bool, error) {
 	return s.change(ctx, "start", name, stopSQL, false, actor)
 }
@@ -63,14 +63,13 @@ select leat_core.append(case when $2 then 'projection.skipped' else 'projection.
            jsonb_build_object('projection', f.name, 'generation', f.generation, 'position', f.failed_position, 'error', f.error))
 from failed f`
 
-// Retry lets a failed projection try its event again. It answers false if the projection
-// has not failed.
+// Retry makes a failed projection retry the failing event. It returns false if the projection has not failed.
 func (s *Service) Retry(ctx context.Context, name, actor string) (bool, error) {
 	return s.change(ctx, "retry", name, resumeSQL, false, actor)
 }
 
-// Skip lets a failed projection continue after its event, which is not counted. It answers
-// false if the projection has not failed.
+// Skip makes a failed projection skip the failing event and continue. It returns false if the projection has not
+// failed.
 func (s *Service) Skip(ctx context.Context, name, actor string) (bool, error) {
 	return s.change(ctx, "skip", name, resumeSQL, true, actor)
 }
@@ -78,7 +77,8 @@ func (s *Service) Skip(ctx context.Context, name, actor string) (bool, error) {
 const wholeFromSQL = `-- async.wholeFrom
 select greatest((select b.first_position from leat.log_begin b), (select max(g.high) + 1 from leat.log_gaps g))`
 
-// The insert reads all of retired first. So there is no other generation that is being built, unless it has the same code.
+// The insert consumes the whole CTE retired first, so any generation that is still being built has the same code
+// version.
 const rebuildSQL = `-- async.rebuild
 with retired as (
     update leat.projections p
@@ -100,12 +100,11 @@ select leat_core.append('projection.rebuild_started', null, m.actor, null, jsonb
            'projection', m.name, 'generation', m.generation, 'version', m.version, 'logBegins', $4::bigint)))
 from made m`
 
-// Rebuild builds a projection again from the beginning of the log. Queries read the old
-// generation until the new one has caught up. It answers false if a rebuild is already
-// running. A rebuild for an older version of the code ends.
+// Rebuild rebuilds a projection from the beginning of the log. Queries read the old generation until the new one has
+// caught up. It returns false if a rebuild is already running, but replaces a rebuild for an older code version.
 //
-// If retention has dropped the beginning of the log, the new generation would lack older
-// data. Then the error is events_gone, unless force is set.
+// If retention has dropped the beginning of the log, the new generation would lack older data. The error is then
+// events_gone, unless force is set.
 func (s *Service) Rebuild(ctx context.Context, name, actor string, force bool) (bool, error) {
 	p := find(s.cfg.Projections, name)
 	if p == nil {
@@ -124,8 +123,8 @@ func (s *Service) Rebuild(ctx context.Context, name, actor string, force bool) (
 	return s.change(ctx, "rebuild", name, rebuildSQL, p.Version(), actor, begins)
 }
 
-// change locks the generations of a projection, and runs a statement that answers a row for each change. It waits at most
-// 10 seconds for a running batch, so that no caller waits long for a database that hangs.
+// change locks a projection's generations, and runs a statement that returns a row for each change. It waits at most 10
+// seconds for a running batch, so that a hung database does not block the caller.
 func (s *Service) change(ctx context.Context, what, name, sql string, args ...any) (changed bool, err error) {
 	if strings.IndexByte(name, 0) >= 0 || !utf8.ValidString(name) {
 		return false, notFound(name)

@@ -11,16 +11,16 @@ import (
 	"leat/eventstore"
 )
 
-// The lock keeps the projection from counting an event as it was before the erasure.
+// The lock keeps the projection from concurrently counting the unerased version of an event.
 const holdFailuresSQL = `-- async.holdFailures
 select p.generation, p.position from leat.projections p where p.name = 'failures' order by p.generation for update`
 
-// countedSQL returns what the events $4 add to the rows.
+// countedSQL returns the contribution of the events $4 to the rows of leat.failing_keys.
 const countedSQL = `-- async.counted
 select c.channel_id, c.routing_key, c.reason, c.failures, c.dead, c.first_at, c.last_at, c.last_message
 from (` + failingKeysHead + ` and e.position = any ($4)` + failingKeysTail + `) c (` + failingColumns + `)`
 
-// othersSQL returns what the other events add to some rows.
+// othersSQL returns the contribution of all other events to the given rows.
 const othersSQL = `-- async.others
 select c.channel_id, c.routing_key, c.reason, c.failures, c.dead, c.first_at, c.last_at, c.last_message
 from (` + failingKeysOfLog + ` and e.channel_id = any ($5) and e.position <> all ($4)` + failingKeysTail + `
@@ -29,7 +29,7 @@ where (c.channel_id, c.routing_key, c.reason) in (select * from unnest($5::integ
 
 const failingColumns = `generation, channel_id, routing_key, reason, failures, dead, first_at, last_at, last_message`
 
-// affectedSQL returns some rows, and those that stem from events which the log may have lost.
+// affectedSQL returns the given rows, plus the rows derived from events that may no longer be in the log.
 const affectedSQL = `-- async.affected
 select k.channel_id, k.routing_key, k.reason, k.failures + k.dead, true
 from leat.failing_keys k
@@ -53,10 +53,10 @@ group by 2, 3, 4` + addToFailingKeys
 
 // ErasedFailures says what an erasure changes for the projection Failures.
 type ErasedFailures struct {
-	Events     []eventstore.Position  // in which its messages have failed
-	Dropped    []eventstore.MessageID // its messages that have left the log
-	RoutingKey *string                // of which all messages are erased,
-	Channels   []eventstore.ChannelID // in these channels; nil: in all
+	Events     []eventstore.Position  // failure events of the erased messages
+	Dropped    []eventstore.MessageID // erased messages that are no longer in the log
+	RoutingKey *string                // a key whose messages are all erased
+	Channels   []eventstore.ChannelID // the channels to which RoutingKey applies; nil: all
 }
 
 // failingRow names a row of leat.failing_keys.
@@ -76,7 +76,7 @@ func columnsOf(rows []failingRow) []any {
 	return []any{channels, keys, reasons}
 }
 
-// counted is what some events add to a row.
+// counted is the contribution of a set of events to one row of leat.failing_keys.
 type counted struct {
 	failingRow
 	Failures, Dead int64
@@ -84,19 +84,19 @@ type counted struct {
 	Message        eventstore.MessageID
 }
 
-// recount follows an erasure in one generation of the projection.
+// recount updates one generation of the projection for an erasure.
 type recount struct {
 	*ErasedFailures
 	tx                   pgx.Tx
 	generation, position int64
 
-	before map[failingRow]counted // what Events add before the erasure
+	before map[failingRow]counted // contribution of Events before the erasure
 	stale  map[failingRow]bool
-	others []counted // what all other events add to the rows of both
+	others []counted // contribution of all other events to the affected rows
 }
 
-// Recount calls edit, which erases routing keys and reasons in the log, and counts the rows that have them anew. It does
-// the slow part first, so edit may take locks that hold up clients. The transaction must use custom plans.
+// Recount calls edit, which erases routing keys and reasons in the log, and recomputes the rows that contained them. It
+// does the slow part first, so edit may take locks that block clients. The transaction must use custom plans.
 func (f *ErasedFailures) Recount(ctx context.Context, tx pgx.Tx, edit func() error) error {
 	rows, _ := tx.Query(ctx, holdFailuresSQL)
 	generations, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (*recount, error) {
@@ -152,13 +152,13 @@ func (r *recount) prepare(ctx context.Context) (err error) {
 	if err != nil || shared == nil {
 		return err
 	}
-	events := append([]eventstore.Position{}, r.Events...) // not null
+	events := append([]eventstore.Position{}, r.Events...) // an empty array, never null
 	rows, _ = r.tx.Query(ctx, othersSQL, append([]any{r.generation, 0, r.position, events}, columnsOf(shared)...)...)
 	r.others, err = pgx.CollectRows(rows, pgx.RowToStructByPos[counted])
 	return err
 }
 
-// finish replaces the rows that have lost something, and adds to those that have only gained.
+// finish replaces the rows that lost events, and increments those that only gained some.
 func (r *recount) finish(ctx context.Context) error {
 	after, err := r.count(ctx)
 	if err != nil {

@@ -17,7 +17,7 @@ func (c Config) OnStep(f func(ctx context.Context, tx pgx.Tx, step string) error
 	return c
 }
 
-// MostWait bounds the pause of a projection after errors.
+// MostWait sets a projection's maximum backoff after errors.
 func (c Config) MostWait(d time.Duration) Config {
 	c.mostWait = d
 	return c

@@ -15,7 +15,7 @@ type Failures struct{}
 // Name is "failures".
 func (Failures) Name() string { return "failures" }
 
-// Version is the version of its code.
+// Version implements Projection.
 func (Failures) Version() int { return 1 }
 
 // The last nack of a message causes only a message.dead_lettered event. When a lease ends
@@ -36,7 +36,7 @@ set failures = k.failures + excluded.failures,
 
 const failingKeysSQL = failingKeysHead + failingKeysTail
 
-// A further condition on the event e fits between the head and the tail.
+// Callers may insert another condition on the event e between the head and the tail of this query.
 const failingKeysHead = failingKeysSelect + `leat.events e` + failingKeysWhere
 
 // failingKeysOfLog is failingKeysHead for a range of any length.
@@ -117,7 +117,7 @@ const failingKeysTail = `
 ) f
 group by f.channel_id, routing_key, f.reason`
 
-// Apply writes the effects in one statement. For a range without failures it does nothing.
+// Apply updates the projection in one statement. It does nothing for a range without failures.
 func (Failures) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 	log, err := r.read(ctx, tx)
 	if err != nil || !slices.ContainsFunc(log.then, fails) {

@@ -187,7 +187,7 @@ func TestF26LateCommits(t *testing.T) {
 
 var errRolledBack = errors.New("rolled back")
 
-// A wake-up is enough to move a projection, without the periodic look.
+// A wake-up is enough to advance a projection, without periodic polling.
 func TestWakeMovesIt(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)
@@ -212,8 +212,7 @@ func TestWakeMovesIt(t *testing.T) {
 	requireEqual(t, pool)
 }
 
-// After an error in a look at the projections, the service tries again soon, and does not
-// wait for the next regular look.
+// If checking the projections fails, the service retries soon instead of waiting for the next regular check.
 func TestLooksAgainSoonAfterAnError(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.New(t)

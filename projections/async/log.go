@@ -15,7 +15,7 @@ import (
 type published struct {
 	Channel eventstore.ChannelID
 	At      time.Time
-	Start   time.Time // time from which on they may be delivered
+	Start   time.Time // when the messages become deliverable
 	Count   int64
 	IDs     []int64 // ids of messages in a queue; nil for other channels
 	Caused  bool    // some of them have causes
@@ -38,16 +38,16 @@ from (
     group by e.channel_id, e.at, e.due_at
 ) g`
 
-// happened is any other event of messages, or the deletion of a channel. A damaged event
-// has no IDs, because some projections do not need them.
+// happened is any message event other than a publish, or a channel deletion. A corrupt event is read without IDs
+// instead of failing, because some projections do not need them.
 type happened struct {
 	Position eventstore.Position
 	At       time.Time
-	Start    time.Time // for copies, as in published
+	Start    time.Time // for copies: when they become deliverable
 	Kind     eventstore.Kind
 	Channel  eventstore.ChannelID
 	Actor    string
-	Reason   string // of a dead letter, or of a purge
+	Reason   string // why the messages were dead-lettered or purged
 	Queue    bool   // false for a stream
 	Leaves   bool   // the messages leave their queue
 	Named    int    // number of messages in the list of the event

@@ -38,7 +38,7 @@ type pending map[blockKey]*block
 
 func keyOf(channel eventstore.ChannelID, id int64) blockKey { return blockKey{channel, id / blockSize} }
 
-// want makes room for the block of a message. load fills the block.
+// want adds an empty block for a message, for load to fill.
 func (p pending) want(channel eventstore.ChannelID, id int64) {
 	key := keyOf(channel, id)
 	if p[key] == nil {
@@ -57,14 +57,14 @@ func (p pending) put(m *minute, channel eventstore.ChannelID, id int64, e entry)
 	b.changed = true
 }
 
-// turn makes a message dead, or alive again. The message is not known if it had expired.
+// turn marks a message as dead-lettered or recovered. A message that had expired has no entry.
 func (p pending) turn(m *minute, channel eventstore.ChannelID, id int64, dead bool) {
 	e := p[keyOf(channel, id)].entries[id]
 	e.dead, e.leased = dead, 0
 	p.put(m, channel, id, e)
 }
 
-// alter notes when a waiting message is due now. A message that was due already has waited since then.
+// alter updates a waiting message's due time. If it was already due, its latency still counts from the old time.
 func (p pending) alter(channel eventstore.ChannelID, id, due, now int64) {
 	b := p[keyOf(channel, id)]
 	e, ok := b.entries[id]
@@ -135,8 +135,8 @@ func (p pending) removeChannel(channel eventstore.ChannelID) {
 	}
 }
 
-// hasLeased marks an entry that has a time of delivery. No distance reaches this bit, so the blocks of releases before 1.4.0
-// are still valid.
+// hasLeased flags an entry that has a delivery time. No ID delta is large enough to set this bit, so blocks written
+// before release 1.4.0 remain valid.
 const hasLeased = blockSize << 2
 
 // encode writes the entries of a block in the order of ids. For each entry it writes the

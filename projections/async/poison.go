@@ -37,7 +37,7 @@ func (t *target) applyAll(ctx context.Context, tx pgx.Tx, all Range) (done event
 		default:
 			upper = next
 		}
-		if lower == upper { // the failing range has succeeded in parts
+		if lower == upper { // the range that failed as a whole has succeeded piece by piece
 			upper = all.UpTo
 			next = upper
 			continue
@@ -80,7 +80,7 @@ func isTemporary(ctx context.Context, tx pgx.Tx, err error) bool {
 		return false
 	}
 	switch class := refused.Code[:min(2, len(refused.Code))]; class {
-	case "25", "40", "53", "55", "57", "58": // state of the transaction, conflicts, resources, locks, operators, system
+	case "25", "40", "53", "55", "57", "58": // SQLSTATE classes: transaction state, rollback, resources, locks, operator intervention, system
 		return true
 	case "42": // the schema is older or newer than this code
 		return true

@@ -21,7 +21,7 @@ type Projection interface {
 	// Unless the error comes from the database, it means that Apply cannot handle an event
 	// of the range.
 	Apply(ctx context.Context, tx pgx.Tx, r Range) error
-	// Drop removes some rows of a generation, and answers how many.
+	// Drop removes a batch of a generation's rows, and returns how many.
 	Drop(ctx context.Context, tx pgx.Tx, generation int) (int64, error)
 }
 

@@ -25,7 +25,7 @@ const (
 	stepCommitted = "committed"
 )
 
-// States of generations that take batches.
+// States in which a generation processes events.
 const (
 	live     = "live"     // queries read this generation
 	building = "building" // this generation will replace the live one
@@ -44,7 +44,7 @@ type runner struct {
 	size    int // number of positions in a batch
 }
 
-// newRunner makes a runner. It works while run runs.
+// newRunner returns a runner. Call run to start it.
 func newRunner(config Config, state string, retired chan struct{}) *runner {
 	return &runner{Config: config, state: state, wake: make(chan struct{}, 1), retired: retired, size: config.BatchSize}
 }
@@ -87,8 +87,7 @@ func (r *runner) handle(msg *message.Message) error {
 	return nil
 }
 
-// take applies a batch to the views. If a projection cannot apply an event, take notes this
-// event.
+// take applies a batch to the projections. If one cannot apply an event, take records the failure at that event.
 func (r *runner) take(ctx context.Context, tx pgx.Tx, b *batch) error {
 	if err := r.step(ctx, tx, stepRead); err != nil {
 		return err
@@ -169,8 +168,8 @@ select leat_core.append('projection.rebuilt', null, r.actor, null, jsonb_build_o
 from replaced r`
 )
 
-// switchOver makes queries read this generation, unless the live one is further ahead, or another transaction
-// moves it. It moves the checkpoint first, because a reader must never go back.
+// switchOver makes this generation the live one, unless the current live one is further ahead or locked by another
+// transaction. It moves the checkpoint first, because readers must never see the position go backwards.
 func (r *runner) switchOver(ctx context.Context, tx pgx.Tx, b *batch, t *target) error {
 	if _, err := tx.Exec(ctx, moveSQL, b.checkpoints()...); err != nil {
 		return err

@@ -17,8 +17,8 @@ type Config struct {
 	Logger      *slog.Logger  // default slog.Default()
 	Projections []Projection  // default All()
 	BatchSize   int           // positions of the log that one transaction handles; default 5000
-	Look        time.Duration // time between two looks for new events without a wake-up; default 1 s
-	Off         bool          // take no batches; another broker does this, and this Service only carries out Stop, Start, Retry, Skip and Rebuild
+	Look        time.Duration // polling interval for new events when no wake-up arrives; default 1 s
+	Off         bool          // process no events, leaving that to another broker; Stop, Start, Retry, Skip and Rebuild still work
 
 	mostWait time.Duration // longest wait after an error; default 5 s
 
@@ -52,7 +52,7 @@ type Service struct {
 	retired chan struct{} // signals that there are rows to remove
 }
 
-// New makes a Service. It works while Run runs.
+// New returns a Service. Call Run to start it.
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg.withDefaults(), retired: make(chan struct{}, 1)}
 	s.runners = []*runner{newRunner(s.cfg, live, s.retired), newRunner(s.cfg, building, s.retired)}

@@ -21,7 +21,7 @@ import (
 	"leat/replication"
 )
 
-// forgiving bounds the wait for an expected event, on a machine with other load.
+// forgiving is the timeout for an expected event, long enough for a busy machine.
 const forgiving = 60 * time.Second
 
 func TestMain(m *testing.M) {

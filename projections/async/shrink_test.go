@@ -93,7 +93,7 @@ func TestEveryTableShrinks(t *testing.T) {
 		do(t, pool, indexKeysSQL)
 		full := count()
 
-		do(t, pool, `update leat.dedup set expires_at = now(); update leat.lanes set due_at = now() where state = 3`) // as time would
+		do(t, pool, `update leat.dedup set expires_at = now(); update leat.lanes set due_at = now() where state = 3`) // simulate the passage of time
 		do(t, pool, `select leat.sweep(null), leat_core.trim_streams(100)`)
 		rollOver()
 		_, err := retention.Drop(t.Context())

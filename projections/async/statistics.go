@@ -13,7 +13,7 @@ type Statistics struct{}
 // Name is "statistics".
 func (Statistics) Name() string { return "statistics" }
 
-// Version is the version of its code.
+// Version implements Projection.
 func (Statistics) Version() int { return 1 }
 
 // Apply reads the events and the rows that they change, computes the new rows in memory,

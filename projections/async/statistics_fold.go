@@ -30,7 +30,7 @@ const (
 	countPurged
 	countDiscarded
 	countWaiting // by how much the number of waiting messages changed
-	countDead    // the same for dead letters
+	countDead    // by how much the number of dead letters changed
 	counters
 )
 
@@ -50,14 +50,14 @@ var counterOf = map[eventstore.Kind]counter{
 	eventstore.MessageDiscarded:    countDiscarded,
 }
 
-// minute is what a batch adds to a row.
+// minute holds a batch's increments to one row of leat.channel_minutes.
 type minute struct {
 	counts        [counters]int64
-	firstDelivery sketch // includes what the row has already
+	firstDelivery sketch // includes the row's stored sketch
 	ack           sketch
 }
 
-// holds counts that a queue has a message more, or less.
+// holds adjusts the queue's count of waiting or dead messages.
 func (m *minute) holds(e entry, change int64) {
 	if e.dead {
 		m.counts[countDead] += change
@@ -118,8 +118,8 @@ func (f *fold) touches(h *happened) {
 	}
 }
 
-// follows reports whether an event is the beginning, a change, the first delivery, the death, the recovery or the end
-// of a message in a queue.
+// follows reports whether an event affects a tracked queue message: its arrival, change, first delivery,
+// dead-lettering, recovery or removal.
 func (f *fold) follows(h *happened) bool {
 	switch h.Kind {
 	case eventstore.MessageCopied:

@@ -23,7 +23,7 @@ type total struct {
 	ProcessingSeconds float64                 `json:"processing_seconds"`
 }
 
-// totals are those of the channels in a batch.
+// totals holds a batch's increments by channel.
 type totals map[eventstore.ChannelID]*total
 
 func (all totals) of(channel eventstore.ChannelID) *total {
@@ -33,7 +33,7 @@ func (all totals) of(channel eventstore.ChannelID) *total {
 	return all[channel]
 }
 
-// count adds an event of a counter of the minutes.
+// count adds an event to the total that corresponds to a per-minute counter.
 func (all totals) count(c counter, h *happened) {
 	switch n := h.count(); {
 	case c == countCopied:

@@ -58,7 +58,7 @@ type batchTx struct {
 	ended bool
 }
 
-// errEnded is the error for a handler that comes too late.
+// errEnded is returned to a handler that starts after its transaction has ended.
 var errEnded = errors.New("the transaction of the batch has ended")
 
 // work runs the handler. The next statement of the subscriber reports its error. A nack
@@ -140,8 +140,7 @@ func (t *batchTx) Rollback() error {
 	return t.tx.Rollback(context.WithoutCancel(t.ctx))
 }
 
-// batchRows keeps the error that ended the rows, because the subscriber does not ask for
-// it.
+// batchRows records the error that ended the iteration, because the subscriber never checks it.
 type batchRows struct {
 	pgx.Rows
 	outcome *outcome

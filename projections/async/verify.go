@@ -55,7 +55,7 @@ with e as ( -- the first and the last time of each group
     where generation = $1
 )` + differencesSQL
 
-// A row is one counter of a minute, or a depth, which is the sum of its changes in all minutes.
+// Each row is either one counter of one minute, or a queue depth, which is the sum of its per-minute changes.
 const verifyStatisticsSQL = `-- async.verifyStatistics
 with counted as (
     select c.channel_id, c.minute, c.kind, sum(c.count) as count

@@ -11,12 +11,12 @@ import (
 
 const saveWithin = 5 * time.Second
 
-// checkpoint is a row of leat.mirror_checkpoints. Its places are offsets of a stream, or positions of the log.
+// checkpoint is a row of leat.mirror_checkpoints. It counts in stream offsets, or in log positions for a log mirror.
 type checkpoint struct {
 	epoch eventstore.Position
-	first int64   // the mirror never goes back before it
-	next  int64   // the target had everything before it ...
-	ends  []int64 // ... when it ended here; nil without a checkpoint
+	first int64   // lowest position to which the mirror may rewind
+	next  int64   // everything before this was copied to the target
+	ends  []int64 // the target's end offsets at that time; nil without a checkpoint
 	lost  int64
 }
 
@@ -68,8 +68,8 @@ func (w *worker) load(ctx context.Context) (s state, err error) {
 	return s, nil
 }
 
-// next goes back only if nobody has moved it since it was $3, as a skip does. A place of an earlier epoch is not
-// saved, because it may lie beyond messages that were published after a restore.
+// next moves backwards only if it still equals $3, so that a concurrent skip is not undone. An offset from an earlier
+// epoch is not saved, because it may lie beyond messages that were published after a restore.
 const saveSQL = `-- mirrors.save
 with moved as (
     update leat.mirrors m

@@ -17,7 +17,7 @@ func (m *message) headers(carries func(header) bool) []header {
 	list := append(slices.Clip(m.own), header{positionHeader, m.position.String()})
 	var rest map[string]json.RawMessage
 	if len(m.published) == 0 || json.Unmarshal(m.published, &rest) != nil {
-		return list // the log has only objects
+		return list // stored headers are always a JSON object
 	}
 	for name, value := range rest {
 		h := header{name: name}
@@ -32,7 +32,7 @@ func (m *message) headers(carries func(header) bool) []header {
 	var text strings.Builder
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false) // escapes could exceed JetStream's limit of 64 KiB
-	_ = encoder.Encode(rest)     // this was JSON before
+	_ = encoder.Encode(rest)     // cannot fail: the values came from JSON
 	return append(list, header{"Leat-Headers", strings.ReplaceAll(strings.TrimSpace(text.String()), "Nats-", `Nats\u002d`)})
 }
 

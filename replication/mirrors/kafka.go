@@ -17,9 +17,9 @@ type kafkaTarget struct {
 	client   *kgo.Client
 	topic    string
 	metadata kmsg.MetadataResponseTopic
-	id       string // of the transactions, and of the group whose offset has the id of the last message
+	id       string // transactional id, and the consumer group whose offset stores the last message's id
 
-	retention time.Duration // of the topic; 0 if records do not expire
+	retention time.Duration // the topic's retention; 0 if records do not expire
 }
 
 // openKafka keeps to the first transaction protocol, which all servers have, and in which commit adds the group to the
@@ -42,7 +42,7 @@ func openKafka(ctx context.Context, t Address) (_ target, err error) {
 }
 
 func (k *kafkaTarget) prepare(ctx context.Context) (err error) {
-	if _, _, err = k.client.ProducerID(ctx); err != nil { // ends the transactions of earlier producers
+	if _, _, err = k.client.ProducerID(ctx); err != nil { // fences earlier producers and ends their transactions
 		return fmt.Errorf("use the transactional id %s: %w", k.id, err)
 	}
 	if err = k.describe(ctx); err == nil {
@@ -88,7 +88,7 @@ func (k *kafkaTarget) write(ctx context.Context, messages []message, ends []int6
 	}
 	records, now := make([]*kgo.Record, len(messages)), time.Now()
 	for i, m := range messages {
-		records[i] = &kgo.Record{Key: []byte(m.key), Value: m.payload} // an empty key keeps the order, too
+		records[i] = &kgo.Record{Key: []byte(m.key), Value: m.payload} // an empty key, unlike nil, also maps to one partition
 		for _, h := range m.headers(isPlain) {
 			records[i].Headers = append(records[i].Headers, kgo.RecordHeader{Key: h.name, Value: []byte(h.value)})
 		}
@@ -104,7 +104,7 @@ func (k *kafkaTarget) write(ctx context.Context, messages []message, ends []int6
 		err = k.commit(ctx, messages[len(messages)-1])
 	}
 	if err != nil {
-		_ = k.client.EndTransaction(ctx, kgo.TryAbort) // otherwise the next producer aborts it
+		_ = k.client.EndTransaction(ctx, kgo.TryAbort) // if this fails, the next producer aborts the transaction
 		return 0, err
 	}
 	if err := k.client.EndTransaction(ctx, kgo.TryCommit); err != nil {

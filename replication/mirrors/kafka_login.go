@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
-// login is a SASL mechanism that notes whether a server has let it begin.
+// login wraps a SASL mechanism, and records whether a server started authentication with it.
 type login struct {
 	sasl.Mechanism
 	begun atomic.Bool
@@ -28,7 +28,7 @@ func (l *login) Authenticate(ctx context.Context, host string) (sasl.Session, []
 	return l.Mechanism.Authenticate(ctx, host)
 }
 
-// refused reports whether err is about the login, and not about the way to the server.
+// refused reports whether err is an authentication failure rather than a network error.
 func (l *login) refused(err error) bool {
 	return l != nil && (l.begun.Load() || errors.Is(err, kerr.UnsupportedSaslMechanism))
 }
@@ -75,9 +75,9 @@ func greet(ctx context.Context, l *login, options []kgo.Opt) (*kgo.Client, error
 		return nil, err
 	}
 	seeds := client.SeedBrokers()
-	for _, i := range rand.Perm(len(seeds)) { // a silent server may use up the time of this attempt, but not of each
+	for _, i := range rand.Perm(len(seeds)) { // shuffled, so that one hung server cannot time out every attempt
 		request := kmsg.NewPtrMetadataRequest()
-		request.Topics = []kmsg.MetadataRequestTopic{} // nil means all
+		request.Topics = []kmsg.MetadataRequestTopic{} // empty, because nil would request all topics
 		if _, err = seeds[i].Request(ctx, request); err == nil {
 			return client, nil
 		}

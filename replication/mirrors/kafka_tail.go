@@ -44,7 +44,7 @@ func (k *kafkaTarget) tail(ctx context.Context) (found tail, err error) {
 		}
 	}
 	found.empty = len(records) == 0
-	if committed != "" && !found.blank() && (found.last == nil || len(found.ends) > 1) { // partitions expire independently
+	if committed != "" && !found.blank() && (found.last == nil || len(found.ends) > 1) { // the newest record may have expired while other partitions keep older ones
 		found.last, err = parsePosition(committed)
 	}
 	return found, err

@@ -104,7 +104,7 @@ func TestKafkaLogin(t *testing.T) {
 	require.Regexp(t, "SCRAM-SHA-512: .*wrong user or password; SCRAM-SHA-256: ", login("short", "wrong", "").Error())
 	require.ErrorContains(t, login("", "", ""), "SASL")
 
-	kafka.ControlKey(int16(kmsg.SASLAuthenticate), func(r kmsg.Request) (kmsg.Response, error, bool) { // as the real server refuses
+	kafka.ControlKey(int16(kmsg.SASLAuthenticate), func(r kmsg.Request) (kmsg.Response, error, bool) { // reject a login as a real server does
 		kafka.KeepControl()
 		response := r.ResponseKind().(*kmsg.SASLAuthenticateResponse)
 		response.ErrorCode, response.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new("invalid credentials")

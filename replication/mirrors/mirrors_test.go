@@ -19,7 +19,7 @@ func TestSubject(t *testing.T) {
 	}
 }
 
-// A publisher cannot give orders to the NATS server, and no header is lost.
+// A publisher cannot inject NATS control headers, and no header is lost.
 func TestHeaders(t *testing.T) {
 	t.Parallel()
 	const rest = `"n": 1.0, "Nats-Rollup": "all", "leat-stream": "x", "a:b": "c", "space": " x", "line": "a\nb", "ü": "u",

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	natsAnswer   = 5 * time.Second // for the answer to a message
+	natsAnswer   = 5 * time.Second // timeout for a publish ack
 	natsReplicas = 3
 	// natsBadRequest is the status of the errors for a wrong sequence and for a message that is too large.
 	natsBadRequest = 400
@@ -28,7 +28,7 @@ type natsTarget struct {
 	js     jetstream.JetStream
 	stream jetstream.Stream
 	name   string
-	end    int64 // the stream's last sequence; the mirror's ends have that of its last copy, which may be lower
+	end    int64 // the stream's last sequence, which may exceed that of the last mirrored message
 	// NATS remembers the ids of purged messages for its duplicate window. Until then, ids have a suffix. The expected
 	// sequence still rejects real duplicates.
 	refillUntil time.Time
@@ -43,7 +43,7 @@ func openNATS(ctx context.Context, t Address) (target, error) {
 	if t.TLS {
 		scheme = "tls://"
 	}
-	options := []nats.Option{nats.Name("leat"), nats.ReconnectBufSize(-1)} // a message that cannot be sent now is an error
+	options := []nats.Option{nats.Name("leat"), nats.ReconnectBufSize(-1)} // fail publishes during a reconnect instead of buffering them
 	if t.User != "" {
 		options = append(options, nats.UserInfo(t.User, t.Password))
 	}
@@ -93,7 +93,8 @@ func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64
 	return 1 + n.writeMany(ctx, messages[1:], ends), nil
 }
 
-// writeOne stores a message, unless NATS remembers a copy of it that follows the previous copy, at ends.
+// writeOne stores a message, unless NATS reports it as a duplicate that is stored after the previous mirrored message,
+// whose sequence is in ends.
 func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) error {
 	for {
 		answer, err := n.send(m, n.end, false)
@@ -118,7 +119,7 @@ func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) err
 	}
 }
 
-// writeMany returns how many messages were stored without a gap. The next write meets the error that stopped it.
+// writeMany returns how many messages were stored without a gap. The next write will hit the error that stopped it.
 func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []int64) (stored int) {
 	var answers []jetstream.PubAckFuture
 	for i := range messages {

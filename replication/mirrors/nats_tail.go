@@ -15,7 +15,8 @@ const (
 	// natsMarker is the header of the message that NATS adds to a stream with subject_delete_marker_ttl, when the last
 	// message of a subject expires.
 	natsMarker = "Nats-Marker-Reason"
-	// natsSearch bounds the search for the last copy. The checkpoint covers those that it does not find.
+	// natsSearch limits how far back the mirror searches for its last message. Beyond that, it relies on the
+	// checkpoint.
 	natsSearch  = 100
 	natsReaders = 16 // concurrent requests for single messages
 )
@@ -28,7 +29,8 @@ func (n *natsTarget) ends(ctx context.Context) ([]int64, error) {
 	return []int64{int64(info.State.LastSeq)}, nil
 }
 
-// tail looks for the last copy. Markers at the end of the stream do not count, because they would hide a lost tail.
+// tail finds the last mirrored message. Delete markers at the end of the stream are ignored, because they would hide
+// the loss of recent messages.
 func (n *natsTarget) tail(ctx context.Context) (found tail, err error) {
 	found = tail{numbered: true, empty: true}
 	if found.ends, err = n.ends(ctx); err != nil { // the client limits each request to natsAnswer
@@ -100,8 +102,9 @@ func (n *natsTarget) read(ctx context.Context, first, end int64) ([]*jetstream.R
 	return slices.DeleteFunc(messages, func(m *jetstream.RawStreamMsg) bool { return m == nil }), err
 }
 
-// passMarkers moves the expected sequence beyond what NATS has written since the copy with this sequence. It reports
-// false if the stream has changed in another way, after which the mirror has to find its place again.
+// passMarkers advances the expected sequence past the delete markers that NATS has written since the mirrored message
+// with this sequence. It returns false if the stream has changed in another way, and the mirror must find its resume
+// position again.
 func (n *natsTarget) passMarkers(ctx context.Context, copied int64) bool {
 	before := n.end
 	found, err := n.tail(ctx)

@@ -14,7 +14,7 @@ var (
 		"delete the target to have it refilled, or stop and declare the mirror to accept the gap")
 )
 
-// unknown stands for a place that says nothing about the current source.
+// unknown means that no resume position in the current source is known.
 const unknown = -1
 
 // resume decides where copying continues.
@@ -31,7 +31,7 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 		}
 		w.Logger.Warn("the target of a mirror has lost confirmed messages, which are sent again", "mirror", w.Name)
 		floor, s.last = at.first, checkpoint{}
-	case fresh && s.start != "" && found.empty: // the operator asks for a refill
+	case fresh && s.start != "" && found.empty: // redeclared with a start position: fill the empty target again
 		found.last, s.last = nil, checkpoint{}
 	case truncated || (found.blank() && !s.own):
 		s.last = checkpoint{}
@@ -39,7 +39,8 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 		found.last = nil // Kafka's group offset may be from before a refill
 	}
 	if found.numbered && s.last.ends != nil {
-		// Sequence numbers beyond these may have been copies or markers. Only the target's report of a duplicate tells.
+		// Later sequence numbers may have been mirrored messages or delete markers. Only the target's duplicate
+		// detection can tell.
 		at.ends = []int64{max(s.last.ends[0], found.sequence)}
 		if found.sequence <= s.last.ends[0] {
 			found.last = nil // the checkpoint is newer, and may know of a gap before that copy
@@ -53,7 +54,7 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 		return at, err
 	}
 	if at.next = max(floor, copied); fresh && s.start != "latest" && copied != unknown {
-		at.next = copied // retention may have passed it while no mirror was declared
+		at.next = copied // may be below the floor, if retention ran while no mirror was declared
 	}
 	if at.next < s.retained {
 		w.Logger.Error("retention has removed messages that the target of a mirror lacks", "mirror", w.Name, "from", at.next, "next", s.retained)
@@ -63,7 +64,8 @@ func (w *worker) resume(ctx context.Context, s state, found tail) (at checkpoint
 	return at, nil
 }
 
-// copied returns the place before which the target has everything, by its last message and by the checkpoint.
+// copied returns the source position up to which the target is complete, judging by its last message and the
+// checkpoint.
 func (w *worker) copied(ctx context.Context, s state, found tail) (next int64, err error) {
 	next = unknown
 	if found.last != nil {
@@ -87,7 +89,7 @@ select case
 from leat.mirrors m
 where m.name = $1`
 
-// locate returns a place of an epoch, or the earlier place at which a restore has ended that epoch.
+// locate returns a position within an epoch, clamped to where a restore ended that epoch.
 func (w *worker) locate(ctx context.Context, epoch eventstore.Position, place int64) (next int64, err error) {
 	err = w.Pool.QueryRow(ctx, locateSQL, w.Name, epoch, place).Scan(&next)
 	return next, err

@@ -33,7 +33,7 @@ type Event struct {
 
 // source reads what a mirror copies.
 type source interface {
-	// next waits up to saveEvery for messages, and returns the place after them.
+	// next waits up to saveEvery for messages, and returns the source position after them.
 	next(ctx context.Context) (messages []message, after int64, err error)
 	close()
 }
@@ -66,7 +66,7 @@ func (s streamSource) close() { s.Close() }
 func (s streamSource) next(ctx context.Context) ([]message, int64, error) {
 	batch, err := s.Next(ctx, saveEvery)
 	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Code == eventstore.StreamIsClosed && supervise.Sleep(ctx, saveEvery) {
-		return nil, int64(e.Resume.Offset), nil // the target has all of it
+		return nil, int64(e.Resume.Offset), nil // the target already has the whole stream
 	}
 	if err != nil {
 		return nil, 0, err

@@ -17,7 +17,7 @@ type Address struct {
 	Password string
 	// Mechanism is Kafka's name of a SASL mechanism, such as SCRAM-SHA-256. Default: the first that accepts the password.
 	Mechanism string
-	Hosts     []string // with their ports
+	Hosts     []string // host:port of each server
 	Name      string
 }
 
@@ -38,7 +38,7 @@ func (m *message) size() int { return 200 + len(m.key) + len(m.published) + len(
 type target interface {
 	// tail inspects the end of the target.
 	tail(ctx context.Context) (tail, error)
-	// ends returns a cheap upper bound of the tail's ends.
+	// ends returns a cheap upper bound of the end offsets that tail would report.
 	ends(ctx context.Context) ([]int64, error)
 	// write stores messages in order after ends, and advances ends. Without an error, it has stored at least one.
 	write(ctx context.Context, messages []message, ends []int64) (n int, err error)
@@ -47,12 +47,12 @@ type target interface {
 
 // tail describes the end of a target.
 type tail struct {
-	last  *eventstore.StreamPosition // of the last copy; nil if the target does not know it
-	ends  []int64                    // by partition; expiry and purges do not lower them
-	empty bool                       // the last copies are gone, or there never was one
+	last  *eventstore.StreamPosition // source position of the last mirrored message; nil if unknown
+	ends  []int64                    // end offsets by partition; expiry and purges do not lower them
+	empty bool                       // the last mirrored messages are gone, or there never were any
 
-	numbered bool  // there is one end, and the target reports the sequence number of a duplicate
-	sequence int64 // of the last copy, if the target is numbered
+	numbered bool  // the target has one sequence for all messages, and reports a duplicate's number (NATS)
+	sequence int64 // sequence number of the last mirrored message, if numbered is set
 }
 
 // blank reports whether the target has never stored a message.

@@ -14,7 +14,7 @@ import (
 const (
 	retryEvery  = time.Second
 	saveEvery   = time.Second
-	probeEvery  = 5 * time.Second // how often the target is checked for a lost tail
+	probeEvery  = 5 * time.Second // how often the target is checked for lost messages
 	openWithin  = 5 * time.Second
 	writeWithin = 30 * time.Second
 
@@ -22,7 +22,7 @@ const (
 	batchBytes    = 4 << 20
 )
 
-// errReconnect ends an attempt that has not failed, but must find its place again.
+// errReconnect ends an attempt that has not failed, but must find its resume position again.
 var errReconnect = errors.New("reconnect")
 
 // worker runs one mirror.
@@ -51,7 +51,7 @@ func (w *worker) attempt(ctx context.Context) (pause time.Duration, err error) {
 }
 
 func (w *worker) connect(ctx context.Context) error {
-	state, err := w.load(ctx) // before the target is read, which is then at least as new as the checkpoint
+	state, err := w.load(ctx) // load first, so that the target's state is no older than the checkpoint
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (w *worker) connect(ctx context.Context) error {
 		return err
 	}
 	err = w.copy(ctx, from, to)
-	_ = w.save(context.WithoutCancel(ctx)) // otherwise the next attempt finds the place at the target
+	_ = w.save(context.WithoutCancel(ctx)) // on failure, the next attempt resumes from the target's state
 	return err
 }
 
@@ -125,7 +125,7 @@ func (w *worker) write(ctx context.Context, to target, messages []message) ([]me
 	return messages[n:], nil
 }
 
-// probe finds a lost tail even if there is nothing to write.
+// probe detects that the target has lost its newest messages, even if there is nothing to write.
 func (w *worker) probe(ctx context.Context, to target) error {
 	ctx, cancel := context.WithTimeout(ctx, openWithin)
 	defer cancel()

@@ -1,4 +1,5 @@
-// Package issuertest has a small OIDC issuer for tests. It asks people nothing: Person has just logged in.
+// Package issuertest provides a small OIDC issuer for tests. It has no login form: every browser is logged in as
+// Issuer.Person.
 package issuertest
 
 import (
@@ -24,20 +25,20 @@ import (
 // Claims are the claims of a token.
 type Claims map[string]any
 
-// Issuer is a running issuer. Its client is leat.
+// Issuer is a running issuer. Its only client id is leat.
 type Issuer struct {
-	URL    string       // at another site than 127.0.0.1
+	URL    string       // a different site than 127.0.0.1, so that redirects to a broker are cross-site
 	Secret string       // of the client; "" for a public one
 	Person Claims       // the claims of the person that logs in with a browser
 	Asked  atomic.Int64 // number of requests for the keys
-	Away   atomic.Bool  // it answers no request
-	Page   atomic.Bool  // a browser gets a page, which then leads back, instead of a redirect
+	Away   atomic.Bool  // simulates an outage: all requests fail
+	Page   atomic.Bool  // send the browser back through an HTML page instead of a redirect
 
 	server *httptest.Server
 	mu     sync.Mutex
 	key    *ecdsa.PrivateKey
 	public oidctest.Server
-	codes  map[string]url.Values // requests of the log-ins, by code
+	codes  map[string]url.Values // authorization requests by code
 }
 
 // New starts an issuer.
@@ -57,24 +58,24 @@ func (i *Issuer) Close() { i.server.Close() }
 func (i *Issuer) Rotate() {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.key, _ = ecdsa.GenerateKey(elliptic.P256(), rand.Reader) // it never fails
+	i.key, _ = ecdsa.GenerateKey(elliptic.P256(), rand.Reader) // key generation cannot fail
 	i.public.PublicKeys = []oidctest.PublicKey{{PublicKey: i.key.Public(), KeyID: rand.Text(), Algorithm: oidc.ES256}}
 }
 
-// Token signs a token for an hour. The claims replace the usual ones.
+// Token signs a token that is valid for an hour. The given claims override the defaults.
 func (i *Issuer) Token(claims Claims) string {
 	all := Claims{"iss": i.URL, "aud": "leat", "sub": "4711", "exp": time.Now().Add(time.Hour).Unix()}
 	maps.Copy(all, claims)
 	data, err := json.Marshal(all)
 	if err != nil {
-		panic(err) // a fault of the test
+		panic(err) // a bug in the test
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return oidctest.SignIDToken(i.key, i.public.PublicKeys[0].KeyID, oidc.ES256, string(data))
 }
 
-// ServeHTTP answers brokers and browsers.
+// ServeHTTP serves the OIDC endpoints for brokers and browsers.
 func (i *Issuer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case i.Away.Load():
@@ -93,7 +94,7 @@ func (i *Issuer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// logIn sends the browser back with a code, and with parameters that only this issuer knows.
+// logIn redirects the browser back with an authorization code and some vendor-specific parameters.
 func (i *Issuer) logIn(w http.ResponseWriter, r *http.Request) {
 	asked := r.URL.Query()
 	if asked.Get("client_id") != "leat" || asked.Get("response_type") != "code" || asked.Get("code_challenge_method") != "S256" {
@@ -114,7 +115,7 @@ func (i *Issuer) logIn(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, address, http.StatusFound) //nolint:gosec // the same
 }
 
-// exchange gives a token for a code, once.
+// exchange redeems a single-use authorization code for a token.
 func (i *Issuer) exchange(w http.ResponseWriter, r *http.Request) {
 	code := r.PostFormValue("code")
 	i.mu.Lock()

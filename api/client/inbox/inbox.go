@@ -23,7 +23,7 @@ type DB interface {
 
 // Inbox remembers the messages that one consumer has processed.
 type Inbox struct {
-	table    string // quoted
+	table    string // quoted identifier
 	consumer string
 }
 
@@ -39,7 +39,7 @@ func New(consumer, table string) (*Inbox, error) {
 // Create creates the table if it does not exist.
 func (b *Inbox) Create(ctx context.Context, db DB) error {
 	err := pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
-		// Workers start together, and "if not exists" alone lets one of them fail.
+		// Take a lock, because "create table if not exists" can fail when workers run it concurrently.
 		_, err := tx.Exec(ctx, `-- inbox.create
 			select pg_advisory_xact_lock(hashtext('leat_inbox'));
 			create table if not exists `+b.table+` (

@@ -54,7 +54,7 @@ var ownSandbox = sync.OnceValues(func() (string, error) {
 	return strings.TrimSpace(url), nil
 })
 
-// loan says where the broker of a test is.
+// loan holds the URLs of the broker that the sandbox created for a test.
 type loan struct{ URL, DatabaseURL, ControlURL string }
 
 // borrow gets a broker, which the sandbox deletes when ctx ends.

@@ -20,9 +20,9 @@ type held struct {
 	transaction int64
 }
 
-// offsets are the rows of one point.
+// offsets accesses one point's rows in the offsets table.
 type offsets struct {
-	table         string // quoted
+	table         string // quoted identifier
 	stream, point string
 }
 
@@ -33,7 +33,7 @@ func (c offsets) create(ctx context.Context, tx pgx.Tx) error {
 		select to_regclass($1) is null`, c.table).Scan(&missing); err != nil || !missing {
 		return err
 	}
-	// Runners start together, and "if not exists" alone lets one of them fail.
+	// Take a lock, because "create table if not exists" can fail when runners run it concurrently.
 	_, err := tx.Exec(ctx, `-- projection.create
 		select pg_advisory_xact_lock(hashtext('leat_offsets'));
 		create table if not exists `+c.table+` (

@@ -34,11 +34,11 @@ type Config struct {
 	// Partitions greater than 1 lets several runners share the point as a consumer group. Default: those of an
 	// existing point; 1 for a new one.
 	Partitions int
-	// MaxBatch bounds the messages of one transaction. Default: 100.
+	// MaxBatch is the maximum number of messages per transaction. Default: 100.
 	MaxBatch int
 	// Table has the offsets, and is created if it is missing. It may have a schema. Default: leat_offsets.
 	Table string
-	// Logger is told why the runner waits, or passes messages. Default: slog.Default().
+	// Logger reports why the runner waits or skips messages. Default: slog.Default().
 	Logger *slog.Logger
 }
 
@@ -82,7 +82,7 @@ type runner struct {
 	offsets offsets
 	handle  Handler
 	log     *slog.Logger
-	stop    func()                // a subscription that is ending reports no failures
+	stop    func()                // ends the subscription, so that an error is not reported as a message's failure
 	failure atomic.Pointer[error] // what has ended the runner, other than a message
 
 	// Only the subscription's handler uses these fields.
@@ -185,7 +185,7 @@ func (r *runner) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h
 	for _, m := range batch {
 		partition := m.Lease.Partition
 		if m.Offset <= h.rows[partition].Offset {
-			if m.MessageID > h.rows[partition].MessageID { // ids rise with the offsets
+			if m.MessageID > h.rows[partition].MessageID { // a newer id at an applied offset means that the stream was replaced
 				r.fail(ErrOffsetMismatch)
 				return ErrOffsetMismatch
 			}
@@ -194,7 +194,7 @@ func (r *runner) apply(ctx context.Context, tx pgx.Tx, batch []client.Message, h
 		}
 		err := r.handle(ctx, guarded, m)
 		if errors.Is(err, client.ErrStop) {
-			r.stopping, err = true, nil // the whole batch counts as handled, so the rest follows first
+			r.stopping, err = true, nil // the whole batch counts as handled, so finish it before stopping
 		}
 		if err = cmp.Or(err, guarded.err); err != nil {
 			return err

@@ -23,7 +23,7 @@ export type Input<P extends PathOf<M>, M extends Method> = paths[P][M] extends i
           : unknown)
   : never
 
-/** What an operation answers. */
+/** The response type of an operation. */
 export type Output<P extends PathOf<M>, M extends Method> = paths[P][M] extends { responses: infer R }
   ? R extends { 200: infer A }
     ? Json<A>
@@ -32,7 +32,7 @@ export type Output<P extends PathOf<M>, M extends Method> = paths[P][M] extends 
       : undefined
   : never
 
-/** A refusal of the broker, or a broker that does not answer. */
+/** An error response from the broker, or a network failure. */
 export class Refusal extends Error {
   constructor(
     readonly status: number,
@@ -64,7 +64,7 @@ interface Options<T> {
   step?: (soFar: T) => void
 }
 
-/** Calls an operation. It throws a Refusal if the broker refuses the call or does not answer. */
+/** Calls an operation. It throws a Refusal if the broker rejects the call or does not respond. */
 export async function call<M extends Method, P extends PathOf<M>>(
   method: M,
   path: P,
@@ -111,7 +111,7 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
   try {
     problem = JSON.parse(text)
   } catch {
-    // A proxy may answer in the broker's place.
+    // The response may come from a proxy.
   }
   throw new Refusal(
     answer.status,
@@ -121,7 +121,7 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
   )
 }
 
-/** Reads an answer that has a line for each step, and returns the last one. */
+/** Reads a streamed response with one line per step, and returns the last line. */
 async function lastLine<T>(answer: Response, step: (soFar: T) => void): Promise<string> {
   const reader = answer.body?.pipeThrough(new TextDecoderStream()).getReader()
   for (let last = '', rest = ''; ; ) {

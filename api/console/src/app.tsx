@@ -8,7 +8,7 @@ import { queries, useGet } from './live'
 import { LogIn } from './log_in'
 import { Loading, Page, Refused } from './ui/page'
 
-/** The pages by their address. Each one is loaded when it is opened first. */
+/** The pages by route, each loaded lazily. */
 const pages = {
   '/': lazy(() => import('./pages/overview')),
   '/channels': lazy(() => import('./pages/channels')),
@@ -22,7 +22,7 @@ const pages = {
   '/users': lazy(() => import('./pages/users')),
 }
 
-/** Addresses of earlier releases. */
+/** Redirects for the URLs of earlier releases. */
 const moved = { '/proof': '/audit', '/people': '/users' }
 
 const menu: [keyof typeof pages, string][] = [
@@ -36,7 +36,7 @@ const menu: [keyof typeof pages, string][] = [
   ['/users', 'Users'],
 ]
 
-/** The router decodes an address before it looks for names in it. Encoded twice, a name such as a/b or 100% stays whole. */
+/** The router decodes a URL before matching parameters. Double encoding preserves names such as a/b or 100%. */
 const encoded = (text: string) => text.replaceAll('%', '%25')
 
 const useEncodedLocation: typeof useBrowserLocation = () => {
@@ -56,7 +56,7 @@ export function App() {
   )
 }
 
-/** Lets in whoever the broker knows, and everybody if it has no users. */
+/** Requires a login, unless the broker has no users. */
 function Door() {
   const session = useGet('/v1/session', {})
   if (session.error?.status === 401) {
@@ -78,7 +78,7 @@ function Shell({ session }: { session: Schemas['Session'] }) {
     nav.current?.scrollTo({ left: (here?.offsetLeft ?? 0) - 40 })
   }, [path])
   useEffect(() => {
-    // A link leads to the top of its page. On the way back, the browser knows the place.
+    // Scroll to the top after following a link. On Back, the browser restores the scroll position.
     const rise = () => scrollTo(0, 0)
     addEventListener('pushState', rise)
     return () => removeEventListener('pushState', rise)
@@ -132,7 +132,7 @@ function Shell({ session }: { session: Schemas['Session'] }) {
   )
 }
 
-/** Finds messages from every page. The key / leads here. */
+/** The message search box on every page. Pressing / focuses it. */
 function Search() {
   const [, go] = useLocation()
   const field = useRef<HTMLInputElement>(null)

@@ -5,7 +5,7 @@ import type { Query } from '@tanstack/preact-query'
 import { useLayoutEffect } from 'preact/hooks'
 import { queries } from './live'
 
-let parts = 0 // components that wait for something
+let parts = 0 // components that are still loading
 let changes = 0
 
 /** Keeps the page busy while a component waits for something that is no query, such as its code. */

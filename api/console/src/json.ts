@@ -44,7 +44,7 @@ export function membersOf(text: string): { key?: string; value: string }[] {
 export function parse(text: string): unknown {
   const field = /[{,]\s*"(?:payload|headers)"\s*:\s*/g
   const raw: RawJSON[] = []
-  let outline = '' // the text with an index of raw in place of each of these values
+  let outline = '' // the text with each payload or headers value replaced by its index in raw
   let end = 0
   while (field.test(text)) {
     const start = field.lastIndex

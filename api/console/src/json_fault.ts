@@ -34,7 +34,7 @@ function stopOf(text: string): { at: number; expected: string } | undefined {
     take(/[ \t\r\n]*/y)
     return take(pattern)
   }
-  // Each of these returns what is expected where it has stopped, or '' if it has read its part.
+  // Each of these parsers returns '' on success, or else what it expected at the point of failure.
   const restOfString = () => {
     while (take(/[ !#-[\]-\uffff]+|\\(["\\/bfnrt]|u[\da-fA-F]{4})/y)) {}
     if (take(/\\(u[\da-fA-F]*)?/y)) {
@@ -54,7 +54,7 @@ function stopOf(text: string): { at: number; expected: string } | undefined {
     return take(/true|false|null/y) ? '' : 'a value'
   }
 
-  const open: string[] = [] // the closing brackets that are due
+  const open: string[] = [] // stack of expected closing brackets
   for (;;) {
     let expected = open.at(-1) === '}' ? name() : ''
     const bracket = expected ? undefined : next(/\{[ \t\r\n]*\}?|\[[ \t\r\n]*\]?/y)

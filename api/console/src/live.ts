@@ -3,11 +3,11 @@ import { call, type Input, type Output, type PathOf, Refusal } from './api'
 
 export const queries = new QueryClient({
   defaultOptions: {
-    // The broker may be on this machine: then no network is needed.
+    // Send requests even if the browser is offline, because the broker may be on this machine.
     mutations: { networkMode: 'always' },
     queries: {
       networkMode: 'always',
-      // The same call would be refused again. A broker that is away may come back.
+      // Retry only while the broker is unavailable. A rejected request would be rejected again.
       retry: (failures, error) => error instanceof Refusal && (error.status === 0 || error.status === 503) && failures < 3,
       staleTime: 1000,
     },
@@ -15,9 +15,9 @@ export const queries = new QueryClient({
 })
 
 /**
- * Gets something from the broker, and gets it again every some seconds while the page is visible. Meanwhile
- * the earlier answer stays. The broker may give an answer that another console got less than every seconds ago, or
- * up to 20 times as long ago if it is costly, but none from before a command of this one.
+ * Fetches from the broker and polls while the page is visible, keeping the previous response meanwhile. The broker
+ * may serve a cached response up to one polling interval old, or 20 times that if it is expensive, but never one
+ * from before a command of this console.
  */
 export function useGet<P extends PathOf<'get'>>(
   path: P,
@@ -32,7 +32,7 @@ export function useGet<P extends PathOf<'get'>>(
       const control = `max-age=${age}, max-stale=${Math.min(20 * every, since - age)}`
       return call('get', path, input, { signal, headers: age > 0 ? { 'Cache-Control': control } : {} })
     },
-    // The log has refusals for lack of a right, so nobody asks again by himself.
+    // Stop polling after a 403, because each denial is recorded in the log.
     refetchInterval: ({ state }) => every > 0 && state.error?.status !== 403 && every * 1000,
     placeholderData: keepPreviousData,
     enabled,
@@ -41,7 +41,7 @@ export function useGet<P extends PathOf<'get'>>(
 
 let changed = 0 // when refresh was called last
 
-/** Gets everything again that is on the page: for use after a command. */
+/** Refetches all queries on the page. Call it after a command. */
 export function refresh(): Promise<void> {
   changed = Date.now()
   return queries.invalidateQueries()

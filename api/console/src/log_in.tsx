@@ -4,13 +4,13 @@ import { queries } from './live'
 import { Field } from './ui/command'
 import { Refused } from './ui/page'
 
-/** Asks for a name and a password, or leads to the issuer of the company. The address stays the same. */
+/** The login form, with a password or single sign-on. The URL stays the same. */
 export function LogIn() {
   const [error, setError] = useState<Refusal>()
   const [issuer, setIssuer] = useState(false)
   useEffect(() => {
     document.title = 'Log in · Leat'
-    // With an issuer, the answer leads to another site. Without one, it is 404.
+    // With an OIDC issuer, the response is a redirect to it. Without one, it is 404.
     fetch('/v1/session/oidc', { redirect: 'manual' }).then(
       (answer) => setIssuer(answer.type === 'opaqueredirect'),
       () => {},

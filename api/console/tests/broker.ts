@@ -62,7 +62,7 @@ export class Broker {
     await rm(this.data, { recursive: true, force: true })
   }
 
-  /** Calls the HTTP API, and returns the answer. */
+  /** Calls the HTTP API, and returns the response. */
   // biome-ignore lint/suspicious/noExplicitAny: tests read single fields of many answers
   async api(method: string, path: string, body?: unknown, client = 'test'): Promise<any> {
     const answer = await fetch(this.url + path, {
@@ -136,7 +136,7 @@ async function running({}, use: (broker: Broker) => Promise<void>): Promise<void
   await broker.remove()
 }
 
-/** How much more often than for users the pages ask the broker. */
+/** The factor by which polling is sped up in tests. */
 export const speed = 5
 
 /** Runs in the page. It shortens the intervals of the page, and the age of the shared responses that it accepts. */
@@ -148,7 +148,7 @@ function hurry(speed: number) {
     const headers = new Headers(init?.headers)
     const age = /max-age=(\d+)/.exec(headers.get('Cache-Control') ?? '')?.[1]
     if (age) {
-      // Without max-stale: it serves a response that was slow once for 50 times as long, which outlasts an expect.
+      // Omit max-stale: it lets the broker cache a slow response for 50 times its duration, which outlasts an expect.
       headers.set('Cache-Control', `max-age=${Math.floor(Number(age) / speed)}`)
     }
     return plain(input, { ...init, headers })
@@ -180,7 +180,7 @@ function awaitLoads<T extends object>(target: T, methods: (keyof T)[], pageOf: (
   }
 }
 
-let locatorsWait = false // all pages of a worker share their prototype
+let locatorsWait = false // locators are patched only once, as all pages of a worker share their prototype
 
 function awaitLoadsOf(page: Page): void {
   awaitLoads(page, ['goto', 'reload', 'goBack', 'goForward'], () => page)
@@ -201,8 +201,8 @@ export async function slowDown(page: Page, delay: number): Promise<void> {
 }
 
 /**
- * A test with a browser page on a broker. Tests of a worker share its broker: use channels with names of their
- * own, or the broker own, which no other test sees. A test fails if its page breaks the content policy, or throws.
+ * A test with a browser page on a broker. The tests of a worker share its broker, so use unique channel names, or
+ * the `own` fixture for a private broker. A test fails if its page violates the Content Security Policy, or throws.
  */
 export const test = base.extend<{ page: Page; own: Broker }, { broker: Broker }>({
   own: [running, { timeout: 90_000 }],
@@ -249,7 +249,7 @@ export async function expectFits(page: Page): Promise<void> {
   await expect.poll(wide).toEqual([]) // a chart follows the width of the window a frame later
 }
 
-/** Checks the loaded page for barriers, by the rules of WCAG 2.2 AA. */
+/** Checks the loaded page for accessibility violations under WCAG 2.2 AA. */
 export async function expectAccessible(page: Page): Promise<void> {
   await expectLoaded(page)
   if (!(await page.evaluate(() => 'axe' in window))) {

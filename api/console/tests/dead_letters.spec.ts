@@ -29,7 +29,7 @@ test('all that failed for the same reason: one, some, and the rest go back', asy
   await dialog.getByRole('button', { name: 'Close' }).click()
   expect(await counts()).toMatchObject({ ready: 1, dead: 3 })
 
-  // Somebody else was quicker with one of them.
+  // Another client has already handled one of the dead letters.
   await expect(page.getByRole('checkbox', { name: /^Select message/ })).toHaveCount(2)
   await page.getByRole('checkbox', { name: 'Select all on this page' }).check()
   await broker.api('POST', '/v1/queues/bills/dead-letters/purge', { ids: [ids[1]] })
@@ -39,7 +39,7 @@ test('all that failed for the same reason: one, some, and the rest go back', asy
   await expect(dialog.getByRole('row', { name: `${ids[1]} The message is not among the dead letters.` })).toBeVisible()
   await dialog.getByRole('button', { name: 'Close' }).click()
 
-  // What is left of the queue goes elsewhere.
+  // Redrive the remaining dead letters to another channel.
   await broker.api('PUT', '/v1/channels/bills.repair', {})
   await page.getByRole('link', { name: 'Show every reason' }).click()
   await page.getByRole('button', { name: 'Recover all' }).click()
@@ -116,7 +116,7 @@ test('a circuit holds back a routing key until somebody closes it', async ({ pag
   await expect(dialog).toContainText('1 dead letter stays, and newer messages overtake')
   await dialog.getByRole('button', { name: 'Close', exact: true }).click()
 
-  // The message that failed goes back, and all that waits behind it follows in order.
+  // The failed message is recovered, and the messages behind it follow in order.
   await page.getByRole('link', { name: 'no such street' }).click()
   await page.getByRole('button', { name: 'Recover all' }).click()
   await expect(dialog).toContainText('all 3 dead letters')
@@ -160,7 +160,7 @@ test('the broker goes away in the middle of a recovery', async ({ page, own: bro
   await broker.sql(`select pg_terminate_backend(pid) from pg_stat_activity where wait_event = 'PgSleep';
     drop function public.stall cascade`)
 
-  // The number of what is left is true again, and the command goes on from there.
+  // The remaining count is accurate again, and the recovery resumes from there.
   const left = async () => (await broker.api('GET', '/v1/channels/flood')).counts.dead
   expect(await left()).toBeGreaterThan(0)
   await expect(dialog.getByText(`${(await left()).toLocaleString('en')} dead letters`, { exact: true })).toBeVisible(eventually)

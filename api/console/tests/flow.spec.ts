@@ -35,7 +35,7 @@ test('the failed and the slow step stand out in a flow, which the graph of the c
   await expect(steps).toHaveCount(4)
   const release = await hold(page, '**/flow?scope=descendants*')
   await page.getByLabel('Part of the flow').selectOption('What followed from it')
-  await expect(flow.getByText('Loading…')).toBeVisible() // the whole flow must not pass for that part
+  await expect(flow.getByText('Loading…')).toBeVisible() // the previous scope's result must not linger
   release()
   await expect(steps).toHaveText([/invoices/, /mails/])
 

@@ -21,7 +21,7 @@ test('on a slow link, a page is busy until all its parts have loaded', async ({ 
   const [order] = await broker.publish('slow.orders', { payload: 'slow order' })
   await broker.publish('slow.orders', { payload: 1, causedBy: [order] })
   await slowDown(page, 200)
-  // Nothing here retries, so each check sees the page as it is right after the signal.
+  // Nothing here retries, so each check sees the page right after aria-busy clears.
   const shows = async (selector: string) => {
     const counts = await page.evaluate((all) => all.map((s) => document.querySelectorAll(s).length), [selector, '.loading'])
     expect([counts[0] !== 0, counts[1]], `${selector} at ${page.url()}`).toEqual([true, 0])

@@ -47,8 +47,8 @@ test('the log stays short however fast it grows, and asks nothing while nobody l
 
   await page.getByRole('link', { name: 'Follow' }).click()
   await expect(rows.nth(1)).toContainText(`message ${last} published`)
-  await page.waitForResponse('**/v1/events?*') // a visible page does ask
-  // The page counts, because the test would hear of an earlier request at any later time.
+  await page.waitForResponse('**/v1/events?*') // a visible page does poll
+  // Count requests inside the page, because the test could be notified of an earlier request arbitrarily late.
   const asked = await page.evaluate(
     async (twoIntervals) => {
       Object.defineProperty(document, 'visibilityState', { value: 'hidden' })

@@ -16,7 +16,7 @@ test('the chain proves that nobody changed the log', async ({ page, broker }) =>
   await expect(verdict).toContainText('one of them with your digest')
   await expectAccessible(page)
 
-  // A verdict is about the digest that was checked, whatever the field has now.
+  // The result refers to the digest that was checked, even if the field changes afterwards.
   await page.getByLabel('Digest that you wrote down').clear()
   await page.getByRole('button', { name: 'Verify' }).click()
   await expect(verdict).not.toContainText('your digest')

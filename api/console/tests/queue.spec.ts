@@ -111,7 +111,7 @@ test('the messages of a queue, in pages, by state and key', async ({ page, broke
   await page.getByLabel('State').selectOption('all')
   await page.getByLabel('Routing key').fill('bob')
   await expect(rows).toHaveText([/Routing key/, /bob/])
-  await page.reload() // the address has the filter
+  await page.reload() // the filter is kept in the URL
   await expect(rows).toHaveText([/Routing key/, /bob/])
   await page.getByRole('link', { name: String(ids[1]), exact: true }).click()
   await expect(page).toHaveURL(`/messages/${ids[1]}`)
@@ -144,7 +144,7 @@ test('a queue as it was, event by event, at a time, and without commands', async
   await page.getByRole('navigation', { name: 'Views of past.jobs' }).getByRole('link', { name: 'Messages' }).click()
   const rows = page.getByRole('table', { name: 'Messages of past.jobs' }).getByRole('row')
   await expect(rows.nth(2)).toContainText(/ready.*purged/)
-  await page.reload() // the address has the time
+  await page.reload() // the time is kept in the URL
   await expect(rows).toHaveCount(3)
   await page.getByRole('button', { name: 'Event after' }).click()
   await expect(page.getByText('The queue was empty.')).toBeVisible()
@@ -210,7 +210,7 @@ test('the settings of channels: in words, changed after the plan of the broker',
   const kinds = { queue: {}, fifo: { mode: 'fifo' }, stream: { kind: 'stream' }, exchange: { kind: 'exchange', type: 'fanout' } }
   for (const [name, spec] of Object.entries(kinds)) {
     const { policy } = await broker.api('PUT', `/v1/channels/set.${name}`, spec)
-    delete policy.paused // has a command of its own
+    delete policy.paused // pausing is a separate command, not a field of the form
     const settings = Object.values(policy).flatMap((v) =>
       v && typeof v === 'object' && !Array.isArray(v) ? Object.keys(v) : [v],
     )
@@ -242,7 +242,7 @@ test('the settings of channels: in words, changed after the plan of the broker',
   await page.getByRole('button', { name: 'Change settings' }).click()
   await dialog.getByLabel('Retention messages').fill('1')
   await expect(dialog.getByRole('region', { name: 'Preview' })).toContainText('would remove 2 messages at once')
-  await dialog.getByRole('button', { name: 'Change settings' }).click() // the browser asks for the box
+  await dialog.getByRole('button', { name: 'Change settings' }).click() // blocked by the required checkbox
   await dialog.getByLabel('Do it all the same').check()
   expect((await broker.api('GET', '/v1/channels/set.stream')).policy.retention.messages).toBe(0)
   await dialog.getByRole('button', { name: 'Change settings' }).click()

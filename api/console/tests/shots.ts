@@ -1,4 +1,5 @@
-// Takes the pictures of docs/guides/console.md: make pictures. The other sizes and themes go to test-results, for a review.
+// Takes the screenshots for docs/guides/console.md: make pictures. Other sizes and themes go to test-results for
+// review.
 
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -91,7 +92,7 @@ async function fill(broker: Broker): Promise<void> {
       }
     }
     if (minute === 2) {
-      await broker.leat('point', 'reset', 'orders.history', 'search-index', '--from', 'latest') // then its reader dies
+      await broker.leat('point', 'reset', 'orders.history', 'search-index', '--from', 'latest') // the point lags from here on, as if its reader had died
     }
     const { lastPosition } = await broker.api('GET', '/v1/status')
     for (const projection of ['stats', 'consumers']) {
@@ -99,7 +100,7 @@ async function fill(broker: Broker): Promise<void> {
     }
     await broker.age('1 min')
   }
-  // The rest of the hour was like the first minute, with more or fewer orders.
+  // Fill the rest of the hour with scaled copies of the first minute's statistics.
   await broker.sql(`insert into leat.channel_minutes
     select earlier.* from leat.channel_minutes m, generate_series(1, 55) n,
       lateral (select 1 + 0.3 * sin(n / 6.0) + 0.1 * sin(n * 1.7) as f) s,

@@ -43,7 +43,7 @@ test('the tail of a stream goes on, is filtered, opens messages, and loses nothi
   await page.getByRole('button', { name: 'Resume' }).click()
   await expect.poll(() => shown(page)).toEqual(numbers(0, 8))
 
-  // An open message stays where it is, while others come.
+  // An expanded message stays in place while others arrive.
   await page.getByRole('button', { name: '{"n":0}' }).click()
   const message = page.getByRole('region', { name: `Message ${first}` })
   await expect(message.getByText('"t0"')).toBeVisible()
@@ -57,7 +57,7 @@ test('the tail of a stream goes on, is filtered, opens messages, and loses nothi
   await page.getByLabel('Text').fill('T5')
   await page.getByLabel('Text').press('Enter')
   await expect.poll(() => shown(page)).toEqual(numbers(5, 6))
-  await page.reload() // the address has the filter
+  await page.reload() // the filter is kept in the URL
   await expect.poll(() => shown(page)).toEqual(numbers(5, 6))
   await page.getByRole('button', { name: '{"n":5}' }).click()
   await page.locator('td section').getByRole('link').click()

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import type { Locator, Page } from '@playwright/test'
 import { type Broker, expect, expectAccessible, test } from './broker'
 
-// Values that a careless quote would break.
+// Values that break naive quoting.
 const nasty = `it's "so" $HOME \`id\` \\n %s <script>alert(1)</script> مرحبا 👩‍👩‍👧`
 const payload = `{\n  "text": ${JSON.stringify(`${nasty}\n-- '; drop`)},\n  "big": 12345678901234567890, "one": 1.0\n}`
 const headers = { trace: nasty, retries: 3 }
@@ -16,7 +16,7 @@ test.slow() // Go may have to compile the client first
 
 const languages = ['curl', 'leat', 'SQL', 'Go', 'Python', 'TypeScript'] as const
 
-/** Reads the line for a language on the page, pastes it where it belongs, and returns what that prints. */
+/** Runs the page's code snippet for a language, and returns its output. */
 async function run(broker: Broker, section: Locator, language: (typeof languages)[number]): Promise<string> {
   await section.getByRole('button', { name: language, exact: true }).click()
   const input = (await section.locator('.snippets pre').textContent()) as string
@@ -51,7 +51,7 @@ async function withFile(name: string, text: string, use: (file: string) => Promi
 /** Makes one file for Node.js of a program and the source of the TypeScript client. */
 async function bundle(file: string): Promise<string> {
   const outDir = join(file, '../out')
-  const { build } = await import('vite') // here, so that only this test has to load it
+  const { build } = await import('vite') // imported lazily, so that only this test loads it
   await build({
     configFile: false,
     logLevel: 'error',
@@ -110,7 +110,7 @@ test('a message is published by hand, and the lines beside it publish the same',
   for (const m of messages) {
     const { messageId, originMessageId, publishedAt, dueAt, expiresAt, ...same } = m
     expect(message).toMatchObject(same)
-    // From its own publish, because a line may have taken minutes to compile.
+    // Measure from each message's own publish time, because a snippet may take minutes to compile.
     const minutes = (at: string) => Math.round((Date.parse(at) - Date.parse(publishedAt)) / 60_000)
     expect([minutes(dueAt), minutes(expiresAt)]).toEqual([90, 48 * 60])
   }
@@ -141,7 +141,7 @@ test('a text goes through an exchange, and the page says where it went', async (
   for (const [n, text] of texts.entries()) {
     await publish.getByLabel('Payload').fill(text)
     await publish.getByRole('button', { name: 'Publish' }).click()
-    // Until then, the status may be that of the text before.
+    // Until the message is stored, the status may still belong to the previous payload.
     await expect.poll(async () => (await broker.api('GET', '/v1/channels/try.b')).stream.end).toBe(4 * n + 1)
     await expect(publish.getByRole('status')).toContainText('Links copied it to try.a, try.b.')
     for (const language of languages.slice(0, 3)) {
@@ -195,7 +195,7 @@ test('a message is taken by hand, and settled in every way', async ({ page, brok
     await broker.api('POST', '/v1/queues/try.take/purge')
   }
 
-  // The lines for taking a message take one, too.
+  // The snippets for receiving a message work too.
   await take.getByLabel('Routing key').fill(nasty)
   for (const language of languages) {
     const [id] = await broker.publish('try.take', { payload: { n: language }, routingKey: nasty })

@@ -1,7 +1,7 @@
 import { Broker, expect, expectAccessible, test } from './broker'
 
 test('an administrator lets people in, and each sees only what he may', async ({ page }) => {
-  const broker = await Broker.start() // of its own: other tests need one without users
+  const broker = await Broker.start() // a separate broker: other tests need one without users
   try {
     await broker.api('PUT', '/v1/channels/secret', {})
     await broker.publish('secret', { payload: 1 })
@@ -13,7 +13,7 @@ test('an administrator lets people in, and each sees only what he may', async ({
     await dialog.getByLabel('Password').fill('correct horse')
     await dialog.getByRole('button', { name: 'Create a user' }).click()
 
-    // From now on, the broker asks who is there.
+    // From now on, the broker requires a login.
     await expect(page.getByRole('button', { name: 'Log in', exact: true })).toBeVisible()
     await expectAccessible(page)
     await page.getByLabel('Name', { exact: true }).fill('ann')

@@ -210,7 +210,7 @@ func stoppedReaders(s *State) (found []finding) {
 	return found
 }
 
-// held finds the open transaction of a check of the doctor.
+// held returns a condition that reports the open transaction found by a check of leat doctor.
 func held(check string) func(*State) []finding {
 	return func(s *State) []finding {
 		for _, fault := range s.Status.Held(vacuumHeld, logHeld) {
@@ -292,7 +292,7 @@ func many(n int64, noun string) string {
 	return strconv.FormatInt(n, 10) + " " + noun
 }
 
-// span writes a duration in its largest unit that has at least two whole ones.
+// span formats a duration in the largest unit that fits into it at least twice.
 func span(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {

@@ -12,12 +12,12 @@ const (
 
 	unattendedFor = time.Minute
 	longWait      = 5 * time.Minute
-	longFlight    = 15 * time.Minute // beyond the processing timeout, with which a queue says how long its jobs may take
+	longFlight    = 15 * time.Minute // how long a message may stay in flight beyond the queue's processing timeout
 	almostFull    = 0.9
 	logHeld       = time.Minute
 	vacuumHeld    = 10 * time.Minute
 	taskOverdue   = 10 * time.Minute
-	archiveLate   = 30 * time.Minute // beyond the interval
+	archiveLate   = 30 * time.Minute // tolerated archive lag beyond the archive interval
 	diskWarning   = 3 * 24 * time.Hour
 )
 
@@ -27,11 +27,11 @@ type Rule struct {
 	Critical bool
 	Expr     string        // PromQL; all brokers of a database return the same figures of its channels, hence "max by"
 	For      time.Duration // how long Prometheus waits before it fires
-	Summary  string        // a template of Prometheus
+	Summary  string        // a Prometheus annotation template
 
 	title  string
-	check  string // of the doctor
-	notice bool   // the doctor passes all the same
+	check  string // name of the corresponding check of leat doctor
+	notice bool   // informational: does not fail leat doctor
 	find   func(*State) []finding
 }
 
@@ -40,7 +40,7 @@ func above(labels, gauge string, limit time.Duration) string {
 	return fmt.Sprintf("max by (%s) (leat_%s) > %.0f", labels, gauge, limit.Seconds())
 }
 
-// Rules has all rules. Those of Prometheus alone come first.
+// Rules lists all alert rules. The Prometheus-only rules come first.
 var Rules = []Rule{
 	{
 		Name: "LeatDown", Critical: true, For: time.Minute,
@@ -108,7 +108,7 @@ var Rules = []Rule{
 		title:   "Messages lost to retention", check: "readers", find: lostMessages,
 	},
 	{
-		Name:    "LeatPointStopped", // it stays stopped until somebody acts, so there is no reason to wait
+		Name:    "LeatPointStopped", // no For: a stopped point stays stopped until an operator acts
 		Expr:    "max by (stream, point) (leat_stream_point_stopped) > 0",
 		Summary: "The point {{ $labels.point }} of the stream {{ $labels.stream }} has stopped at a poison message.",
 		title:   "Replication points stopped", check: "readers", find: stoppedPoints,
@@ -146,7 +146,7 @@ var Rules = []Rule{
 		title:   "The archive is damaged", check: "archive", find: damagedArchive,
 	},
 	{
-		Name:    "LeatTaskFails", // a run of the archiver may take hours, and has the rule above
+		Name:    "LeatTaskFails", // excludes the archiver, which may run for hours and has its own rules
 		Expr:    fmt.Sprintf(`time() - leat_task_last_success_timestamp_seconds{task!="archive"} > %.0f`, taskOverdue.Seconds()),
 		Summary: "The maintenance task {{ $labels.task }} of {{ $labels.instance }} has not succeeded for {{ $value | humanizeDuration }}.",
 		title:   "Maintenance tasks fail", check: "tasks", find: overdueTasks,

@@ -11,14 +11,14 @@ import (
 	"leat/queries"
 )
 
-// mostFindings bounds the findings of an alert.
+// mostFindings is the maximum number of findings per alert.
 const mostFindings = 10
 
-// State is what the rules look at.
+// State is the input for evaluating the alert rules.
 type State struct {
 	Status      queries.Status
 	Queues      []queries.Backlog
-	Rebuilding  error // why Queues is empty, while the queue views are lost
+	Rebuilding  error // set while the queue views are unavailable; Queues is then empty
 	Partial     bool  // the numbers of messages in Queues are lower bounds
 	Points      []eventstore.Point
 	Mirrors     []queries.Mirror
@@ -31,7 +31,8 @@ type State struct {
 	Disk  api.Disk
 }
 
-// Read reads the state of a database. With partial, it reads only the fronts of the queues.
+// Read reads the state of a database. With partial, it reads only the head of each queue instead of counting all
+// messages.
 func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error) {
 	var errs [7]error
 	s, backlogs := State{Partial: partial}, q.Backlogs
@@ -42,7 +43,7 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 		s.Rebuilding, errs[0] = errs[0], nil
 	}
 	if errs[0] != nil {
-		return nil, errs[0] // the other queries would only take time
+		return nil, errs[0] // skip the other queries, which would fail too
 	}
 	s.Points, errs[1] = q.AllPoints(ctx)
 	s.Mirrors, errs[2] = q.Mirrors(ctx)
@@ -53,7 +54,7 @@ func Read(ctx context.Context, q *queries.Queries, partial bool) (*State, error)
 	return &s, cmp.Or(errs[:]...)
 }
 
-// messages returns a number of messages in Queues with its noun.
+// messages formats a message count from Queues, followed by a noun.
 func (s *State) messages(n int64, noun string) string {
 	if s.Partial {
 		return "at least " + many(n, noun)
@@ -61,10 +62,10 @@ func (s *State) messages(n int64, noun string) string {
 	return many(n, noun)
 }
 
-// finding is something to which a rule applies.
+// finding is one instance of a firing alert, such as a stuck queue.
 type finding struct {
 	labels      map[string]string
-	size        float64 // the greatest is the worst
+	size        float64 // for ranking; higher is worse
 	detail, fix string
 }
 

@@ -16,7 +16,7 @@ import (
 
 // Sizes in bytes.
 const (
-	Default = 96 << 20  // of a pool
+	Default = 96 << 20  // default pool size
 	Small   = 256 << 10 // an account up to this size may use the reserve
 	Message = 512       // charge for the structures of a message, in addition to its bytes
 )
@@ -51,7 +51,7 @@ func (p *Pool) Share() int64 { return p.size / 2 }
 // Account returns an empty account.
 func (p *Pool) Account() Account { return Account{pool: p} }
 
-// Account is what one client holds of a pool. It is not safe for concurrent use.
+// Account tracks the memory that one client has reserved in a pool. It is not safe for concurrent use.
 type Account struct {
 	pool *Pool
 	held int64
@@ -86,12 +86,12 @@ func (a *Account) take(n int64, bulk bool) error {
 	return nil
 }
 
-// charge returns what a change of n bytes means for the pool.
+// charge returns how much the pool's usage changes when the account changes by n bytes.
 func (a *Account) charge(n int64) int64 {
 	return min(a.held+n, a.pool.Share()) - min(a.held, a.pool.Share())
 }
 
-// Release returns n bytes.
+// Release returns n bytes to the pool.
 func (a *Account) Release(n int64) {
 	if n > 0 {
 		a.pool.used.Add(a.charge(-n))
@@ -99,5 +99,5 @@ func (a *Account) Release(n int64) {
 	}
 }
 
-// Close returns everything. The account can be used again.
+// Close returns all of the account's bytes to the pool. The account can be reused.
 func (a *Account) Close() { a.Release(a.held) }

@@ -13,7 +13,7 @@ func (a *Account) ReadAll(r io.Reader, size int64) ([]byte, error) {
 	if err := a.Take(size); err != nil {
 		return nil, err
 	}
-	data := make([]byte, 0, size+1) // room to see the end
+	data := make([]byte, 0, size+1) // one spare byte, to detect EOF without growing
 	for {
 		n, err := r.Read(data[len(data):cap(data)])
 		data = data[:len(data)+n]

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Receiver gets each periodic task of a broker, which then does not repeat it.
+// Receiver takes over each periodic task of a broker, which then no longer schedules it.
 type Receiver = func(name string, run func(context.Context) (pause time.Duration, err error))
 
 type key struct{}

@@ -54,13 +54,12 @@ func (o Origins) Match(origin string) bool {
 	return slices.ContainsFunc(o.patterns, func(p *regexp.Regexp) bool { return p.MatchString(strings.ToLower(origin)) })
 }
 
-// Allow reports whether the request comes from a program, from a page of the broker's own host, or from an
-// allowed origin.
+// Allow reports whether the request comes from a non-browser client, a same-origin page or an allowed origin.
 func (o Origins) Allow(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if origin == "" {
-		// Programs send no origin. Browsers omit it where the page cannot read the response,
-		// but the request alone can take over a replication point.
+		// Non-browser clients send no Origin. Browsers omit it too where the page cannot read the response, but the
+		// request alone can take over a replication point.
 		return slices.Contains([]string{"", "none", "same-origin"}, r.Header.Get("Sec-Fetch-Site"))
 	}
 	u, err := url.Parse(origin)

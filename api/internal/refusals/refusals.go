@@ -1,9 +1,9 @@
-// Package refusals logs the refusals of the API, over HTTP and WebSockets. So the requestId of an
-// answer leads to a line of the broker's log.
+// Package refusals logs the error responses of the HTTP and WebSocket APIs, so that the requestId of a response can be
+// found in the broker's log.
 //
-// Clients that repeat a wrong request could fill a disk. So refusals, outages and faults get at most 20
-// lines each in 10 seconds (TestBound). Further lines are logged at debug level. At the end of the 10
-// seconds, one line has their number.
+// Clients that repeat a bad request could fill the disk. So client errors, outages and internal errors are each limited
+// to 20 lines in 10 seconds (TestBound). Further lines are logged at debug level, and one line reports their number at
+// the end of the window.
 package refusals
 
 import (
@@ -23,7 +23,7 @@ const (
 	most   = 20 // greatest number of lines of one kind in a window
 )
 
-// Log logs refusals. Make it with New.
+// Log logs error responses. Create it with New.
 type Log struct {
 	logger                  *slog.Logger
 	refused, unable, failed budget
@@ -44,11 +44,11 @@ func New(logger *slog.Logger) *Log {
 func (l *Log) Problem(err error, path, id string, who ...slog.Attr) (*api.Problem, time.Duration) {
 	p, retryAfter := api.ProblemOf(err)
 	p.Instance, p.RequestID = path, id
-	switch api.CloseCodeOf(p.Code) { // it also knows the codes that only WebSockets have
+	switch api.CloseCodeOf(p.Code) { // classify by close code, which also covers WebSocket-only errors
 	case api.CloseGoingAway:
 	case api.CloseNotReady:
 		l.unable.log(p, append(who, slog.Any("error", withCause(err))))
-	case api.CloseInternal: // has a separate number of lines, so that an outage does not hide a fault
+	case api.CloseInternal: // limited separately, so that an outage cannot hide a bug
 		l.failed.log(p, append(who, slog.Any("error", withCause(err))))
 	default:
 		l.refused.log(p, who)
@@ -63,7 +63,7 @@ func (l *Log) Items(n int, code eventstore.Code, detail, path, id string, who ..
 	l.refused.log(p, append(who, slog.Int("items", n)))
 }
 
-// withCause adds the cause of a refusal, which clients do not get.
+// withCause adds the underlying cause of an error, which is hidden from clients.
 func withCause(err error) error {
 	if e, ok := errors.AsType[*eventstore.Error](err); ok && e.Cause != nil {
 		return fmt.Errorf("%w (%w)", err, e.Cause)

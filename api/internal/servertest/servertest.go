@@ -31,7 +31,7 @@ type Broker struct {
 	Stop func()
 
 	t     testing.TB
-	tasks sync.Map   // by name
+	tasks sync.Map   // the periodic tasks, by name
 	turn  sync.Mutex // a task never runs twice at once
 }
 

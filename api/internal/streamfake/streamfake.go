@@ -13,7 +13,7 @@ import (
 
 // Stream is an api.Streams with one stream.
 type Stream struct {
-	api.Streams // nil; Subscribe replaces its only method
+	api.Streams // nil; embedded only to name the interface that Subscribe implements
 
 	mu       sync.Mutex
 	name     string

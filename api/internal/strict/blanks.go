@@ -9,13 +9,13 @@ import (
 	"leat/eventstore"
 )
 
-// widening has the settings of a configuration that restrict something, each with what it would mean to leave it blank. *
-// stands for any name, or for any item of a list. A blank value is usually a pattern that begins with #, which YAML reads
-// as a comment, or the output of a template without its variable. An explicit null is taken at its word.
+// widening lists the restrictive settings of a configuration, each with the effect of leaving it blank. * matches any
+// name or list item. A blank value is usually a mistake: a pattern that begins with #, which YAML reads as a comment,
+// or an unset template variable. An explicit null is accepted.
 var widening = []struct {
 	path    []string
 	meaning string
-	harms   func(parent []member, blank member) bool // nil: always
+	harms   func(parent []member, blank member) bool // nil: a blank is always an error
 }{
 	{strings.Fields("links * match"), "the link would copy every message", nil},
 	{strings.Fields("links * match *"), "the link would not select messages by it", selectsNothingElse},
@@ -30,8 +30,8 @@ var widening = []struct {
 	{strings.Fields("vhosts * policies * applyTo"), "the policy would apply to all queues and exchanges", nil},
 }
 
-// selectsNothingElse reports whether a match depends on its blank member. One that has a value for its type or its
-// headers may have a blank pattern, as templates write it.
+// selectsNothingElse reports whether the blank field is a match rule's only criterion. A rule with a type or headers
+// may have a blank pattern, as templates often produce.
 func selectsNothingElse(match []member, blank member) bool {
 	return !slices.ContainsFunc(match, func(m member) bool {
 		value := resolved(m.value)
@@ -49,7 +49,8 @@ func selectsNothingElse(match []member, blank member) bool {
 	})
 }
 
-// cutByComment tells color: #fff from a header without a value, which stands for any value.
+// cutByComment distinguishes "color: #fff", whose value YAML reads as a comment, from a header that is left blank to
+// match any value.
 func cutByComment(_ []member, blank member) bool {
 	comment := blank.key.LineComment + blank.value.LineComment
 	return comment != "" && !strings.HasPrefix(comment, "# ")
@@ -83,7 +84,7 @@ func blanks(root *yaml.Node) (faults []eventstore.Error) {
 	return faults
 }
 
-// visit calls do for the members at a path. names leads to n.
+// visit calls do for the members at a path. names is the path from the root to n.
 func (t *translation) visit(n *yaml.Node, path, names []string, do func(names []string, parent []member, m member)) {
 	n = resolved(n)
 	if n.Kind == yaml.SequenceNode && path[0] == "*" && len(path) > 1 {

@@ -37,7 +37,7 @@ func optionsWith(more ...*json.Unmarshalers) json.Options {
 // *eventstore.Error.
 func Decode(data []byte, v any) error {
 	with := options
-	if len(data) > maxItems && commas(data) >= maxItems { // counting slows every value down
+	if len(data) > maxItems && commas(data) >= maxItems { // count items only if needed: it is slow
 		with = optionsWith(json.UnmarshalFromFunc(countValues()))
 	}
 	_, err := decode(data, v, with)
@@ -45,13 +45,13 @@ func Decode(data []byte, v any) error {
 	return err
 }
 
-// DecodeMessage is Decode for a message, which has no keywords, and no list but its causes.
+// DecodeMessage is Decode for a message, which has no enum fields, and no list except its causes.
 func DecodeMessage(data []byte, v any) error {
 	_, err := decode(data, v, options)
 	return err
 }
 
-// decode also returns the place of a fault.
+// decode also returns the JSON pointer of an error.
 func decode(data []byte, v any, with json.Options) (at jsontext.Pointer, err error) {
 	data = literal.Text(data)
 	if !utf8.Valid(data) {
@@ -81,10 +81,10 @@ func notNull[T any](from *jsontext.Decoder, _ *T) error {
 	if in, _ := from.StackIndex(from.StackDepth()); in == jsontext.KindBeginArray && from.PeekKind() == jsontext.KindNull {
 		return errNull
 	}
-	return errors.ErrUnsupported // then the library reads the value itself
+	return errors.ErrUnsupported // makes the library fall back to its default decoding
 }
 
-// messageID limits lists of ids also where other items are not counted, as in a message.
+// messageID limits the length of id lists even where items are not otherwise counted, as in a message.
 func messageID(from *jsontext.Decoder, into *eventstore.MessageID) error {
 	if _, n := from.StackIndex(from.StackDepth()); n >= maxItems {
 		return errTooManyItems

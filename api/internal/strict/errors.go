@@ -76,7 +76,7 @@ func refused(data []byte, err *json.SemanticError) error {
 	return fault(eventstore.InvalidField, err.JSONPointer, rule(data, err))
 }
 
-// rule says which value the field must have.
+// rule describes the values that a field accepts, for an error message.
 func rule(data []byte, err *json.SemanticError) string {
 	kind := kindOf(err.JSONKind)
 	into := reflect.New(err.GoType).Interface()
@@ -143,9 +143,9 @@ func others(name string, t reflect.Type) string {
 	}
 }
 
-// distance returns how many characters have to be added, removed or replaced to make b of a.
+// distance returns the Levenshtein distance between a and b.
 func distance(a, b string) int {
-	row := make([]int, len(b)+1) // from the beginning of a to each beginning of b
+	row := make([]int, len(b)+1) // distances from the current prefix of a to each prefix of b
 	for j := range row {
 		row[j] = j
 	}

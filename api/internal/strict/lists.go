@@ -13,9 +13,9 @@ import (
 
 // Limits of lists. They do not apply within raw values, which are not decoded.
 const (
-	MaxMessages = 10_000    // of a publish request
-	maxItems    = 50_000    // of any other array or object
-	maxValues   = 1_100_000 // of all lists of a request; a transaction may have a million receipts
+	MaxMessages = 10_000    // maximum messages per publish request
+	maxItems    = 50_000    // maximum items in any other array or object
+	maxValues   = 1_100_000 // maximum items in all lists of a request; a transaction may have a million receipts
 )
 
 // ErrTooManyMessages is the error for the message after MaxMessages.
@@ -31,7 +31,7 @@ var (
 func countItems(from *jsontext.Decoder, _ any) error {
 	kind, n := from.StackIndex(from.StackDepth())
 	if kind == jsontext.KindBeginObject {
-		n /= 2 // names count too
+		n /= 2 // the decoder counts names and values separately
 	}
 	if n >= maxItems {
 		return errTooManyItems
@@ -82,12 +82,12 @@ func DecodeMessages[T any](data []byte, versions *map[string]*int64, each func(*
 type streamed[T any] struct {
 	each    func(*T) error
 	item    T
-	stopped error // of each
+	stopped error // the error that the callback returned
 }
 
 func (s *streamed[T]) UnmarshalJSONFrom(from *jsontext.Decoder) error {
 	if from.PeekKind() != jsontext.KindBeginArray {
-		return json.UnmarshalDecode(from, new([]T)) // null, or the usual error
+		return json.UnmarshalDecode(from, new([]T)) // accepts null, and reports the usual type error for anything else
 	}
 	return eachItem(from, func() error {
 		var zero T

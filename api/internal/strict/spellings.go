@@ -16,7 +16,7 @@ import (
 	"leat/eventstore/spec"
 )
 
-// spellings apply to all input. JSON from programs otherwise keeps its types.
+// spellings are the alternative notations that all input may use. Otherwise, JSON types are strict.
 var spellings = json.JoinUnmarshalers(
 	spelled(`"`, "", func(text string) (time.Time, error) { return literal.Time(text, time.UTC) }),
 	spelled(`"`, "bytes", literal.Size),
@@ -35,14 +35,14 @@ var fileSpellings = json.JoinUnmarshalers(
 	}),
 	spelled(`"0`, "paused", reason),
 	spelled("0", "", func(text string) (string, error) { return text, nil }),
-	spelled(`"`, "claims", func(text string) ([]string, error) { return []string{text}, nil }), // may contain commas
+	spelled(`"`, "claims", func(text string) ([]string, error) { return []string{text}, nil }), // not split: a claim may contain commas
 	spelled(`"`, "", func(text string) ([]string, error) { return append([]string{}, literal.List(text)...), nil }),
 	json.UnmarshalFromFunc(namedList),
 )
 
 func reason(text string) (string, error) { return literal.Reason(text), nil }
 
-// whole also accepts 12.0, as templates write integers. 12.000 could be twelve thousand.
+// whole parses an integer. It accepts 12.0, which templates produce, but not 12.000, which could mean twelve thousand.
 func whole[T int | int64](text string) (T, error) {
 	n, err := literal.Int(strings.TrimSuffix(text, ".0"))
 	return T(n), err
@@ -51,7 +51,8 @@ func whole[T int | int64](text string) (T, error) {
 // ruleError is an error whose text is ready for the user.
 type ruleError struct{ error }
 
-// spelled parses a T from scalars of the given JSON kinds: in all fields, or in those with a name.
+// spelled returns an unmarshaler that parses a T from scalars of the given JSON kinds, in the named field or, for "",
+// in all fields.
 func spelled[T any](kinds, field string, parse func(string) (T, error)) *json.Unmarshalers {
 	return json.UnmarshalFromFunc(func(from *jsontext.Decoder, into *T) error {
 		if strings.IndexByte(kinds, byte(from.PeekKind())) < 0 || field != "" && !atField(from, field) {
@@ -108,7 +109,7 @@ func isSection(t reflect.Type) bool {
 	return (t.Kind() == reflect.Map || t.Kind() == reflect.Slice) && t.Elem().Kind() == reflect.Struct
 }
 
-// respell gives the strings below v that have keywords their canonical spelling. tag is that of v.
+// respell normalizes the spelling of all enum strings within v. tag is v's struct tag.
 func respell(v reflect.Value, tag reflect.StructTag) {
 	switch kind := v.Kind(); {
 	case kind == reflect.Pointer && !v.IsNil():
@@ -137,5 +138,6 @@ func respell(v reflect.Value, tag reflect.StructTag) {
 	}
 }
 
-// keywordsOf returns the values of a field. Unlike enum, the tag keywords does not narrow the generated client types.
+// keywordsOf returns the allowed values of a field. Unlike the enum tag, the keywords tag does not narrow the generated
+// client types.
 func keywordsOf(tag reflect.StructTag) string { return cmp.Or(tag.Get("enum"), tag.Get("keywords")) }

@@ -94,7 +94,7 @@ func TestRefuse(t *testing.T) {
 	}
 }
 
-// A replacement character that somebody means is a character like others.
+// A literal U+FFFD is accepted like any other character.
 func TestReplacementCharacter(t *testing.T) {
 	t.Parallel()
 	var got outer
@@ -102,7 +102,7 @@ func TestReplacementCharacter(t *testing.T) {
 	require.Equal(t, "\uFFFD\uFFFD\uFFFD\\ufffd\n", got.Text)
 }
 
-// What the strict decoder takes, encoding/json takes too, and sees the same.
+// Whatever the strict decoder accepts, encoding/json accepts with the same result.
 func FuzzDecode(f *testing.F) {
 	for _, seed := range []string{
 		`{"text":"a\"\\","number":1,"raw":{"a":[{}]},"raws":[1,[],"]"],"inner":{"list":[1]},"flag":null}`,
@@ -122,7 +122,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		if err := json.Unmarshal(literal.Text(data), &want); err != nil {
 			if got.At != nil {
-				return // a short form of a time
+				return // only the strict decoder accepts short time formats
 			}
 			t.Fatalf("encoding/json refuses %q: %v", data, err)
 		}

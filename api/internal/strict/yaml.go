@@ -16,14 +16,14 @@ import (
 	"leat/eventstore/literal"
 )
 
-// Bounds of a YAML file. With aliases, a short file can stand for very much.
+// Limits of a YAML file. Aliases let a short file expand enormously.
 const (
-	mostFaults = 100 // that one error lists
-	mostLevels = 100 // of objects and lists
+	mostFaults = 100 // problems listed in one error
+	mostLevels = 100 // nesting depth
 	mostSteps  = 2_000_000
-	mostText   = 16 << 20 // bytes in JSON, with aliases expanded
-	mostMarks  = 300_000  // see marks
-	markCost   = 1 << 10  // memory for the nodes of a mark, and for planning them
+	mostText   = 16 << 20 // size as JSON in bytes, with aliases expanded
+	mostMarks  = 300_000  // structural characters; see marks
+	markCost   = 1 << 10  // estimated memory for parsing and planning, per structural character
 )
 
 // marks counts the punctuation that can begin a value or a comment. It bounds the nodes before the parser allocates them.
@@ -108,7 +108,7 @@ func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 		if at == "" {
 			break
 		}
-		t.wrong[found.value] = true // without this value, the next fault comes to light
+		t.wrong[found.value] = true // retry without this value to find the next error
 	}
 	faults = append(faults, blanks(file.Content[0])...)
 	if len(faults) == 0 {
@@ -122,7 +122,7 @@ func decodeNodes[T any](file *yaml.Node) (v T, err error) {
 	return v, &first
 }
 
-// translation writes YAML as JSON. It leaves out values that are wrong.
+// translation converts YAML to JSON, omitting the values that are marked as invalid.
 type translation struct {
 	text  []byte
 	wrong map[*yaml.Node]bool
@@ -165,19 +165,19 @@ func (t *translation) write(n *yaml.Node, level int) {
 	}
 }
 
-// right returns the items of a list that are not wrong.
+// right returns the list items that are not marked as invalid.
 func (t *translation) right(list *yaml.Node) []*yaml.Node {
 	return slices.DeleteFunc(slices.Clone(list.Content), func(n *yaml.Node) bool { return t.wrong[n] })
 }
 
-// place is where a value comes from.
+// place is the location of a value in the YAML source.
 type place struct {
 	value *yaml.Node
 	line  int
 	names []string
 }
 
-// find returns the place of a value in the JSON.
+// find maps a JSON pointer to its location in the YAML source.
 func (t *translation) find(n *yaml.Node, at jsontext.Pointer) place {
 	found := place{value: n, line: n.Line}
 	tokens := slices.Collect(at.Tokens())
@@ -186,7 +186,7 @@ func (t *translation) find(n *yaml.Node, at jsontext.Pointer) place {
 			found.value = found.value.Alias
 		}
 		if found.value.Kind == yaml.SequenceNode {
-			i, _ := strconv.Atoi(token) // it is the pointer of an item
+			i, _ := strconv.Atoi(token) // within a list, the token is always an index
 			found.value = t.right(found.value)[i]
 			found.line = found.value.Line
 			continue
@@ -196,7 +196,7 @@ func (t *translation) find(n *yaml.Node, at jsontext.Pointer) place {
 				found.value, found.line = m.value, m.key.Line
 				if depth < len(tokens)-1 {
 					break
-				} // else the last member with this name is the fault, because the name is given twice
+				} // otherwise the name is a duplicate, so blame its last occurrence
 			}
 		}
 		found.names = append(found.names, token)
@@ -217,7 +217,7 @@ func keyOf(key *yaml.Node) string { return cmp.Or(key.Alias, key).Value }
 
 type member struct{ key, value *yaml.Node }
 
-// members adds the members of an object to a list, and then those behind << that it does not have itself.
+// members appends the members of a mapping to list, followed by those from merge keys (<<) that it does not override.
 func (t *translation) members(list []member, n *yaml.Node, has map[string]bool, level int) []member {
 	t.steps += 1 + len(n.Content)
 	if level > mostLevels || t.full() {
@@ -272,6 +272,6 @@ func scalar(n *yaml.Node) []byte {
 }
 
 func quoted(to []byte, text string) []byte {
-	to, _ = jsontext.AppendQuote(to, text) // YAML has checked the characters
+	to, _ = jsontext.AppendQuote(to, text) // cannot fail: the YAML parser has validated the text
 	return to
 }

@@ -12,7 +12,7 @@ import (
 	"leat/eventstore"
 )
 
-// parserWords translates the beginnings of the parser's common messages.
+// parserWords maps prefixes of common YAML parser errors to clearer messages.
 var parserWords = [][2]string{
 	{"did not find expected key", "the indentation does not fit the lines above, or text follows a closing quote"},
 	{"did not find expected '-'", "the indentation does not fit the list above"},
@@ -53,7 +53,8 @@ var (
 	commentInBrackets = regexp.MustCompile(`[:,\[]\s+#[^\s].*[}\]]|[:,\[]\s+#\s*[,}\]]|\[#`)
 )
 
-// likelyCause looks up to a line for mistakes that the parser does not name, some of them invisible.
+// likelyCause scans the lines up to last for common mistakes that the parser does not explain, including invisible
+// characters.
 func likelyCause(data []byte, last int) (cause string) {
 	n := 0
 	for line := range bytes.Lines(data) {

@@ -28,7 +28,7 @@ func faultsOf(t *testing.T, err error) (list []string) {
 	return list
 }
 
-// All faults are told at once, each with its line, and with the key that was probably meant.
+// All errors are reported at once, each with its line and the key that was probably meant.
 func TestYAMLFaults(t *testing.T) {
 	t.Parallel()
 	_, err := strict.DecodeYAML[api.Configuration]([]byte(`
@@ -99,7 +99,7 @@ func TestYAMLBombs(t *testing.T) {
 	}
 }
 
-// The parser of configurations ends, and returns a value or a refusal with a line.
+// The configuration parser terminates, and returns a value or an error with a line number.
 func FuzzYAML(f *testing.F) {
 	for _, seed := range []string{
 		"channels:\n  orders: &o\n    mode: fifo\n    policy: {lease: 30s, retry: {jitter: 0.1}}\n  copies: {<<: *o, mode: standard}\n",

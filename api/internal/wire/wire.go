@@ -63,8 +63,8 @@ func Extended(r commands.SettleResult, until time.Time) api.SettleResult {
 	return result
 }
 
-// NoLease is the lease of a request before it is decoded. So a lease of 0s is not taken for
-// the default.
+// NoLease is the sentinel that a request's lease holds before decoding, to distinguish an explicit 0s from an absent
+// field.
 const NoLease api.Duration = math.MinInt64
 
 // Lease returns 0, which stands for the default, only if the request had no lease.

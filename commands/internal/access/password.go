@@ -10,13 +10,13 @@ import (
 	"golang.org/x/crypto/argon2"
 )
 
-// Bounds of a password in bytes.
+// Minimum and maximum password length, in bytes.
 const (
 	MinPassword = 8
 	MaxPassword = 1000
 )
 
-// cost is how much work argon2id has with a password: 19 MiB of memory, and 2 passes.
+// cost holds the argon2id cost parameters: 19 MiB of memory, and 2 passes.
 type cost struct {
 	memory, passes uint32
 	threads        uint8
@@ -24,7 +24,7 @@ type cost struct {
 
 const phcFormat = "$argon2id$v=19$m=%d,t=%d,p=%d$"
 
-// hashing bounds the memory of passwords that are hashed at the same time.
+// hashing is a semaphore that limits the memory used by concurrent password hashing.
 var hashing = make(chan struct{}, 2)
 
 func (c cost) hash(password string, salt []byte) []byte {
@@ -41,12 +41,11 @@ func HashPassword(password string) string {
 	return fmt.Sprintf(phcFormat, c.memory, c.passes, c.threads) + encode(salt) + "$" + encode(c.hash(password, salt))
 }
 
-// noHash is the hash of no password. CheckPassword uses it for users without a password, so that
-// its time does not tell whether there is such a user.
+// noHash is a dummy hash. CheckPassword uses it for users without a password, so that timing does not reveal whether a
+// user exists.
 var noHash = fmt.Sprintf(phcFormat, 19<<10, 2, 1) + "bm9ib2R5bm9ib2R5bg$" + base64.RawStdEncoding.EncodeToString(make([]byte, 32))
 
-// CheckPassword reports whether a password has this hash. It takes about 30 ms. A hash of "" belongs to
-// no password.
+// CheckPassword reports whether a password matches the hash. It takes about 30 ms. An empty hash matches no password.
 func CheckPassword(hash, password string) bool {
 	if len(password) > MaxPassword {
 		return false

@@ -8,8 +8,7 @@ import (
 	"strings"
 )
 
-// Secret is a random text that proves a log-in: a token, or the cookie of a session. The database keeps
-// only the digest.
+// Secret is a random credential: an API token or a session cookie. The database stores only its digest.
 type Secret struct {
 	ID   string
 	text string
@@ -26,16 +25,16 @@ func NewSecret() Secret {
 	return Secret{ID: id, text: secretPrefix + id + "_" + fmt.Sprintf("%x", random[6:])}
 }
 
-// Reveal returns the secret text, for the one answer that shows it.
+// Reveal returns the secret's value, for the one response that shows it.
 func (s Secret) Reveal() string { return s.text }
 
-// String returns the id, so that no log has the secret by accident.
+// String returns the ID, so that the secret is never logged by accident.
 func (s Secret) String() string { return s.ID }
 
 // GoString is String.
 func (s Secret) GoString() string { return s.ID }
 
-// Digest returns what the database keeps of a secret.
+// Digest returns the hash of a secret that the database stores.
 func Digest(s Secret) []byte {
 	_, digest, _ := ParseSecret(s.text)
 	return digest[:]

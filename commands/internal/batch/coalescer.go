@@ -22,9 +22,9 @@ import (
 type Coalescer[J Job] struct {
 	// Parallel is how many batches may run at once. A second batch needs at least MinItems.
 	Parallel, MinItems int
-	// MaxItems and MaxWeight bound a batch of several requests.
+	// MaxItems and MaxWeight limit the size of a batch of several requests.
 	MaxItems, MaxWeight int
-	// Run executes a batch in one transaction. Then its jobs hold their answers.
+	// Run executes a batch in one transaction, and stores each result in its job.
 	Run func([]J) error
 	// Separable reports whether an error means that the batch changed nothing and that one
 	// request may be the cause. Then each request runs alone.
@@ -34,13 +34,13 @@ type Coalescer[J Job] struct {
 
 	mu       sync.Mutex
 	queue    []*call[J]
-	items    int // in queue
+	items    int // total items of the queued requests
 	running  int
 	started  time.Time // when the last batch started
 	gatherer Gatherer
 }
 
-// overdue is the time after which a batch most likely waits for a lock.
+// overdue is the running time after which a batch is assumed to be blocked by a lock.
 const overdue = 20 * time.Millisecond
 
 // Job is a request that can share a transaction.
@@ -49,7 +49,7 @@ type Job interface {
 	Size() (items, weight int)
 }
 
-// call is a job that waits for its answer.
+// call is a job that waits for its result.
 type call[J Job] struct {
 	job   J
 	err   error
@@ -57,13 +57,11 @@ type call[J Job] struct {
 	taken bool // a batch has taken it; guarded by the coalescer's mu
 }
 
-// Submit answers after the commit of the request's batch. When the context ends, a request
-// that still waits is withdrawn. If its batch already runs, the request is executed, and
-// only the answer is lost.
+// Submit returns once the request's batch has committed. If the context ends, a request that is still queued is
+// withdrawn. If its batch is already running, the request is executed, and only the result is lost.
 //
-// A lone caller runs its batch itself, unless it has a deadline: two goroutines that wake
-// each other cost more than the rest of the broker's work. Such a caller gets its answer
-// even if its context was cancelled meanwhile.
+// A lone caller without a deadline runs the batch on its own goroutine, because a handoff costs more than the rest of
+// the broker's work. Such a caller gets its result even if its context was cancelled meanwhile.
 func (c *Coalescer[J]) Submit(ctx context.Context, j J) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -143,8 +141,8 @@ func (c *Coalescer[J]) runBatches() {
 	}
 }
 
-// handOver ends the batch of a lone caller. If requests came meanwhile, a new goroutine
-// runs them.
+// handOver finishes a batch that a lone caller ran itself. If more requests have arrived, a new goroutine takes them
+// over.
 func (c *Coalescer[J]) handOver() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -164,7 +162,7 @@ func (c *Coalescer[J]) runBatch(batch []*call[J]) {
 	c.gatherer.Done(len(batch), time.Since(start))
 }
 
-// gather waits a moment for the callers of the last batch to ask again.
+// gather waits briefly for the callers of the last batch to submit their next requests.
 func (c *Coalescer[J]) gather() {
 	runtime.Gosched()
 	c.mu.Lock()
@@ -173,8 +171,8 @@ func (c *Coalescer[J]) gather() {
 	wait()
 }
 
-// take removes the next batch from the queue. If no request waits, it answers nil, and
-// counts the calling goroutine out. The caller holds mu.
+// take dequeues the next batch. If the queue is empty, it returns nil and stops counting the calling goroutine as
+// running. The caller holds mu.
 func (c *Coalescer[J]) take() []*call[J] {
 	c.gatherer.Begin()
 	n, items, weight := 0, 0, 0
@@ -218,7 +216,7 @@ func (c *Coalescer[J]) do(batch []*call[J]) {
 	}
 }
 
-// runOnce runs calls in one transaction. It answers them if the transaction was committed.
+// runOnce runs calls in one transaction, and completes them if it commits.
 func (c *Coalescer[J]) runOnce(calls []*call[J]) error {
 	jobs := make([]J, len(calls))
 	for i, one := range calls {
@@ -241,9 +239,9 @@ func (c *call[J]) fail(err error) {
 	close(c.done)
 }
 
-// Bounds of a batch.
+// Batch size limits.
 const (
-	MinItems = 100 // so many messages or receipts are worth a commit of their own
+	MinItems = 100 // this many messages or receipts justify a commit of their own
 	MaxItems = 5000
 	MaxBytes = 8 << 20
 )

@@ -49,7 +49,7 @@ func (b *batches) coalescer(parallel, maxItems int) *batch.Coalescer[number] {
 	return newCoalescer(parallel, b.minItems, maxItems, b.run, func(err error) bool { return errors.Is(err, errBad) })
 }
 
-// submitAll submits 0 to n-1 in order, and waits for all answers.
+// submitAll submits 0 to n-1 in order, and waits for all results.
 func submitAll(t *testing.T, c *batch.Coalescer[number], n int) (errs map[int]error) {
 	t.Helper()
 	var (
@@ -127,7 +127,7 @@ func TestCoalescerInseparableErrorFailsAll(t *testing.T) {
 	})
 }
 
-// A lone caller without a deadline runs its batch itself, and so gets its answer.
+// A lone caller without a deadline runs its batch itself, and so gets its result.
 func TestCoalescerLoneCaller(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -206,8 +206,8 @@ func TestCoalescerSecondBatch(t *testing.T) {
 	}
 }
 
-// Callers that were answered together, and then ask again one by one, share a batch again.
-// The coalescer does not wait long for a caller that stays away.
+// Callers that got their results together, and then resubmit one by one, share a batch again. The coalescer does not
+// wait long for a caller that stays away.
 func TestCoalescerGathers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -233,7 +233,7 @@ func TestCoalescerGathers(t *testing.T) {
 		wg.Wait()
 		submit(6)
 		pause()
-		submit(7) // 6 was alone, like 5 before, and has its answer
+		submit(7) // 6 ran alone, like 5 before it, and has completed
 		wg.Wait()
 		require.Equal(t, [][]number{{0}, {1, 2}, {3, 4}, {5}, {6}, {7}}, b.ran)
 	})

@@ -4,31 +4,29 @@ import (
 	"time"
 )
 
-// Bounds of the time that a gatherer waits.
+// Limits on how long a Gatherer waits.
 const (
-	gatherShare = 4 // wait 1/4 of the time that the last batch took,
-	mergeShare  = 2 // or 1/2 for a merge
+	gatherShare = 4 // wait up to 1/4 of the last batch's duration
+	mergeShare  = 2 // after Merge, wait up to 1/2 of it
 	maxGather   = 2 * time.Millisecond
-	mergePause  = 32 // after a merge has timed out, so many chances of one are passed over
+	mergePause  = 32 // merge opportunities to skip after a merge has timed out
 )
 
-// Gatherer merges callers that ask again and again into one batch. Callers that were
-// answered together ask again at almost the same time. One batch for all of them costs
-// little more than a batch for the first caller alone.
+// Gatherer keeps callers that send requests in a loop together in one batch. Callers that get their responses together
+// send their next requests at almost the same time, and one batch for all costs little more than a batch for the first.
 //
-// So a batch that would be smaller than the last waits for the other callers. It waits at
-// most a quarter of the time that the last batch took, or half of it after Merge. A lone
-// caller never waits. The owner's mutex guards a gatherer.
+// So a batch that would be smaller than the last waits for the missing callers: for at most a quarter of the last
+// batch's duration, or half of it after Merge. A lone caller never waits. The owner's mutex guards a Gatherer.
 type Gatherer struct {
 	last   int           // callers in the last batch
-	others int           // callers that waited for it, and are to be merged with those
+	others int           // callers that queued during the last batch, to be merged with its callers
 	pause  int           // see mergePause
-	took   time.Duration // by the last batch
+	took   time.Duration // duration of the last batch
 	full   chan struct{} // closed when enough callers have come; nil: no batch waits
 }
 
-// Wait returns a function, which is to be called without the mutex. The function returns
-// when the expected callers have come, or when the time is over.
+// Wait returns a function that blocks until the expected callers have arrived or the wait times out. Call that function
+// without holding the mutex.
 func (g *Gatherer) Wait(have int, enough bool) (wait func()) {
 	if have == 0 || have >= g.last+g.others || enough || g.full != nil {
 		return func() {}
@@ -47,7 +45,7 @@ func (g *Gatherer) Wait(have int, enough bool) (wait func()) {
 	}
 }
 
-// Came notes how many callers wait, and whether they are enough for a batch.
+// Came records the number of waiting callers, and whether they fill a batch.
 func (g *Gatherer) Came(have int, enough bool) {
 	if g.full != nil && (have >= g.last+g.others || enough) {
 		close(g.full)
@@ -55,7 +53,7 @@ func (g *Gatherer) Came(have int, enough bool) {
 	}
 }
 
-// Begin notes that a batch starts: nothing waits for more callers.
+// Begin records that a batch has started, which ends the wait for more callers.
 func (g *Gatherer) Begin() {
 	if g.full != nil && g.others > 0 {
 		g.pause = mergePause
@@ -63,9 +61,9 @@ func (g *Gatherer) Begin() {
 	g.full, g.others = nil, 0
 }
 
-// Merge notes how many other callers wait just before a batch is answered. The next batch then expects both groups, which
-// would otherwise take turns, with a commit each. Callers that do not come back soon make that wait useless, so it is
-// rarely repeated after a timeout.
+// Merge records how many other callers are queued just before a batch completes. The next batch then waits for both
+// groups, which would otherwise alternate, with a commit each. That wait is wasted if callers do not return promptly,
+// so merging backs off after a timeout.
 func (g *Gatherer) Merge(others int) {
 	if others > 0 && g.pause > 0 {
 		g.pause--
@@ -74,5 +72,5 @@ func (g *Gatherer) Merge(others int) {
 	}
 }
 
-// Done notes the size and the time of a batch.
+// Done records a batch's size and duration.
 func (g *Gatherer) Done(callers int, took time.Duration) { g.last, g.took = callers, took }

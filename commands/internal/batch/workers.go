@@ -5,13 +5,12 @@ import (
 	"time"
 )
 
-// Workers run functions on goroutines that stay alive for a moment. The stack of a new
-// goroutine grows step by step during its first statement. For a lone message that is a
-// tenth of the work.
+// Workers is a goroutine pool that keeps idle goroutines briefly. A new goroutine has to grow its stack repeatedly
+// during its first SQL statement, which is a tenth of the cost of a single message.
 type Workers struct {
 	functions chan func()
 	stopping  <-chan struct{} // closed when idle goroutines must end
-	busy      sync.WaitGroup  // functions that run
+	busy      sync.WaitGroup  // counts the running functions
 }
 
 // NewWorkers returns workers whose idle goroutines end when stopping is closed.
@@ -22,7 +21,7 @@ func NewWorkers(stopping <-chan struct{}) *Workers {
 // Wait returns when no function runs.
 func (c *Workers) Wait() { c.busy.Wait() }
 
-// workerStays is how long a goroutine waits for its next function.
+// workerStays is the idle timeout of a worker goroutine.
 const workerStays = 100 * time.Millisecond
 
 // Run starts a function and does not wait for it.

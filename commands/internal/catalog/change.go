@@ -44,7 +44,7 @@ type Declarations struct {
 // New returns the Declarations of a broker.
 func New(host *Host) Declarations { return Declarations{host, host.Pool} }
 
-// InTx returns Declarations that work in a transaction, where a refused call undoes only itself.
+// InTx returns Declarations that run in tx. A failed call rolls back only its own changes.
 func InTx(d Declarations, tx pgx.Tx) Declarations {
 	return Declarations{d.host, stmt.Savepoints{Tx: tx}}
 }
@@ -88,17 +88,17 @@ func (r request) encode(*check.Faults) request { return r }
 
 // Changed is the result of a Change.
 type Changed struct {
-	Created  bool    // a declaration made something new
-	Messages int64   // were deleted with the channel, or exceed its new limit or retention
-	Channel  Channel // of DeclareChannel, AlterChannel and RequireChannel
-	Link     Link    // of DeclareLink, AlterLink and DeleteLink
+	Created  bool    // the declaration created a new object
+	Messages int64   // messages deleted with the channel, or dropped by its new limit or retention
+	Channel  Channel // set by DeclareChannel, AlterChannel and RequireChannel
+	Link     Link    // set by DeclareLink, AlterLink and DeleteLink
 
 	position  eventstore.Position
 	createdAt time.Time
 	expiresAt *time.Time
 }
 
-// targets returns where the columns of changeSQL go. Those that the change does not fill are skipped.
+// targets returns the scan destinations for changeSQL. Columns that do not apply to the change are skipped.
 func (r *Changed) targets(change Change) []any {
 	channel, link := channelFields(&r.Channel), linkFields(&r.Link)
 	switch change.(type) {
@@ -127,7 +127,7 @@ func (d Declarations) Change(ctx context.Context, actor string, changes ...Chang
 	return d.change(ctx, &check.Faults{}, actor, changes...)
 }
 
-// change is Change for a caller that may have found faults already.
+// change is like Change, for a caller that may already have collected validation errors.
 func (d Declarations) change(ctx context.Context, f *check.Faults, actor string, changes ...Change) ([]Changed, error) {
 	f.Label("actor", actor)
 	requests := make([]request, len(changes))
@@ -149,7 +149,7 @@ func (d Declarations) change(ctx context.Context, f *check.Faults, actor string,
 		defer leave()
 	}
 	results := make([]Changed, len(changes))
-	defer d.announce(changes, results) // also after an error, whose outcome may be unknown
+	defer d.announce(changes, results) // even after an error, because the changes may have committed
 	err = stmt.Run(ctx, d.db, stmt.Statement{SQL: changeSQL, Args: []any{string(list), actor}, Read: func(rows pgx.Rows) error {
 		defer rows.Close()
 		for i := 0; rows.Next(); i++ {
@@ -190,7 +190,7 @@ func first(results []Changed, err error) (Changed, error) {
 	return results[0], nil
 }
 
-// withClientField replaces the column in an error by the field that clients know.
+// withClientField replaces the column name in an error with the API field name.
 func withClientField(err error) error {
 	if e, ok := errors.AsType[*eventstore.Error](err); ok {
 		e.Field, e.Message = cmp.Or(policy.FieldOf[e.Field], e.Field), conflictOf(e)
@@ -198,12 +198,12 @@ func withClientField(err error) error {
 	return err
 }
 
-// existing is a change of something that has to exist, and needs no further validation.
+// existing is a change to an existing object that needs no further validation, such as a deletion.
 type existing struct {
 	op      string // a verb and a noun, such as delete_user
 	name    string
-	missing eventstore.Code // for a name that nothing can have
-	offset  int64           // of a skip
+	missing eventstore.Code // error code to return if the name is not even valid
+	offset  int64           // the offset to skip, for SkipRelay and SkipMirror
 }
 
 func (c existing) encode(f *check.Faults) request {
@@ -231,7 +231,7 @@ func interval(d time.Duration) *string {
 	return new(fmt.Sprintf("%.6f seconds", d.Seconds()))
 }
 
-// document returns JSON for a request; empty is null.
+// document wraps raw JSON for a request. Empty input becomes null.
 func document(raw []byte) json.RawMessage {
 	if len(raw) == 0 {
 		return nil
@@ -239,11 +239,11 @@ func document(raw []byte) json.RawMessage {
 	return raw
 }
 
-// NoteConfiguration notes that a configuration was applied. data is the configuration, with what is
-// needed to compare later ones with it.
+// NoteConfiguration records that a configuration was applied. data holds the configuration and the state needed to diff
+// later ones against it.
 func (d Declarations) NoteConfiguration(ctx context.Context, actor string, data []byte) (at eventstore.Position, err error) {
 	if tx, ok := d.db.(stmt.Savepoints); ok {
-		d.db = tx.Tx // outside a savepoint, the event tells eventstore.Store.Transactions which changes belong to it
+		d.db = tx.Tx // appended outside a savepoint, so that eventstore.Store.Transactions can group the changes with this event
 	}
 	r, err := first(d.Change(ctx, actor, request{"op": "note_configuration", "data": document(data)}))
 	return r.position, err

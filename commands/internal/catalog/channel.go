@@ -16,7 +16,7 @@ import (
 const (
 	Queue    = "queue"    // a kind: consumers share the stored messages and settle each message
 	Stream   = "stream"   // a kind: every consumer reads all stored messages in order, from its own position
-	Standard = "standard" // a mode: only a single consumer gets the messages in order
+	Standard = "standard" // a mode: messages arrive in order only if there is a single consumer
 	FIFO     = "fifo"     // a mode: messages of a routing key are delivered in order, in one delivery at a time
 	Exchange = "exchange" // a kind: stores nothing and routes messages along its links
 )
@@ -26,10 +26,10 @@ const streamMode = "stream"
 
 // Types of exchanges. The type fixes the match type of all links of the exchange.
 const (
-	Direct  = "direct"  // MatchExact
-	Fanout  = "fanout"  // MatchAll
-	Topic   = "topic"   // MatchTopic
-	Headers = "headers" // MatchHeaders
+	Direct  = "direct"  // its links use MatchExact
+	Fanout  = "fanout"  // its links use MatchAll
+	Topic   = "topic"   // its links use MatchTopic
+	Headers = "headers" // its links use MatchHeaders
 )
 
 // Channel is a declared channel.
@@ -50,10 +50,10 @@ type ChannelSpec struct {
 	Name    string
 	Kind    string // default Queue
 	Mode    string // of a queue: default Standard
-	Type    string // of an exchange
+	Type    string // exchange type
 	Policy  policy.Patch
-	AMQP    json.RawMessage           // of a new channel
-	Durable *eventstore.DurableStream // of a new stream
+	AMQP    json.RawMessage           // used only when the channel is created
+	Durable *eventstore.DurableStream // used only when the stream is created
 }
 
 // channelColumns are the columns that channelFields reads. The last one finds a dead-letter channel
@@ -77,7 +77,7 @@ func (d Declarations) DeclareChannel(ctx context.Context, actor string, spec Cha
 // DeclareChannel is the Change of Declarations.DeclareChannel.
 type DeclareChannel struct{ Spec ChannelSpec }
 
-// encode leaves it to leat_core.check_policy which settings a kind of channel may have.
+// encode does not check which settings the channel's kind allows; leat_core.check_policy does.
 func (c DeclareChannel) encode(f *check.Faults) request {
 	spec := c.Spec
 	spec.Kind = cmp.Or(spec.Kind, Queue)
@@ -119,14 +119,14 @@ func encodePolicy(f *check.Faults, patch policy.Patch) json.RawMessage {
 	return json.RawMessage(columns)
 }
 
-// Precondition is what has to hold for a channel. It is decided under the channel's lock, after
-// open publishes have ended. The zero value always holds.
+// Precondition lists conditions that a channel must meet. They are checked under the channel's lock, after uncommitted
+// publishes have finished. The zero value always passes.
 type Precondition struct {
-	ID       eventstore.ChannelID `json:"id,omitempty"`       // the name still belongs to this channel, or channel_not_found
-	Empty    bool                 `json:"empty,omitempty"`    // it holds no message, or channel_not_empty; dead letters of AMQP queues do not count
-	Unused   bool                 `json:"unused,omitempty"`   // it has no consumer, mirror or lease of another actor, or channel_in_use
-	Idle     bool                 `json:"idle,omitempty"`     // its time without use is over, or channel_in_use
-	Unlinked bool                 `json:"unlinked,omitempty"` // no link leads from it, except for unmatched messages, or channel_in_use
+	ID       eventstore.ChannelID `json:"id,omitempty"`       // the name still belongs to this channel; else channel_not_found
+	Empty    bool                 `json:"empty,omitempty"`    // it has no messages, ignoring AMQP dead letters; else channel_not_empty
+	Unused   bool                 `json:"unused,omitempty"`   // it has no consumer, mirror or other actor's lease; else channel_in_use
+	Idle     bool                 `json:"idle,omitempty"`     // its idle timeout has expired; else channel_in_use
+	Unlinked bool                 `json:"unlinked,omitempty"` // it has no outgoing link except MatchUnmatched; else channel_in_use
 }
 
 func (p Precondition) request(f *check.Faults, op, name string) request {

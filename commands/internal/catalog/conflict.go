@@ -13,8 +13,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// conflictOf returns the message for a channel that exists with another value of a setting. It has the name of the setting
-// and its values as clients write them. Other errors keep their message.
+// conflictOf returns the error message for a channel that exists with a different setting, using the API's field name
+// and value format. Other errors keep their message.
 func conflictOf(e *eventstore.Error) string {
 	pg, ok := errors.AsType[*pgconn.PgError](e.Cause)
 	var (

@@ -16,7 +16,7 @@ type MirrorSpec struct {
 	Name   string
 	Stream string // "": the log
 	Target string // see ParseMirrorTarget
-	Latest bool   // a new mirror leaves out what exists already
+	Latest bool   // a new mirror skips the existing messages
 	// Earliest says that the start at the first message was asked for, and is not just the default.
 	Earliest bool
 }
@@ -27,14 +27,14 @@ type MirrorTarget struct {
 	TLS      bool
 	User     string
 	Variable string   // of the environment of the broker, with the password; "" without a user
-	Hosts    []string // with their ports
+	Hosts    []string // each as host:port
 	Name     string
 	// Mechanism is how the user logs in to Kafka: SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN; "" if the URL does not say.
 	Mechanism string
 }
 
-// MirrorVariable begins the names of variables with passwords. So an operator cannot make the broker
-// send other variables away.
+// MirrorVariable is the required prefix of environment variables that hold mirror passwords. It keeps an operator from
+// making the broker leak other variables.
 const MirrorVariable = "LEAT_MIRROR_"
 
 var mirrorTarget = regexp.MustCompile(
@@ -64,8 +64,7 @@ func ParseMirrorTarget(url string) (t MirrorTarget, err error) {
 	return t, nil
 }
 
-// DeclareMirror makes a mirror, or gives an existing one these settings. It then continues at its place,
-// unless it has another source now.
+// DeclareMirror creates or updates a mirror. An existing mirror keeps its offset, unless its source changes.
 func (d Declarations) DeclareMirror(ctx context.Context, actor string, spec MirrorSpec) (created bool, err error) {
 	var f check.Faults
 	f.Name("name", spec.Name)
@@ -96,8 +95,8 @@ func (d Declarations) DeleteMirror(ctx context.Context, actor, name string) erro
 	return err
 }
 
-// SkipMirror makes a mirror leave out the next message, which must have this offset. A mirror stops
-// at a message that the target refuses; SkipMirror lets it go on.
+// SkipMirror makes a mirror skip its next message, which must have this offset. Use it to resume a mirror that has
+// stopped at a message that the target rejects.
 func (d Declarations) SkipMirror(ctx context.Context, actor, name string, offset int64) error {
 	_, err := d.Change(ctx, actor, existing{op: "skip_mirror", name: name, missing: eventstore.MirrorNotFound, offset: offset})
 	return err

@@ -14,34 +14,33 @@ import (
 // publisher to a channel, exactly once.
 type RelaySpec struct {
 	Name    string
-	Schema  string        // of the table; default: where the broker's role finds the table, or public
+	Schema  string        // the table's schema; default: found on the broker's search path, else public
 	Table   string        // watermill_<topic>, unless the publisher uses another name
 	Channel string        // must exist
 	Key     string        // metadata whose value becomes the routing key; default: none
 	Remove  bool          // delete published rows
-	Every   time.Duration // between two reads of the table; default 1 s
+	Every   time.Duration // polling interval; default 1 s
 	Latest  bool          // skip rows that are in the table already
 }
 
 // RelayEvery is the default time between two reads of a table.
 const RelayEvery = time.Second
 
-// Bounds of the time between two reads of a table.
+// Minimum and maximum polling interval of a relay.
 const (
 	relayEveryMin = 10 * time.Millisecond
 	relayEveryMax = time.Hour
-	maxRelayName  = 200 // bytes: the log adds a prefix to the name
+	maxRelayName  = 200 // in bytes; leaves room for the prefix that the log adds
 )
 
-// This needs the session's search path, which SQL functions replace.
+// This is not an SQL function, because it needs the session's search path, which Leat's functions override.
 const tableSchemaSQL = `-- commands.tableSchema
 select coalesce((
     select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = to_regclass(quote_ident($1))
 ), 'public')`
 
-// DeclareRelay makes a relay, or finds it with the same settings. If the relay exists with
-// other settings, the error is relay_conflict. DeclareRelay waits for transactions that
-// write to the table, and answers busy if they take long.
+// DeclareRelay creates a relay, and is idempotent. If the relay exists with other settings, the error is
+// relay_conflict. It waits for transactions that write to the table, and returns busy if they take too long.
 func (d Declarations) DeclareRelay(ctx context.Context, actor string, spec RelaySpec) (created bool, err error) {
 	spec.Every = cmp.Or(spec.Every, RelayEvery)
 	var f check.Faults
@@ -77,9 +76,8 @@ func (d Declarations) DeleteRelay(ctx context.Context, actor, name string) error
 	return err
 }
 
-// SkipRelay skips the next row, which must have this offset. A relay that deletes rows
-// deletes this row too. The relay stops at a row that the channel refuses; SkipRelay lets
-// it go on.
+// SkipRelay skips the next row, which must have this offset. Use it to resume a relay that has stopped at a row that
+// the channel rejects. A relay that deletes rows deletes this row too.
 func (d Declarations) SkipRelay(ctx context.Context, actor, name string, offset int64) error {
 	_, err := d.Change(ctx, actor, existing{op: "skip_relay", name: name, missing: eventstore.RelayNotFound, offset: offset})
 	return err

@@ -28,7 +28,7 @@ type ScheduleSpec struct {
 	TTL         time.Duration
 }
 
-// scheduleHeaders has room for the headers that the broker adds to the messages of schedules.
+// scheduleHeaders is the space reserved for the headers that the broker adds to a schedule's messages.
 const scheduleHeaders = 1 << 10
 
 // DeclareSchedule makes a schedule, or gives an existing one these settings. The messages have the user that declared

@@ -13,8 +13,8 @@ import (
 type TokenSpec struct {
 	User   string
 	Secret access.Secret
-	Label  string        // for people
-	TTL    time.Duration // 0: for ever
+	Label  string        // human-readable description
+	TTL    time.Duration // 0: never expires
 }
 
 type createToken TokenSpec

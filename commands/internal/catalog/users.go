@@ -28,7 +28,7 @@ const (
 	RightConfigure = "configure" // declare, change and delete channels, links and their policies
 	RightPublish   = "publish"   // publish messages
 	RightConsume   = "consume"   // poll, consume, settle, subscribe and commit
-	RightRecover   = "recover"   // recover and purge dead letters, and turn circuits
+	RightRecover   = "recover"   // recover and purge dead letters, and open or close circuits
 	RightRead      = "read"      // look at messages, and at the log
 )
 
@@ -59,7 +59,7 @@ type UserPatch struct {
 	Claims      *[]string     // replaces all claims
 }
 
-// CreateUser makes a user, and returns when. The first user must be an administrator who can log in.
+// CreateUser creates a user, and returns the creation time. The first user must be an administrator who can log in.
 func (d Declarations) CreateUser(ctx context.Context, actor string, spec UserSpec) (created time.Time, err error) {
 	var f check.Faults
 	if len(spec.Name) > maxUser || !userName.MatchString(spec.Name) {
@@ -88,12 +88,12 @@ func (d Declarations) DeleteUser(ctx context.Context, actor, name string) error 
 	return err
 }
 
-// maxUser is the greatest length of a user's name. So the log has room for the name of a client after it.
+// maxUser is the maximum length of a user name. It leaves room for the client name in an actor (user/client).
 const maxUser = 100
 
 const userRule = "must be 1 to 100 letters, digits and any of . _ - @, the first one a letter or digit"
 
-// A name has no slash, because the log writes user/client.
+// A user name has no slash, because actors are logged as user/client.
 var userName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@-]*$`)
 
 // encode validates the patch, and adds it to a request.
@@ -122,7 +122,7 @@ func (p UserPatch) encode(f *check.Faults, r request) request {
 	return r
 }
 
-// maxPermissions bounds the permissions of a user, because each request looks through them.
+// maxPermissions limits the permissions per user, because every request scans them.
 const maxPermissions = 100
 
 func checkPermissions(f *check.Faults, list []Permission) {

@@ -7,12 +7,12 @@ import (
 	"leat/eventstore"
 )
 
-// Faults collects the errors of a request, item by item.
+// Faults collects a request's validation errors, item by item.
 type Faults struct {
 	List []eventstore.Error
 }
 
-// Add notes an error. index is -1 if the error belongs to no item.
+// Add records an error. index is -1 if the error concerns no particular item.
 func (f *Faults) Add(code eventstore.Code, index int, field, format string, args ...any) {
 	if len(f.List) < MaxFaults {
 		f.List = append(f.List, eventstore.Error{
@@ -21,7 +21,7 @@ func (f *Faults) Add(code eventstore.Code, index int, field, format string, args
 	}
 }
 
-// Invalid notes a value that is not allowed.
+// Invalid records an invalid_field error.
 func (f *Faults) Invalid(index int, field, format string, args ...any) {
 	f.Add(eventstore.InvalidField, index, field, format, args...)
 }

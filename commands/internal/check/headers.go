@@ -13,7 +13,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// maxLevels bounds how deep headers are nested. Tables of AMQP have the same bound.
+// maxLevels is the maximum nesting depth of headers, and of AMQP tables.
 const maxLevels = 32
 
 var (
@@ -35,7 +35,7 @@ func Headers(raw json.RawMessage) error {
 	from, _ := decoders.Get().(*jsontext.Decoder)
 	defer decoders.Put(from)
 	from.Reset(bytes.NewBuffer(raw))
-	escapes := bytes.IndexByte(raw, '\\') >= 0 // JSON has no other way to write NUL
+	escapes := bytes.IndexByte(raw, '\\') >= 0 // without an escape sequence, the JSON cannot contain NUL
 	if from.PeekKind() != jsontext.KindBeginObject {
 		return errHeadersShape
 	}
@@ -108,8 +108,7 @@ func checkToken(token jsontext.Token) error {
 	return nil
 }
 
-// maxNumber bounds the length and the exponent of a number, because jsonb stores every
-// digit.
+// maxNumber limits a number's length and exponent, because jsonb stores every digit.
 const maxNumber = 400
 
 // checkNumber accepts numbers in the range of a double. They may have more digits than a

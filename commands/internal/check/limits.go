@@ -5,7 +5,7 @@ import "time"
 // MaxMessageIDs is how many ids a recovery, purge or erasure may have.
 const MaxMessageIDs = 1000
 
-// Bounds of requests.
+// Limits on the size of requests and on the values of their fields.
 const (
 	APIPayload      = 1 << 20  // bytes of one payload that comes through the API
 	MaxHeaders      = 32 << 10 // bytes of one message's headers
@@ -22,11 +22,11 @@ const (
 
 	MaxKey      = 255  // bytes of a routing key
 	MaxLabel    = 255  // bytes of an actor, consumer, dedup id, error class, content type
-	MaxReason   = 1024 // bytes; also of what a consumer says of a dead letter
+	MaxReason   = 1024 // bytes of a reason, including a consumer's reason for a dead letter
 	MaxPriority = 9
 
 	AMQPPriority = 255     // highest priority of a message that comes over AMQP
-	AMQPHeaders  = 1 << 20 // bytes of its headers: a full frame as JSON and in base64
+	AMQPHeaders  = 1 << 20 // bytes of an AMQP message's headers: a full frame as JSON and in base64
 	MaxPayload   = 64 << 20
 	MaxAhead     = 10 * 365 * 24 * time.Hour // how far ahead a message may be due
 	MaxBehind    = 24 * time.Hour            // how old a deliverAt may be

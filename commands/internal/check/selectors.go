@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// A command that removes messages refuses an empty selector. It is mostly a variable that was not set, and would
-// select the messages of somebody else.
+// Destructive commands reject an empty selector. It usually comes from an unset variable, and would select the wrong
+// messages.
 
 // KeySelector returns the routing key that a request selects by key or withoutKey, or nil for any. prefix is the
 // path of both fields.

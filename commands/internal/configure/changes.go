@@ -17,7 +17,7 @@ import (
 	"leat/eventstore/spec"
 )
 
-// changing carries out the changes of a plan.
+// changing executes the changes of a plan.
 type changing struct {
 	catalog.Declarations
 	db     stmt.Querier // the transaction of Declarations
@@ -25,9 +25,9 @@ type changing struct {
 	force  bool // delete channels with their messages
 	to     spec.Configuration
 	now    declared
-	links  map[string]spec.LinkSpec      // those of the configuration, by their names in plans
-	linked map[string]eventstore.LinkID  // those that exist
-	points map[string]spec.PointSettings // by their names in plans: those of the configuration, and others that exist
+	links  map[string]spec.LinkSpec      // the configuration's links, keyed by their name in the plan
+	linked map[string]eventstore.LinkID  // the existing links
+	points map[string]spec.PointSettings // configured and existing replication points, keyed by their name in the plan
 }
 
 func (d declared) changing(tx pgx.Tx, c catalog.Declarations, to spec.Configuration, how Request) *changing {
@@ -77,8 +77,8 @@ type step struct {
 	change *spec.Change
 }
 
-// rank is the place of a step among the others. Links are deleted first, because they may be in the way of new
-// ones. New administrators come before the old ones leave.
+// rank is a step's sort key. Links are deleted first, because they may conflict with new ones. New administrators are
+// created before old ones are deleted.
 func (s step) rank() int {
 	kind := kindIndex(s.change.Kind)
 	switch {
@@ -95,7 +95,7 @@ func (s step) rank() int {
 	}
 }
 
-// carryOut makes all changes that are possible, and notes on the others why they are not.
+// carryOut applies every change that it can, and records the error on each of the others.
 func (c *changing) carryOut(ctx context.Context, changes []spec.Change) error {
 	var steps []step
 	for i := range changes {
@@ -122,7 +122,7 @@ func (c *changing) carryOut(ctx context.Context, changes []spec.Change) error {
 	return nil
 }
 
-// refuse notes why a change is impossible.
+// refuse records why a change cannot be applied.
 func refuse(change *spec.Change, refusal *eventstore.Error) {
 	faults := refusal.Errors
 	if len(faults) == 0 {
@@ -150,7 +150,7 @@ func refusalOf(changes []spec.Change) error {
 	return &refusal
 }
 
-// note notes in the log what was applied, if anything has changed.
+// note records the applied configuration in the log, if anything has changed.
 func (c *changing) note(ctx context.Context, before, after applied, changes []spec.Change) (eventstore.Position, error) {
 	same := before.file() == after.file() && slices.Equal(before.Unlisted, after.Unlisted)
 	if same && !slices.ContainsFunc(changes, func(c spec.Change) bool { return c.Action != spec.ActionKeep }) {
@@ -171,14 +171,14 @@ func (c *changing) channel(ctx context.Context, action string, change *spec.Chan
 	case spec.ActionDelete:
 		return c.dropping(ctx, change, catalog.DeleteChannel{Name: name, Force: c.force})
 	case spec.ActionCreate:
-		s.Policy.DeadLetterTo = nil // that channel may come later
+		s.Policy.DeadLetterTo = nil // the dead-letter channel may not be declared yet
 		channel, err := ChannelSpec(name, s)
 		if err == nil {
 			_, _, err = c.DeclareChannel(ctx, c.actor, channel)
 		}
 		return InPolicy(err)
 	}
-	// This refuses another kind, mode or type.
+	// Redeclaring fails if the kind, mode or type differs.
 	if _, _, err := c.DeclareChannel(ctx, c.actor, catalog.ChannelSpec{Name: name, Kind: s.Kind, Mode: s.Mode, Type: s.Type}); err != nil {
 		return err
 	}
@@ -191,7 +191,8 @@ func (c *changing) channel(ctx context.Context, action string, change *spec.Chan
 	return c.attributes(ctx, name)
 }
 
-// dropping makes a change that may drop messages, and notes how many. Unless forced, dropping any refuses the configuration.
+// dropping applies a change that may drop messages, and records how many. Without force, dropping any makes the
+// configuration fail.
 func (c *changing) dropping(ctx context.Context, change *spec.Change, command catalog.Change) error {
 	changed, err := c.Change(ctx, c.actor, command)
 	if err != nil {

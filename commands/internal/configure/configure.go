@@ -28,17 +28,17 @@ type Request struct {
 	Actor  string
 	File   *spec.Configuration // nil: the configuration that was applied last
 	Apply  bool                // false: only plan
-	Once   bool                // only plan a file that was applied before
+	Once   bool                // if the file was applied before, plan it but do not apply it again
 	Users  bool                // the caller may change users and virtual hosts
 	Prune  bool                // delete what earlier configurations declared and this one does not list
 	Force  bool                // proceed even if messages are lost
 }
 
-// errPlanned undoes everything after a plan.
+// errPlanned rolls back the transaction of a dry run.
 var errPlanned = errors.New("only planned")
 
-// Run plans or applies a configuration. A plan carries out all changes too, and then undoes them: so it
-// knows what is impossible.
+// Run plans or applies a configuration. Planning executes all changes and rolls them back, to find out which would
+// fail.
 func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Plan, instead *spec.Catalog, err error) {
 	err = catalog.Together(ctx, d, func(tx pgx.Tx, d catalog.Declarations) error {
 		stored, err := how.Reader.CatalogTx(ctx, tx)

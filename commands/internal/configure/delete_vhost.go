@@ -12,11 +12,11 @@ import (
 	"leat/eventstore/spec"
 )
 
-// deletedTogether bounds the locks of a transaction of DeleteVHost.
+// deletedTogether is how many channels DeleteVHost deletes per transaction, to limit the number of locks.
 const deletedTogether = 100
 
-// DeleteVHost deletes the channels that record a virtual host, and in the last transaction its permissions and policies.
-// Of the request it uses Reader and Actor.
+// DeleteVHost deletes the channels explicitly assigned to a virtual host and, in the last transaction, its permissions
+// and policies. It uses only the request's Reader and Actor.
 func DeleteVHost(ctx context.Context, d catalog.Declarations, how Request, vhost string) (err error) {
 	for round, done := 0, false; !done && err == nil; round++ {
 		err = catalog.Together(ctx, d, func(tx pgx.Tx, d catalog.Declarations) error {
@@ -39,7 +39,8 @@ func DeleteVHost(ctx context.Context, d catalog.Declarations, how Request, vhost
 	return err
 }
 
-// deletions refuses to leave channels that only fall under the virtual host, because the users of another one would get them.
+// deletions returns the changes that delete a virtual host. It fails if a channel belongs to the host only implicitly,
+// because that channel would become visible to the users of another host.
 func deletions(c spec.Configuration, vhost string) (changes []catalog.Change, err error) {
 	for name, s := range c.Channels {
 		if vhostOf(s) == vhost {

@@ -31,14 +31,14 @@ var digestOrder = map[string]string{
 	"/users/*":                   "role permissions claims",
 }
 
-// verbatim are the paths of users' JSON, which is digested in its own order.
+// verbatim lists the paths of user-supplied JSON, which is hashed without reordering its members.
 var verbatim = []string{"/links/*/match/headers", "/schedules/*/payload", "/schedules/*/headers"}
 
 // digestOf identifies a configuration file, regardless of the order of struct fields.
 func digestOf(c spec.Configuration) string {
 	text, err := json.Marshal(c)
 	if err != nil {
-		panic(err) // it was parsed before
+		panic(err) // cannot happen: the configuration has been parsed
 	}
 	return fmt.Sprintf("%x", sha256.Sum256(ordered("", text)))
 }

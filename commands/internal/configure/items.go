@@ -26,10 +26,10 @@ const (
 	aVHost    = "vhost"
 )
 
-// aPause is a setting for the moment. So a configuration that leaves it out does not change it.
+// aPause is a temporary, operational setting, so a configuration that omits it leaves it unchanged.
 const aPause = "policy.paused"
 
-// declared is what is declared now.
+// declared is the current catalog.
 type declared struct{ spec.Catalog }
 
 // complete fills in the kind, the mode and the policy that a channel has by default. AMQP attributes count only
@@ -60,7 +60,7 @@ func (d declared) linkName(c spec.Configuration, s spec.LinkSpec) string {
 // items returns what a configuration declares, with all defaults.
 func (d declared) items(c spec.Configuration) map[item]spec.Settings {
 	items := map[item]spec.Settings{}
-	known := map[spec.ChannelSpec]spec.Settings{} // thousands of channels may have the same spec, without a policy
+	known := map[spec.ChannelSpec]spec.Settings{} // cache, since thousands of channels may share the same spec
 	for name, s := range c.Channels {
 		if known[s] == nil {
 			whole := d.complete(s)

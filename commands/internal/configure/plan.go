@@ -11,18 +11,18 @@ import (
 
 // applied is the data of a config.applied event.
 type applied struct {
-	// Configuration is what holds now. Kinds that the file left out are as they were before.
+	// Configuration is the configuration in effect. Sections that the file omitted keep their previous content.
 	Configuration spec.Configuration `json:"configuration"`
 	// Unlisted has what earlier configurations have declared and this one does not list.
 	Unlisted []item `json:"unlisted,omitempty"`
-	// Files has the digests of the files that were applied. The last one holds now.
+	// Files lists the digests of the applied files. The last one is in effect.
 	Files []string `json:"files"`
 }
 
-// mostFiles is how many files a broker recognises when it starts with one of them.
+// mostFiles is how many applied files are remembered, so that a broker does not reapply one at startup.
 const mostFiles = 100
 
-// last returns what was applied last.
+// last returns the most recently applied configuration.
 func (d declared) last() (a applied, err error) {
 	if d.Applied != nil {
 		err = json.Unmarshal(d.AppliedData, &a)
@@ -30,7 +30,7 @@ func (d declared) last() (a applied, err error) {
 	return a, err
 }
 
-// file returns the digest of the file that holds now, or "" if none was applied yet.
+// file returns the digest of the file in effect, or "" if none has been applied.
 func (a applied) file() string {
 	if len(a.Files) == 0 {
 		return ""
@@ -38,7 +38,7 @@ func (a applied) file() string {
 	return a.Files[len(a.Files)-1]
 }
 
-// next returns what is to be noted after the changes of a plan.
+// next returns the record to store once a plan's changes have been applied.
 func (a applied) next(c spec.Configuration, file string, changes []spec.Change) applied {
 	next := applied{Configuration: c}
 	for _, it := range a.Unlisted {
@@ -80,9 +80,8 @@ func (a applied) next(c spec.Configuration, file string, changes []spec.Change) 
 	return next
 }
 
-// plan returns the changes that lead from what is declared now to a configuration. before is what was
-// applied last. With prune, what the configuration does not list any more is deleted. governed is the configuration
-// with the effects of its policies.
+// plan diffs the current catalog against a configuration. before is the last applied configuration. With prune, objects
+// that are no longer listed are deleted. governed is the configuration with its RabbitMQ policies applied.
 func (d declared) plan(before applied, c spec.Configuration, prune bool) (changes []spec.Change, governed spec.Configuration) {
 	changes, governed = []spec.Change{}, d.governed(before, c, prune)
 	live, wanted := d.items(d.Configuration), d.items(governed)
@@ -106,7 +105,7 @@ func (d declared) plan(before applied, c spec.Configuration, prune bool) (change
 		change.Settings = slices.DeleteFunc(from.Until(to), func(s spec.SettingChange) bool {
 			return s.Setting == aPause && (len(s.To) == 0 || len(s.From) == 0 && string(s.To) == `""`)
 		})
-		if exists && (from["kind"] != to["kind"] || from["mode"] != to["mode"]) { // which is impossible, and brings other settings
+		if exists && (from["kind"] != to["kind"] || from["mode"] != to["mode"]) { // this change will fail, and the settings are not comparable
 			change.Settings = slices.DeleteFunc(change.Settings, func(s spec.SettingChange) bool { return strings.HasPrefix(s.Setting, "policy.") })
 		}
 		if !exists || len(change.Settings) > 0 {
@@ -133,8 +132,8 @@ func (d declared) plan(before applied, c spec.Configuration, prune bool) (change
 	return changes, governed
 }
 
-// unmanagedLinks returns the links between the channels of c that neither a configuration nor Leat itself has declared.
-// They send messages where c does not. governed is c with the effects of its policies.
+// unmanagedLinks returns the links between the channels of c that neither a configuration nor Leat itself declared, and
+// that therefore route messages in ways that c does not show. governed is c with its RabbitMQ policies applied.
 func (d declared) unmanagedLinks(before applied, c, governed spec.Configuration) (names []string) {
 	managed := map[item]bool{}
 	for _, it := range before.Unlisted {
@@ -161,7 +160,7 @@ func (d declared) unmanagedLinks(before applied, c, governed spec.Configuration)
 	return names
 }
 
-// blank returns the settings with which a new channel is compared, so that its plan lists only what is not the default.
+// blank returns the baseline against which a new channel is diffed, so that the plan lists only non-default settings.
 func (d declared) blank(s spec.ChannelSpec) spec.Settings {
 	settings := spec.SettingsOf(d.complete(s))
 	settings["kind"] = `"queue"`
@@ -171,7 +170,7 @@ func (d declared) blank(s spec.ChannelSpec) spec.Settings {
 	return settings
 }
 
-// owned returns what configurations have declared so far.
+// owned returns the objects that are managed by a configuration.
 func (a applied) owned(d declared) map[item]bool {
 	owned := map[item]bool{}
 	for it := range d.items(a.Configuration) {

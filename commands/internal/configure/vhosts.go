@@ -39,8 +39,8 @@ func compile(vhosts map[string]spec.VHostSpec) map[string]rabbitmq.VHost {
 
 func vhostOf(s spec.ChannelSpec) string { return cmp.Or(s.AMQP, &spec.AMQPSpec{}).VHost }
 
-// governed returns the configuration with the effects of its policies, including the unlisted channels that they change, and
-// with the links to its alternate exchanges.
+// governed returns the configuration with its RabbitMQ policies applied. It includes unlisted channels that the
+// policies change, and the links to alternate exchanges.
 func (d declared) governed(before applied, c spec.Configuration, prune bool) spec.Configuration {
 	g := d.governor()
 	maps.Copy(g.next, compile(c.VHosts))
@@ -102,14 +102,14 @@ func (d declared) alternateLink(name string) (link spec.LinkSpec, ok bool) {
 	return spec.LinkSpec{Source: name, Target: s.AMQP.Fallback, Match: spec.Match{Type: catalog.MatchUnmatched}}, true
 }
 
-// listed returns a channel of the file under its policy, which overrides the settings that it changes.
+// listed returns a channel from the file with its RabbitMQ policy applied, which overrides the file's settings.
 func (g governor) listed(name string, s spec.ChannelSpec) spec.ChannelSpec {
 	live, exists := g.Channels[name]
 	vhost := cmp.Or(vhostOf(s), vhostOf(live))
 	if vhost == "" {
 		return s
 	}
-	if exists && vhostOf(live) == vhost { // it keeps its attributes
+	if exists && vhostOf(live) == vhost { // an existing channel keeps its AMQP attributes
 		s.AMQP = g.move(name, live, g.now[vhost], rabbitmq.VHost{}).AMQP
 	}
 	s = g.move(name, s, rabbitmq.VHost{}, g.next[vhost])
@@ -119,7 +119,8 @@ func (g governor) listed(name string, s spec.ChannelSpec) spec.ChannelSpec {
 	return s
 }
 
-// move changes the settings of a channel that differ between two sets of policies, and keeps the others.
+// move switches a channel from one set of RabbitMQ policies to another, changing only the settings in which they
+// differ.
 func (g governor) move(name string, s spec.ChannelSpec, from, to rabbitmq.VHost) spec.ChannelSpec {
 	d := rabbitmq.DeclarationOf(s.AMQP.VHost, name, s)
 	d.Exclusive = g.Exclusive[name]
@@ -147,14 +148,14 @@ func (g governor) move(name string, s spec.ChannelSpec, from, to rabbitmq.VHost)
 	return s
 }
 
-// Export returns a configuration that declares the catalog, except for exclusive queues. With access it has users and
-// virtual hosts, and channels lack what their policies add.
+// Export returns the catalog as a configuration, without exclusive queues. If access is true, it includes users and
+// virtual hosts, and omits channel settings that come from their policies.
 func Export(c spec.Catalog, access bool) spec.Configuration {
 	all := c.Configuration
 	if !access {
 		all.Users, all.VHosts = nil, nil
 	}
-	g, implied := declared{c}.governor(), map[string]string{} // alternate exchanges of policies
+	g, implied := declared{c}.governor(), map[string]string{} // implied holds the alternate exchanges set by policies
 	all.Channels = maps.Clone(c.Channels)
 	for name, s := range c.Channels {
 		if vhost := vhostOf(s); c.Exclusive[name] {
@@ -189,7 +190,7 @@ func (c *changing) vhost(ctx context.Context, action string, change *spec.Change
 	return err
 }
 
-// attributes gives an existing channel its virtual host or its new fallback.
+// attributes updates an existing channel's virtual host, or its dead-letter or alternate exchange.
 func (c *changing) attributes(ctx context.Context, name string) error {
 	s := c.to.Channels[name]
 	live, exists := c.now.Channels[name]
@@ -199,7 +200,8 @@ func (c *changing) attributes(ctx context.Context, name string) error {
 	return c.alterAMQP(ctx, name, s)
 }
 
-// policyArguments changes them before the settings, because they decide what a new limit drops.
+// policyArguments updates the AMQP arguments that a channel gets from policies. It runs before the settings change,
+// because the arguments determine which messages a new limit drops.
 func (c *changing) policyArguments(ctx context.Context, name string) error {
 	s, live := c.to.Channels[name], c.now.Channels[name]
 	if vhostOf(s) == "" || vhostOf(s) != vhostOf(live) ||

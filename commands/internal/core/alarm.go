@@ -9,7 +9,7 @@ import (
 	"leat/eventstore"
 )
 
-// Times of the sweeper.
+// Sweep intervals.
 const (
 	SweepEvery  = 250 * time.Millisecond // longest pause between two sweeps
 	SweepAtMost = 20 * time.Millisecond  // shortest pause after a sweep that found nothing more to do
@@ -18,16 +18,17 @@ const (
 // mostKnown is how many channels an Alarm remembers.
 const mostKnown = 100_000
 
-// Alarm calls the sweeper early. Each sweep learns when the next thing is due, so only a TTL or a delay that begins and
-// ends between two sweeps would be late. Whoever may have started one sets the alarm, and an idle broker never does.
+// Alarm wakes the sweeper early. Each sweep learns the next deadline, so only a TTL or delay that starts and ends
+// between two sweeps would be handled late. Any command that may start such a timer sets the alarm; an idle broker
+// never does.
 type Alarm struct {
 	rings chan struct{}
 
 	mu       sync.Mutex
 	set      bool
-	shortTTL map[eventstore.ChannelID]bool // whether a channel's policy has a TTL of less than SweepEvery
+	shortTTL map[eventstore.ChannelID]bool // whether each channel's TTL is shorter than SweepEvery
 	unknown  map[eventstore.ChannelID]struct{}
-	altered  int // how often shortTTL was outdated
+	altered  int // number of times that shortTTL was invalidated
 }
 
 // NewAlarm returns an alarm that is not set.
@@ -35,10 +36,10 @@ func NewAlarm() *Alarm {
 	return &Alarm{rings: make(chan struct{}, 1), shortTTL: map[eventstore.ChannelID]bool{}, unknown: map[eventstore.ChannelID]struct{}{}}
 }
 
-// Short reports whether a span of time could begin and end between two sweeps.
+// Short reports whether a TTL or delay could start and end between two sweeps.
 func Short(span time.Duration) bool { return span > 0 && span < SweepEvery }
 
-// Rings gets a value when a sweep is wanted.
+// Rings returns a channel that signals when a sweep is requested.
 func (a *Alarm) Rings() <-chan struct{} { return a.rings }
 
 // Set asks for a sweep after SweepAtMost. All calls within that time share it.
@@ -85,7 +86,8 @@ func (a *Alarm) Arrived(channels ...eventstore.ChannelID) {
 	}
 }
 
-// Unknown returns the channels whose policies a sweep has to read, and a function that takes those with a short TTL.
+// Unknown returns the channels whose policies the sweep has to read, and a callback for reporting which of them have a
+// short TTL.
 func (a *Alarm) Unknown() (channels []eventstore.ChannelID, learn func(short []eventstore.ChannelID)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

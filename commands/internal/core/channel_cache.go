@@ -11,15 +11,15 @@ import (
 	"leat/eventstore"
 )
 
-// Channel is what publishes, polls and acks need to know of a channel. While the id is in
-// use, only Linked and the fields behind it can change.
+// Channel is the channel metadata that publishes, polls and acks need. For a given ID, only Linked and the fields after
+// it can change.
 type Channel struct {
 	ID           eventstore.ChannelID
 	Name         string
 	FIFO         bool
 	Exchange     bool
 	Stream       bool
-	Linked       bool    // some enabled link leads from here
+	Linked       bool    // the channel has an enabled outgoing link
 	Expires      bool    // the broker deletes the queue when it is unused
 	Limited      bool    // a queue that takes one publish at a time, because it has a limit
 	KeysBounded  bool    // an ack may make other messages of its key deliverable
@@ -33,8 +33,8 @@ type Channel struct {
 type ChannelCache struct {
 	mu        sync.RWMutex
 	byName    map[string]Channel
-	names     map[eventstore.ChannelID]string // also of deleted channels
-	forgotten int                             // how often entries were forgotten
+	names     map[eventstore.ChannelID]string // includes deleted channels
+	forgotten int                             // number of invalidations so far
 }
 
 // NewChannelCache returns an empty cache.
@@ -85,7 +85,7 @@ func (c *ChannelCache) Find(ctx context.Context, db stmt.Querier, name string) (
 	}
 	if _, inTx := db.(pgx.Tx); !inTx { // a transaction may see a channel that is never committed
 		c.mu.Lock()
-		if c.forgotten == forgotten { // otherwise the entry may be out of date already
+		if c.forgotten == forgotten { // do not cache a result that raced with an invalidation
 			c.byName[name] = ch
 		}
 		c.mu.Unlock()

@@ -1,4 +1,4 @@
-// Package core holds what every subject of package commands needs from its Broker.
+// Package core holds the Broker's state that all parts of package commands share.
 package core
 
 import (
@@ -17,7 +17,7 @@ import (
 	"leat/eventstore"
 )
 
-// BatchTimeout bounds the work that callers share.
+// BatchTimeout is the timeout for a batch or other work shared by several callers.
 const BatchTimeout = 30 * time.Second
 
 // Env is the environment of a Broker's commands. See commands.Config for the first fields.
@@ -32,15 +32,15 @@ type Env struct {
 
 	DB       stmt.Querier // for commands that have a Tx form: Pool, or the caller's transaction
 	Channels *ChannelCache
-	Workers  *batch.Workers // run batches and dispatchers
+	Workers  *batch.Workers // goroutine pool for batches and dispatchers
 	Alarm    *Alarm
 	Stopping chan struct{} // closed when the shutdown begins
 
-	mu      sync.Mutex     // orders Enter and Close
-	running sync.WaitGroup // commands that have not ended
+	mu      sync.Mutex     // serializes Enter and Close
+	running sync.WaitGroup // counts the running commands
 }
 
-// Open completes an Env whose first fields are set.
+// Open initializes an Env whose configuration fields are set.
 func Open(e *Env) *Env {
 	e.DB = e.Pool
 	e.Channels, e.Stopping = NewChannelCache(), make(chan struct{})
@@ -62,7 +62,7 @@ func (e *Env) Enter() (leave func(), err error) {
 // Hold registers work that may outlive the running command that starts it, until Leave.
 func (e *Env) Hold() { e.running.Add(1) }
 
-// Leave ends what Enter or Hold has registered.
+// Leave marks the end of work registered by Enter or Hold.
 func (e *Env) Leave() {
 	e.Notifier.Committed()
 	e.running.Done()
@@ -85,7 +85,7 @@ func (e *Env) Closed() bool {
 	}
 }
 
-// Wait follows Close, and returns when all commands have ended.
+// Wait blocks until all commands have finished. Call it after Close.
 func (e *Env) Wait() {
 	e.running.Wait()
 	e.Workers.Wait() // a batch may run on after its callers have gone
@@ -103,8 +103,8 @@ func (e *Env) Pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// BatchContext bounds a batch. It is independent of any caller's context, because several
-// callers wait for the same batch.
+// BatchContext returns a context with the batch timeout. It is independent of any caller's context, because several
+// callers share a batch.
 func (e *Env) BatchContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(e.Work, BatchTimeout)
 }

@@ -6,7 +6,7 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// FullScanShare is how many times longer than a scan the pause after it is.
+// FullScanShare is the length of the pause after a scan, as a multiple of the scan's duration.
 const FullScanShare = 20
 
 // Pacer limits expensive scans to 1/20 of the time.
@@ -27,5 +27,5 @@ func (p *Pacer) Due(now time.Time) (at time.Time, ok bool) {
 	return at, !now.Before(at)
 }
 
-// BusyBackoff spaces the attempts of a page whose locks another transaction holds.
+// BusyBackoff is the backoff between retries of a page that is blocked by another transaction's locks.
 var BusyBackoff = supervise.Backoff{Min: 20 * time.Millisecond, Max: time.Second}

@@ -4,17 +4,17 @@ import (
 	"time"
 )
 
-// Rate bounds how many messages pass per second. After a pause, the messages of one second may pass at
-// once. A batch passes if a single message may. The next one then waits for the whole batch.
+// Rate is a token bucket that limits messages per second, with a burst of one second's worth. A whole batch is admitted
+// if a single message would be, and the next batch waits until that debt is paid off.
 //
-// It counts messages, not time, so a new rate applies at once to those that are still owed.
+// The debt is kept in messages, not time, so a new rate applies to it at once.
 type Rate struct {
 	perSecond float64
-	credit    float64   // messages; negative after a batch that exceeded it
-	at        time.Time // of credit
+	credit    float64   // available tokens; negative after a batch that overdrew them
+	at        time.Time // when credit was last updated
 }
 
-// Set adds the credit that has accrued until now, and continues at perSecond. It precedes the other methods.
+// Set refills the bucket up to now, and sets the rate to perSecond. Call it before the other methods.
 func (r *Rate) Set(now time.Time, perSecond float64) {
 	if r.Idle(now) {
 		r.credit = perSecond
@@ -26,7 +26,7 @@ func (r *Rate) Set(now time.Time, perSecond float64) {
 
 func (r *Rate) creditAt(now time.Time) float64 { return r.credit + now.Sub(r.at).Seconds()*r.perSecond }
 
-// Idle reports whether the rate is equivalent to a new one.
+// Idle reports whether the bucket is full, and thus equivalent to a new one.
 func (r *Rate) Idle(now time.Time) bool { return r.creditAt(now) >= r.perSecond }
 
 // Wait returns how long the next message has to wait.
@@ -37,7 +37,7 @@ func (r *Rate) Wait(now time.Time) time.Duration {
 	return 0
 }
 
-// Room returns how many messages may pass, at least 1 if none are owed.
+// Room returns how many messages may pass now: at least 1, unless the bucket is in debt.
 func (r *Rate) Room() int {
 	if r.credit < 0 {
 		return 0
@@ -45,7 +45,7 @@ func (r *Rate) Room() int {
 	return 1 + int(r.credit)
 }
 
-// Pass counts messages. A negative number refunds them.
+// Pass consumes a token for each message. A negative number refunds tokens.
 func (r *Rate) Pass(messages int) { r.credit -= float64(messages) }
 
 // Share returns this broker's share of a rate. All brokers that are alive have the same share.

@@ -33,7 +33,7 @@ func (dl *Deliverer) ackSettlement(ctx context.Context, s settlement) (SettleRes
 	return dl.acked(ctx, done, began, err)
 }
 
-// acked follows the transaction of an ack, whose result is err.
+// acked does the follow-up work after an ack's transaction, whose outcome is err.
 func (dl *Deliverer) acked(ctx context.Context, done *ackJob, began time.Time, err error) (SettleResult, error) {
 	s := done.settlement
 	dl.env.Traces.Settle(ctx, "ack", s.channel.Name, began, s.receipts, err)
@@ -48,9 +48,8 @@ func (dl *Deliverer) acked(ctx context.Context, done *ackJob, began time.Time, e
 	return result, err
 }
 
-// ack first settles receipts in a batch that does not wait for locks. If a lock or a lost
-// connection stops that batch, it sends them again in a batch that waits. Acking twice does
-// no harm.
+// ack first tries the receipts in a batch that does not wait for locks. After a lock conflict or a lost connection, it
+// retries in a batch that does wait. Acks are idempotent.
 func (dl *Deliverer) ack(ctx context.Context, s settlement) (*ackJob, error) {
 	job := &ackJob{settlement: s}
 	err := dl.rounds.Submit(ctx, job)
@@ -63,18 +62,18 @@ func (dl *Deliverer) ack(ctx context.Context, s settlement) (*ackJob, error) {
 	return job, err
 }
 
-// ackJob is a settlement in a batch, with the answers of its transaction.
+// ackJob is one ack request in a batch, with its results.
 type ackJob struct {
 	settlement
 	statuses  []status
 	position  eventstore.Position
 	freed     bool // some FIFO key of the batch has more messages
-	committed bool // with the claim of the poll that carries it
+	committed bool // the acks have committed together with their poll's claim
 }
 
 func (a *ackJob) Size() (items, weight int) { return len(a.receipts), 0 }
 
-// The query reads the sequence last. So the position is not below those of the new events.
+// The query reads the position sequence last, so that the result is an upper bound on the new events' positions.
 const ackSQL = `-- commands.ack
 select a.statuses, a.freed is true, (select s.last_value from leat.position_seq s)
 from leat_core.ack_many($1, $2, $3, $4, $5, $6, $7) a`

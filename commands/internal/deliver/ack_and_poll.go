@@ -42,7 +42,7 @@ func (dl *Deliverer) AckAndPoll(ctx context.Context, receipts []string, req Poll
 	return dl.ackAndPoll(ctx, s, req)
 }
 
-// ackAndPoll tries both in one transaction, and then does what is left in the ordinary way.
+// ackAndPoll tries to ack and claim in one transaction, and falls back to separate commands for whatever is left.
 func (dl *Deliverer) ackAndPoll(ctx context.Context, s settlement, req PollRequest) (PollResult, error) {
 	began := time.Now()
 	tried, err := dl.carry(ctx, s, req, began)
@@ -66,18 +66,19 @@ func (dl *Deliverer) ackAndPoll(ctx context.Context, s settlement, req PollReque
 	return result, err
 }
 
-// attempt is what a poll with acks has got from its first claim.
+// attempt is the result of the first claim of an AckAndPoll.
 type attempt struct {
-	acks       *ackJob // nil: they are not known to have committed
+	acks       *ackJob // nil unless the acks are known to have committed
 	deliveries []Delivery
 	err        error
 }
 
-// carry lets the dispatcher make one attempt for a poll with acks, if it can at once. It fails only if the context ends.
+// carry has the dispatcher run one claim together with the poll's acks, if it can do so right away. It fails only if
+// the context ends.
 func (dl *Deliverer) carry(ctx context.Context, s settlement, req PollRequest, began time.Time) (attempt, error) {
 	w := newWaiter(req, began.Add(req.Wait))
 	w.ack = &ackJob{settlement: s}
-	// A claim by key may wait for a lock that comes before those of an ack.
+	// A claim by key may wait for a lock that precedes an ack's locks in the lock order.
 	if usable := !w.filters() && !dl.crowded(s.channel) && dl.tracker.Touch(ctx, s.channel, 0) == nil; !usable {
 		return attempt{}, nil
 	}
@@ -100,8 +101,8 @@ func (dl *Deliverer) carry(ctx context.Context, s settlement, req PollRequest, b
 	}
 }
 
-// crowded reports whether the dispatcher of a FIFO queue is busy with large claims, which it runs one after the other. Acks
-// of such a queue cost almost as much as claims. In a round of their own, they run beside a claim instead of before it.
+// crowded reports whether a FIFO queue's dispatcher is busy with large claims, which run one at a time. FIFO acks cost
+// almost as much as claims, so they are then sent in a separate round, in parallel with the claim instead of before it.
 func (dl *Deliverer) crowded(ch core.Channel) bool {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
@@ -109,7 +110,7 @@ func (dl *Deliverer) crowded(ch core.Channel) bool {
 	return ch.FIFO && d != nil && d.running && d.large
 }
 
-// attemptOf returns what an answered waiter has got. If its caller has gone, it releases the messages.
+// attemptOf returns the result of a completed waiter. If its caller has gone, it releases the messages.
 func (d *dispatcher) attemptOf(ctx context.Context, w *waiter) attempt {
 	tried := attempt{deliveries: w.deliveries, err: w.err}
 	if w.ack.committed {
@@ -122,7 +123,7 @@ func (d *dispatcher) attemptOf(ctx context.Context, w *waiter) attempt {
 	return tried
 }
 
-// finishAck returns the result of the acks. It sends them by themselves if they have not committed with a claim.
+// finishAck returns the result of the acks. It sends them separately if they did not commit with a claim.
 func (dl *Deliverer) finishAck(ctx context.Context, s settlement, tried attempt, began time.Time) (SettleResult, error) {
 	if tried.acks != nil {
 		return dl.acked(ctx, tried.acks, began, nil)
@@ -148,8 +149,8 @@ func (d *dispatcher) recall(w *waiter) bool {
 // carries reports whether the waiter has acks that have not committed.
 func (w *waiter) carries() bool { return w.ack != nil && !w.ack.committed }
 
-// carried returns the acks that go with a claim for these waiters. The next message of a FIFO key comes after the acked
-// ones, so the scan begins there at the latest.
+// carried returns the acks to commit with a claim for these waiters. It also rewinds the scan to the acked messages,
+// because a FIFO key's next message may directly follow them.
 func (d *dispatcher) carried(group []*waiter) (acks []*ackJob) {
 	for _, w := range group {
 		if !w.carries() {
@@ -165,7 +166,7 @@ func (d *dispatcher) carried(group []*waiter) (acks []*ackJob) {
 	return acks
 }
 
-// dismissCarriers answers the waiters whose acks would have to wait for a long claim, and returns the other waiters.
+// dismissCarriers completes the waiters whose acks would be delayed by a long claim, and returns the other waiters.
 func (d *dispatcher) dismissCarriers(line []*waiter) []*waiter {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()

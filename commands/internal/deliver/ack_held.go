@@ -11,17 +11,17 @@ import (
 	"leat/eventstore"
 )
 
-// heldTurn is how long the held acks of a queue wait for a lock before those of the next queue get the connection.
+// heldTurn is how long a queue's blocked acks wait for a lock before yielding the connection to the next queue.
 const heldTurn = "500ms"
 
-// heldAcks are the acks of one queue that have met a lock. The deliverer's mu guards callers.
+// heldAcks are the acks of one queue that are blocked by a lock. The deliverer's mu guards callers.
 type heldAcks struct {
 	batch.Coalescer[*ackJob]
 	callers int
 }
 
-// ackHeld settles an ack that has met a lock, and waits for that lock up to core.BatchTimeout. Queues never share such a
-// transaction. They take turns on a few connections, so that any number of blocked queues leaves the pool to the others.
+// ackHeld runs an ack that was blocked by a lock, waiting up to core.BatchTimeout. Each queue gets its own transaction,
+// and they take turns on a few connections, so that blocked queues cannot exhaust the pool.
 func (dl *Deliverer) ackHeld(ctx context.Context, job *ackJob) error {
 	held, leave := dl.joinHeld(job.channel.ID)
 	defer leave()

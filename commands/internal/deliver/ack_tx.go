@@ -16,7 +16,7 @@ func (dl *Deliverer) AckIn(ctx context.Context, tx pgx.Tx, req SettleRequest) (r
 	if err != nil {
 		return result, nil, err
 	}
-	s.repeated = 0 // AlreadySettled is to count earlier transactions only
+	s.repeated = 0 // AlreadySettled must count only earlier transactions, not duplicates within this request
 	job := &ackJob{settlement: s}
 	if err := stmt.Run(ctx, tx, ackAll([]*ackJob{job}, true)); err != nil {
 		return result, nil, err

@@ -24,9 +24,9 @@ type claimJob struct {
 	channel core.Channel
 	waiters []*waiter
 	from    *bounds              // where the scan begins; nil: a full scan
-	grain   int                  // the first waiters get at least so many messages each, the last ones perhaps none
+	grain   int                  // round-robin quantum: earlier waiters get at least this many messages, even if later ones get none
 	likely  int                  // how many messages the claim will probably find
-	settled *eventstore.Position // gets the settled position before the claim; nil: it is not read
+	settled *eventstore.Position // receives the settled position from before the claim; nil: do not read it
 	commit  *commitWatch         // nil: the claim has not begun, or the caller commits it
 }
 
@@ -41,8 +41,8 @@ from leat_core.claim($1, $2, $3, $4, $5, $6, $7, $8) c`
 const settledSQL = `-- commands.settled
 select leat_core.settled_position()`
 
-// claim has the statement that delivers messages to the waiters. Large messages come without
-// their payloads, which conclude reads.
+// claim returns the statements that deliver messages to the waiters. They omit large payloads, which conclude loads
+// later.
 func (c *claimJob) claim(mayStayOpen bool) (statements []stmt.Statement) {
 	var (
 		n         = len(c.waiters)
@@ -51,7 +51,7 @@ func (c *claimJob) claim(mayStayOpen bool) (statements []stmt.Statement) {
 		consumers = make(pgtype.FlatArray[pgtype.Text], n)
 	)
 	for i, w := range c.waiters {
-		w.deliveries = nil // of a transaction that was rolled back
+		w.deliveries = nil // discard the results of a rolled-back transaction
 		wants[i] = int32(w.want)
 		if w.req.Lease > 0 {
 			leases[i] = stmt.Interval(w.req.Lease)
@@ -74,12 +74,11 @@ func (c *claimJob) claim(mayStayOpen bool) (statements []stmt.Statement) {
 	})
 }
 
-// conclude runs after the commit. It reads the names of the channels where copies come from, and the
-// payloads of large messages. A message that is too large for the memory, or cannot be read, goes to
-// the waiter's excess.
+// conclude runs after the commit. It loads the source channel names of copies, and large payloads. A message that
+// exceeds the memory limit or cannot be read is moved to the waiter's excess, to be released.
 //
-// After an error there are no deliveries. If the claim was committed, its messages come
-// again when their leases end.
+// After an error there are no deliveries. If the claim committed, its messages are redelivered when their leases
+// expire.
 func (c *claimJob) conclude(ctx context.Context, dl *Deliverer, err error) error {
 	if err = c.commit.finish(c.waiters, err); err != nil {
 		return eventstore.FromPg(err)
@@ -91,8 +90,7 @@ func (c *claimJob) conclude(ctx context.Context, dl *Deliverer, err error) error
 	return eventstore.FromPg(err)
 }
 
-// cut keeps the messages before the first message without a payload. With all, it keeps
-// none.
+// cut truncates the waiter's deliveries at the first one whose payload was not loaded. If all is true, it keeps none.
 func (w *waiter) cut(all bool) {
 	n := slices.IndexFunc(w.deliveries, func(d Delivery) bool { return all || d.Payload == nil })
 	if n < 0 {
@@ -101,7 +99,7 @@ func (w *waiter) cut(all bool) {
 	w.excess = receiptsOf(w.deliveries[n:])
 	w.deliveries = w.deliveries[:n]
 	if n > 0 {
-		w.want = n // the waiter cannot get more messages now
+		w.want = n // treat the waiter as fully served
 	}
 }
 
@@ -124,7 +122,7 @@ var noHeaders = json.RawMessage(`{}`)
 type claimed struct {
 	request, source               int32
 	delivery, id, origin          int64
-	leaseUntil, publishedAt, read time.Time // read is the database's time
+	leaseUntil, publishedAt, read time.Time // the field read is the database's clock when the row was read
 	key                           string
 	priority                      int16
 	attempt                       int32
@@ -184,15 +182,15 @@ func (c *claimed) convert(ch core.Channel) (d Delivery, err error) {
 		d.Headers = c.headers
 	}
 	if c.causes != nil {
-		var causes []eventstore.MessageID // d stays on the stack
+		var causes []eventstore.MessageID // a separate variable keeps d from escaping to the heap
 		err = json.Unmarshal(c.causes, &causes)
 		d.CausedBy = causes
 	}
 	return d, err
 }
 
-// claimBytes bounds the large payloads that a claim reads. The first message of each waiter
-// is read in any case. The small payloads are at most claimMessages of 8 KiB.
+// claimBytes limits the total size of the large payloads that a claim loads. Each waiter's first message is always
+// loaded. Small payloads add at most claimMessages times 8 KiB.
 const claimBytes = 16 << 20
 
 // The headers and payloads that leat_core.claim left out, by the ids of the origins in $1. The
@@ -214,7 +212,7 @@ func readContents(ctx context.Context, db stmt.Querier, waiters []*waiter) error
 	var (
 		bare    map[int64][]*Delivery // deliveries without a payload, by origin
 		origins []int64               // in the order in which they are read
-		first   int                   // how many origins belong to first messages of waiters
+		first   int                   // number of leading origins that are some waiter's first message
 	)
 	for i, more := 0, true; more; i++ {
 		more = false
@@ -277,8 +275,8 @@ func (b *bounds) array() []int64 {
 	return b[:]
 }
 
-// last returns the bound of the lowest priority that has one, or 0. Claims have passed it with all higher priorities, too. An empty
-// claim proves less, because the queue may have been paused.
+// last returns the scan bound of the lowest priority that has one, or 0. Claims have also passed that ID at every
+// higher priority. An empty claim would not prove this, because the queue may have been paused.
 func (b *bounds) last() int64 {
 	for _, id := range slices.Backward(b[:]) {
 		if id != 0 {
@@ -296,12 +294,11 @@ func (b *bounds) lower(message int64) {
 	}
 }
 
-// follow moves the bounds to the first message of each rank that was claimed. Messages
-// before it were gone, or another consumer has them. A FIFO queue has only one rank.
+// follow advances the scan bounds to the first claimed message of each rank. Earlier messages are gone or leased to
+// another consumer. A FIFO queue has only one rank.
 //
-// The bounds do not pass the position that was settled before the claim, because a message behind it may
-// be in an open transaction. Otherwise a claim could miss this message, and deliver a later one of the same
-// publisher first.
+// The bounds never pass the settled position from before the claim, because later messages may still be uncommitted.
+// Otherwise a claim could miss such a message, and deliver a later one from the same publisher first.
 func (b *bounds) follow(waiters []*waiter, fifo bool, settled eventstore.Position) {
 	var seen bounds
 	for _, w := range waiters {

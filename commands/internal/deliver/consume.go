@@ -21,7 +21,7 @@ import (
 type ConsumeRequest struct {
 	Queue       string
 	Consumer    string        // name of the consumer, for the log and for peeking; "" when not known
-	Client      string        // address of the consumer, which people see beside its name
+	Client      string        // the consumer's network address, displayed next to its name
 	Prefetch    int           // how many deliveries may be outstanding, 1 to 65,535
 	Lease       time.Duration // how long a delivery belongs to the consumer; 0: the queue's lease
 	RoutingKeys []string      // only messages with one of these keys; none: any
@@ -29,53 +29,53 @@ type ConsumeRequest struct {
 	// Exclusive refuses all other consumers of the queue, at all brokers. If it has one already, the
 	// error is queue_in_use.
 	Exclusive bool
-	// Single consumers of a queue take turns: each gets messages when all earlier ones, at all brokers,
-	// have left.
+	// Single makes this a single active consumer: it gets messages only once all earlier Single consumers of the queue,
+	// on any broker, have left.
 	Single bool
 }
 
-// Consumer gets messages pushed. Whenever it has room for messages, it waits in the line of
-// its queue. So the consumers and polls of a broker share claims.
+// Consumer is a push consumer. Whenever its prefetch window has room, it joins the queue's waiters, so a broker's
+// consumers and polls share claims.
 //
-// Next has one caller at a time. The other methods may run beside it. A Consumer belongs to
-// one queue: it ends when the queue is deleted.
+// Next must not be called concurrently with itself, but the other methods may run alongside it. A Consumer belongs to
+// one queue, and ends when that queue is deleted.
 type Consumer struct {
 	deliverer *Deliverer
 	channel   core.Channel
 	request   ConsumeRequest
-	lease     time.Duration // as it was at the beginning
-	expires   bool          // the queue has a TTL
-	tries     int           // the queue's maxDeliveries at the beginning
+	lease     time.Duration // fixed when the consumer starts
+	expires   bool          // the queue has a message TTL
+	tries     int           // the queue's maxDeliveries when the consumer started
 	leave     func()
-	through   eventstore.Connection // as it was at the beginning
-	changed   chan struct{}         // holds one signal that the room has changed
+	through   eventstore.Connection // fixed when the consumer starts
+	changed   chan struct{}         // signals that the free space in the prefetch window has changed
 	lost      atomic.Pointer[error] // why the consumer has to end
 	timeout   atomic.Int64          // the queue's processing timeout, as a time.Duration; watchUses updates it
-	policy    atomic.Int64          // the queue's lease, likewise
+	policy    atomic.Int64          // the queue's current lease, as a time.Duration; watchUses updates it
 	onTimeout atomic.Pointer[func()]
 	paused    atomic.Bool
 	releasing atomic.Int32 // calls of Release that are running
 
-	// The mutex of the broker's uses guards these fields.
+	// Guarded by uses.mu.
 	use     *queueUse
-	arrived *time.Time // by the server's clock
+	arrived *time.Time // when the consumer registered, by the database's clock
 
 	// Only Next and Close use these fields, which have one caller at a time.
 	dispatcher *dispatcher
-	waiter     *waiter // nil: the consumer is not in line
+	waiter     *waiter // nil while the consumer is not waiting for messages
 	onRevoke   func(Revocation)
 	onSilence  func()
 
 	mu          sync.Mutex
 	outstanding outstanding
 	closed      bool
-	revoked     []Revocation // not yet passed to onRevoke
-	awayUntil   time.Time    // it gets no messages until then, because some were taken from it
-	relieving   bool         // an operator is taking its messages, so it cannot come back yet
+	revoked     []Revocation // revocations not yet passed to onRevoke
+	awayUntil   time.Time    // end of the cool-down after its messages were revoked
+	relieving   bool         // an operator is still releasing its messages, so the cool-down cannot end yet
 	silence     silence
 	held        longHold
 	waiting     bool          // Next is running
-	hurry       chan struct{} // closed when Next returns; nil: no ack lingers
+	hurry       chan struct{} // closed when Next returns, to flush delayed acks; nil if there are none
 }
 
 const consumeSQL = `-- commands.consume
@@ -148,8 +148,8 @@ func (c *Consumer) find(ctx context.Context) error {
 // this is the lease that the queue had when the consumer began. It is never longer than ProcessingTimeout.
 func (c *Consumer) Lease() time.Duration { return min(c.lease, cmp.Or(c.ProcessingTimeout(), c.lease)) }
 
-// nextLease returns the lease of the next delivery or extension. It follows a longer lease of the queue, but not a shorter
-// one: the client extends as often as the first lease requires.
+// nextLease returns the lease for the next delivery or extension. It follows an increase of the queue's lease but not a
+// decrease, because the client's renewal interval is based on the initial lease.
 func (c *Consumer) nextLease() time.Duration {
 	return cmp.Or(c.request.Lease, max(c.lease, time.Duration(c.policy.Load())))
 }
@@ -159,7 +159,7 @@ func (c *Consumer) LeaseOutdated() bool {
 	return c.request.Lease == 0 && time.Duration(c.policy.Load()) < c.lease
 }
 
-// ProcessingTimeout returns that of the queue, or 0. It follows a change of the policy within about a second.
+// ProcessingTimeout returns the queue's processing timeout, or 0. It reflects a policy change within about a second.
 func (c *Consumer) ProcessingTimeout() time.Duration { return time.Duration(c.timeout.Load()) }
 
 // MaxDeliveries returns the setting that the queue had when the consumer began.
@@ -185,12 +185,11 @@ func (c *Consumer) poll(room int) PollRequest {
 	return PollRequest{Queue: r.Queue, Consumer: r.Consumer, Max: room, Lease: c.nextLease(), RoutingKeys: r.RoutingKeys}
 }
 
-// Next waits until the consumer has room and messages arrive. After idle it answers no
-// messages and no error.
+// Next waits until the prefetch window has room and messages arrive. After the idle timeout, it returns no messages and
+// no error.
 //
-// The errors views_rebuilding, database_unavailable and busy are temporary: Next reports
-// each of them once, and the caller calls Next again. After any other error, or when ctx
-// has ended, the caller closes the consumer.
+// The errors views_rebuilding, database_unavailable and busy are temporary: Next reports each once, and the caller
+// should call it again. After any other error, or when ctx has ended, the caller must close the consumer.
 func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, error) {
 	timer := time.NewTimer(idle)
 	defer timer.Stop()
@@ -250,8 +249,7 @@ func (c *Consumer) room() (room int, next <-chan time.Time) {
 	return min(c.request.Prefetch-c.outstanding.len(), check.MaxPoll), next
 }
 
-// lineUp keeps the consumer in the line of its queue, for as many messages as it has room
-// for.
+// lineUp registers the consumer as a waiter on its queue, for up to room messages.
 func (c *Consumer) lineUp(room int) {
 	switch {
 	case c.waiter != nil:
@@ -264,8 +262,8 @@ func (c *Consumer) lineUp(room int) {
 	}
 }
 
-// take returns what the waiter got. The messages are outstanding from now on. If they are meant for other consumers, it
-// releases them and returns none.
+// take returns the waiter's deliveries and marks them as outstanding. If they should go to other consumers, it releases
+// them and returns none.
 func (c *Consumer) take() ([]Delivery, error) {
 	w := c.waiter
 	c.waiter = nil
@@ -303,7 +301,7 @@ func (c *Consumer) drop(receipts []eventstore.Receipt) {
 	}
 }
 
-// more makes Next look how much room there is now.
+// more wakes Next to recheck the prefetch window.
 func (c *Consumer) more() {
 	select {
 	case c.changed <- struct{}{}:
@@ -318,8 +316,8 @@ func (c *Consumer) settlement(receipts []string) (settlement, error) {
 	return s, err
 }
 
-// Ack is Broker.Ack for the consumer's queue. After an answer the receipts are not
-// outstanding any more, even those that failed.
+// Ack is Broker.Ack for the consumer's queue. Once it returns a result, the receipts are no longer outstanding, even
+// those that failed.
 func (c *Consumer) Ack(ctx context.Context, receipts []string) (SettleResult, error) {
 	s, err := c.settlement(receipts)
 	if err != nil {

@@ -39,8 +39,8 @@ func (c *Consumer) ExtendPrefetched(
 	if running != nil {
 		times = make([]pgtype.Interval, len(s.receipts))
 		for i, r := range s.receipts {
-			// Another connection has received the others, and a reconnect must not reset their timeout. Rounding lets
-			// handlers that began at about the same time share an event.
+			// Other receipts were delivered on another connection, and a reconnect must not reset their timeout.
+			// Rounding lets handlers that started at about the same time share an event.
 			if mine[r] > 0 {
 				times[i] = stmt.Interval(running(r).Truncate(c.Lease() / 30))
 			}
@@ -65,12 +65,12 @@ func (c *Consumer) Hold(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		c.extended(e, c.attempts(part)) // without those that were settled meanwhile
+		c.extended(e, c.attempts(part)) // excludes receipts that were settled meanwhile
 	}
 	return nil
 }
 
-// attempts returns the attempts of those receipts that are outstanding.
+// attempts returns the attempt number of each receipt that is still outstanding.
 func (c *Consumer) attempts(receipts []eventstore.Receipt) map[eventstore.Receipt]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -83,14 +83,14 @@ func (c *Consumer) attempts(receipts []eventstore.Receipt) map[eventstore.Receip
 	return mine
 }
 
-// extended notes the new ends of the leases in mine, also where the old lease has ended meanwhile.
+// extended records the new lease deadlines of the receipts in mine, even if the old lease has expired meanwhile.
 func (c *Consumer) extended(e extension, mine map[eventstore.Receipt]int) {
-	defer c.more() // Next has to wait for another end of a lease now
+	defer c.more() // Next must reset its lease expiry timer
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, f := range e.Failed {
-		r, _ := eventstore.ParseReceipt(f.Receipt) // it was a Receipt
-		// A handler may ack its message by another way, such as a transaction, and go on.
+		r, _ := eventstore.ParseReceipt(f.Receipt) // cannot fail: it was formatted from a Receipt
+		// A handler may ack its message elsewhere, such as in a transaction, and keep running.
 		if lost := []eventstore.Receipt{r}; c.outstanding.remove(lost) > 0 && f.Message != failures[outcomeAcked].Message {
 			c.revoke(lost, e.overdue[r])
 		}

@@ -7,7 +7,7 @@ import (
 	"leat/eventstore"
 )
 
-// Stop ends the consumer, but for its outstanding deliveries, which it can still settle. Call it when Next has returned.
+// Stop ends deliveries to the consumer, which can still settle the outstanding ones. Call it after Next has returned.
 func (c *Consumer) Stop() {
 	if c.waiter != nil {
 		c.deliverer.giveBack(c.channel, c.request.Consumer, receiptsOf(c.dispatcher.withdraw(c.waiter)))
@@ -19,7 +19,7 @@ func (c *Consumer) Stop() {
 // SetPrefetch changes how many deliveries may be outstanding. Call it between two calls of Next.
 func (c *Consumer) SetPrefetch(n int) { c.request.Prefetch = n }
 
-// Free makes room for other deliveries before this one is settled.
+// Free releases a delivery's slot in the prefetch window before it is settled.
 func (c *Consumer) Free(receipt eventstore.Receipt) { c.drop([]eventstore.Receipt{receipt}) }
 
 // AckReceipts is Ack for receipts of this consumer's deliveries.

@@ -2,18 +2,18 @@ package deliver
 
 import "time"
 
-// silence says whether a consumer has given a sign of life since it last let a lease expire. Without one it may be frozen
-// or cut off, and would use up the attempts of every message that it is sent.
+// silence tracks whether a consumer has shown any activity since one of its leases expired. If not, it may be frozen or
+// disconnected, and would use up the attempts of every message sent to it.
 type silence int
 
 const (
 	heard  silence = iota
-	silent         // onSilence is yet to be called
+	silent         // a lease has expired, and onSilence has not been called yet
 	asked
 )
 
-// OnSilence makes the consumer get no messages after one of its leases has expired, until Heard is called. Next calls ask
-// when that begins. Call OnSilence before Next.
+// OnSilence suspends deliveries whenever one of the consumer's leases expires, until Heard is called. Next calls ask at
+// the start of each suspension. Call OnSilence before Next.
 func (c *Consumer) OnSilence(ask func()) { c.onSilence = ask }
 
 // Heard notes a sign of life from the client.
@@ -26,7 +26,7 @@ func (c *Consumer) Heard() {
 	}
 }
 
-// expire removes the deliveries whose leases have ended, and returns when the next one ends. It needs the mu.
+// expire removes the deliveries whose leases have expired, and returns the next lease deadline. The caller holds mu.
 func (c *Consumer) expire(now time.Time) time.Time {
 	before := c.outstanding.len()
 	next, timedOut := c.outstanding.expire(now)

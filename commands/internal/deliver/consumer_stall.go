@@ -23,7 +23,7 @@ type Revocation struct {
 // OnRevoke sets a function that Next calls when it learns of lost deliveries. Call it before Next.
 func (c *Consumer) OnRevoke(revoked func(Revocation)) { c.onRevoke = revoked }
 
-// revoke notes lost deliveries, which are not outstanding any more. It needs the mu.
+// revoke records lost deliveries, which are no longer outstanding. The caller holds mu.
 func (c *Consumer) revoke(receipts []eventstore.Receipt, timedOut bool) {
 	switch last := len(c.revoked) - 1; {
 	case len(receipts) == 0:
@@ -46,12 +46,12 @@ func (c *Consumer) tellRevoked() {
 	}
 }
 
-// awayFor is how long a consumer gets nothing after messages were taken from it, so that other consumers get them. An
-// ack or a resume ends that time, because it shows that the consumer does not hang.
+// awayFor is the cool-down during which a consumer gets nothing after its messages were revoked, so that other
+// consumers get them. An ack or a resume ends it early, because it shows that the consumer is not stuck.
 const awayFor = 10 * time.Second
 
-// noticeTaken looks for messages that arrive while the consumer still has the same attempt. So somebody else has released
-// them, perhaps at another broker or in SQL. It needs the mu.
+// noticeTaken detects messages that are redelivered while the consumer still holds the same attempt. That means that
+// someone else released them, perhaps on another broker or from SQL. The caller holds mu.
 func (c *Consumer) noticeTaken(deliveries []Delivery) {
 	if c.releasing.Load() > 0 {
 		return
@@ -76,23 +76,23 @@ func (c *Consumer) comeBack() {
 	}
 }
 
-// longHold is what a consumer has held for some seconds, for the list of consumers. Most consumers never have
-// anything here, and so cause no writes.
+// longHold describes the deliveries that a consumer has held for several seconds, for display in the consumer list. It
+// is empty for most consumers, which therefore cause no writes.
 type longHold struct {
-	oldest eventstore.Position // delivery at the last look
-	looks  int                 // in a row that have found it
+	oldest eventstore.Position // the oldest delivery at the last check
+	looks  int                 // consecutive checks that found the same oldest delivery
 	listed heldMessages
 }
 
 type heldMessages struct {
 	InFlight int                 `json:"inFlight,omitzero"`
-	Delivery eventstore.Position `json:"delivery,omitzero"` // the oldest
+	Delivery eventstore.Position `json:"delivery,omitzero"` // the oldest outstanding delivery
 }
 
-// longHoldLooks is how many rounds of watchUses a delivery has to last.
+// longHoldLooks is the number of watchUses checks after which a delivery counts as long-held.
 const longHoldLooks = 3
 
-// lookAtHold reports whether the list of consumers needs an update.
+// lookAtHold checks the consumer for long-held deliveries, and reports whether the consumer list needs an update.
 func (c *Consumer) lookAtHold() (changed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -111,10 +111,10 @@ func (c *Consumer) listedHold() heldMessages {
 	return c.held.listed
 }
 
-// lookAtHolds marks the queues in which the long holds of consumers have changed.
+// lookAtHolds marks a queue as stale if its consumers' long-held deliveries have changed.
 func (u *uses) lookAtHolds() {
 	for _, c := range u.matching(func(*Consumer) bool { return true }) {
-		if c.lookAtHold() { // Consumer.mu comes before uses.mu
+		if c.lookAtHold() { // lock order: Consumer.mu before uses.mu
 			u.mu.Lock()
 			c.use.stale = true
 			u.mu.Unlock()

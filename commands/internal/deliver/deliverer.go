@@ -18,20 +18,20 @@ type Deliverer struct {
 	env       *core.Env
 	tracker   *usage.Tracker
 	uses      uses
-	useScan   quiet.Scan                  // of leat.queue_uses; only watchUses uses it
-	rounds    *batch.Coalescer[batch.Job] // acks and short claims
-	heldTurns chan struct{}               // one slot for each transaction of acks that met a lock
+	useScan   quiet.Scan                  // skips scans of leat.queue_uses while the log is idle; used only by watchUses
+	rounds    *batch.Coalescer[batch.Job] // batches acks and short claims into shared transactions
+	heldTurns chan struct{}               // semaphore for transactions of acks that are blocked by a lock
 	claims    chan struct{}               // one slot for each long claim, so that claims leave connections for other commands
-	obeying   sync.Mutex                  // held while orders about consumers are carried out
+	obeying   sync.Mutex                  // held while processing leat.consumer_orders
 
-	roundTimeout time.Duration // of a claim in a round
+	roundTimeout time.Duration // statement timeout of a claim in a shared round
 
 	mu          sync.Mutex
 	dispatchers map[eventstore.ChannelID]*dispatcher
 	heldAcks    map[eventstore.ChannelID]*heldAcks
-	idleAcksAt  time.Time     // when the acks of idle consumers go next, or went last
-	checking    bool          // the fallback check runs
-	checkNow    chan struct{} // makes the fallback check ask at once
+	idleAcksAt  time.Time     // time of the next or last flush of idle consumers' acks
+	checking    bool          // the fallbackCheck goroutine is running
+	checkNow    chan struct{} // triggers an immediate fallback check
 }
 
 // New returns a Deliverer.
@@ -52,7 +52,7 @@ func New(env *core.Env, tracker *usage.Tracker) *Deliverer {
 	return dl
 }
 
-// roundBatches is how many rounds may run at once, and how many batches of held acks.
+// roundBatches limits the concurrent rounds, and also the concurrent batches of blocked acks.
 const roundBatches = 2
 
 // Run keeps the other brokers informed of this one's consumers, until the context ends.

@@ -12,15 +12,15 @@ import (
 	"leat/eventstore"
 )
 
-// Times and bounds of the dispatchers.
+// Dispatcher intervals and limits.
 const (
-	fallbackEvery = time.Second            // between two looks of a waiting poll, or of the fallback check, without a wake-up
-	retryEvery    = 250 * time.Millisecond // between two tries while the views or the database are unavailable
+	fallbackEvery = time.Second            // polling interval of a waiting poll or the fallback check, in case no wake-up arrives
+	retryEvery    = 250 * time.Millisecond // retry interval while the views or the database are unavailable
 	claimTimeout  = 10 * time.Second
 	claimWaiters  = 100  // how many waiters a claim serves
 	claimMessages = 2000 // how many messages a claim asks for
-	claimShare    = 100  // how many of these messages each waiter may count on
-	settledEvery  = 64   // one of so many claims reads the settled position, which takes 0.1 ms
+	claimShare    = 100  // each waiter's guaranteed share of claimMessages
+	settledEvery  = 64   // every nth claim reads the settled position, which takes 0.1 ms
 	unlimited     = 1 << 30
 )
 
@@ -32,43 +32,44 @@ type dispatcher struct {
 	woken     chan struct{} // holds one wake-up
 	turn      sync.Mutex    // held during an attempt or a Reservation
 
-	// Guarded by the broker's mu.
+	// Guarded by the Deliverer's mu.
 	waiters    []*waiter // by priority, then in the order of their arrival
 	running    bool
-	resting    bool      // until a wake-up; the fallback check looks for messages meanwhile
-	checked    bool      // the fallback check has covered the queue during this rest
+	resting    bool      // asleep until woken; meanwhile the fallback check looks for messages
+	checked    bool      // the fallback check has covered the queue during this sleep
 	large      bool      // the last claim has found enough messages to be worth a commit of its own
-	most       int       // how many messages a waiter may want; fewer if messages are large
-	returned   int64     // the first message that was released since the last claim
+	most       int       // maximum messages per waiter; lower if messages are large
+	returned   int64     // lowest ID of the messages released since the last claim
 	emptySince time.Time // when the last claim found too few messages; zero after a wake-up
 	gatherer   batch.Gatherer
 
-	// For reservations. The broker's mu guards these, too.
-	spare     int           // how many messages a waiter is due that the last claim left without any
+	// State for direct delivery (Reservation), also guarded by the Deliverer's mu.
+	spare     int           // the fair share of messages for a waiter that the last claim left empty-handed
 	reserveAt time.Time     // there is no Reservation before this time
-	attempted chan struct{} // to close after an attempt
+	attempted chan struct{} // closed when the attempt ends
 
-	// Only the running goroutine uses these fields. A Reservation may use those that it changes only in its turn.
+	// These fields belong to the dispatcher's goroutine. A Reservation may use those that the goroutine changes only
+	// while holding turn.
 	from     bounds
-	settled  eventstore.Position // no open transaction has a message up to here
+	settled  eventstore.Position // no uncommitted message is at or below this position
 	claims   int
-	releases sync.WaitGroup // of messages that were claimed for nobody
+	releases sync.WaitGroup // pending releases of messages that were claimed but not handed over
 	full     core.Pacer
 	flow     flow
 	failed   bool // the last attempt met a temporary error
-	doubtful bool // a delivery may have been committed for nobody, and no commit has succeeded since
+	doubtful bool // a delivery's commit had an unknown outcome, and no commit has succeeded since
 	short    bool // the last claim was a bounded scan and found too few messages
 	likely   int  // how many messages the last claim found
-	evicted  bool // a claim has left its round, and none has succeeded since
+	evicted  bool // a claim was evicted from its round, and none has succeeded since
 
 	keysBounded bool // the queue has keyConcurrency now
 
-	rate      core.Rate // of the deliveries
+	rate      core.Rate // delivery rate limiter
 	perSecond float64   // this broker's share of the queue's delivery rate; 0: there is no limit
 	room      int       // how many messages this round may still deliver
 }
 
-// wake makes the dispatcher look again. The caller holds the broker's mu.
+// wake makes the dispatcher check for messages again. The caller holds the Deliverer's mu.
 func (d *dispatcher) wake() {
 	d.emptySince = time.Time{}
 	d.nudge()
@@ -105,7 +106,7 @@ func (d *dispatcher) attempt() {
 	d.failed = d.round() != nil
 }
 
-// gather waits a moment until the callers that were served together are back.
+// gather waits briefly for the callers served by the last claim to poll again.
 func (d *dispatcher) gather() {
 	d.deliverer.mu.Lock()
 	wait := d.gatherer.Wait(len(d.waiters), false)
@@ -113,15 +114,14 @@ func (d *dispatcher) gather() {
 	wait()
 }
 
-// pause returns how long the dispatcher may rest without a wake-up. If the search in its
-// queue takes long, the dispatcher does it itself. In the fallback check, all other queues
-// would wait for it.
+// pause returns how long the dispatcher may sleep without a wake-up. If its queue is slow to scan, the dispatcher polls
+// it itself, because the shared fallback check would delay all other queues.
 func (d *dispatcher) pause() time.Duration {
 	switch {
 	case d.failed:
 		return retryEvery
 	case d.room <= 0:
-		return min(max(d.rate.Wait(time.Now()), time.Millisecond), retryEvery) // the rate may be raised
+		return min(max(d.rate.Wait(time.Now()), time.Millisecond), retryEvery) // capped, because the rate limit may be raised
 	case d.short:
 		at, _ := d.full.Due(time.Now())
 		return min(fallbackEvery, time.Until(at))
@@ -132,7 +132,7 @@ func (d *dispatcher) pause() time.Duration {
 	}
 }
 
-// rest begins a pause. The dispatcher is not needed any more if it has no waiters.
+// rest marks the dispatcher as sleeping, and returns for how long. needed is false if it has no waiters and can exit.
 func (d *dispatcher) rest() (pause time.Duration, needed bool) {
 	pause = d.pause()
 	d.deliverer.mu.Lock()
@@ -144,7 +144,7 @@ func (d *dispatcher) rest() (pause time.Duration, needed bool) {
 	return pause, d.running
 }
 
-// round makes an attempt for each waiter. It answers only temporary errors.
+// round makes one claim attempt for each waiter. It returns only temporary errors.
 func (d *dispatcher) round() error {
 	d.short = false
 	d.bound()
@@ -232,8 +232,8 @@ func (d *dispatcher) take(line []*waiter) (group, rest []*waiter) {
 	return group, rest
 }
 
-// ration bounds how many messages the waiters of a claim want together. Waiters that want
-// more than their share get equal shares. A lone waiter gets what it wants.
+// ration caps the total number of messages that a claim's waiters request. Waiters that ask for more than their share
+// get equal shares. A single waiter is not capped.
 func ration(group []*waiter) {
 	if len(group) < 2 {
 		return
@@ -246,12 +246,10 @@ func ration(group []*waiter) {
 	}
 }
 
-// serve claims messages for waiters that take any message, until no messages are left for
-// them.
+// serve claims messages for waiters without a key filter, until none are left.
 //
-// A bounded scan may find too few messages. That is enough for waiters that can wait,
-// because the next full scan comes soon. If a waiter must be answered now, serve makes a
-// full scan at once.
+// A bounded scan may miss messages. That is fine for waiters that can wait for the next full scan. If a waiter needs
+// its response now, serve runs a full scan at once.
 func (d *dispatcher) serve(line []*waiter) error {
 	_, full := d.full.Due(time.Now())
 	for len(line) > 0 {
@@ -260,7 +258,7 @@ func (d *dispatcher) serve(line []*waiter) error {
 		}
 		group, rest := d.take(line)
 		if len(group) == 0 {
-			d.conclude(rest, nil) // the queue may deliver nothing now
+			d.conclude(rest, nil) // the delivery rate limit is used up
 			return nil
 		}
 		start := time.Now()
@@ -294,7 +292,8 @@ func (d *dispatcher) serve(line []*waiter) error {
 	return nil
 }
 
-// claimed notes a claim. If it found too few messages, the queue has none until a wake-up.
+// claimed records a claim's outcome. If it found fewer messages than requested, the queue counts as empty until the
+// next wake-up.
 func (d *dispatcher) claimed(served []*waiter, unserved int, took time.Duration, enough bool) {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -303,7 +302,7 @@ func (d *dispatcher) claimed(served []*waiter, unserved int, took time.Duration,
 	}
 	d.large = d.likely >= batch.MinItems
 	if len(served) > 0 {
-		if enough && !d.large && served[0].ack != nil { // these polls come straight back, and a small claim costs little more for twice as many
+		if enough && !d.large && served[0].ack != nil { // these callers poll again at once, and a small claim costs little more for twice as many polls
 			d.gatherer.Merge(max(0, len(d.waiters)-len(served)))
 		}
 		d.gatherer.Done(len(served), took)
@@ -328,8 +327,8 @@ func split(group []*waiter) (served, unserved []*waiter, enough bool) {
 	return served, unserved, enough
 }
 
-// mustBeSure reports whether a waiter would get an empty answer now. Only a full scan can
-// tell that there is no message for it.
+// mustBeSure reports whether a waiter is about to get an empty response, which requires a full scan to confirm that no
+// message is ready.
 func (d *dispatcher) mustBeSure(line []*waiter) bool {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -337,9 +336,8 @@ func (d *dispatcher) mustBeSure(line []*waiter) bool {
 	return slices.ContainsFunc(line, func(w *waiter) bool { return w.expired(now) })
 }
 
-// conclude ends an attempt. It answers waiters that got messages, waiters whose time is
-// over, waiters whose error is not temporary, waiters that carry acks, and waiters that want no messages any more. The
-// other waiters stay.
+// conclude ends an attempt. It completes the waiters that got messages, timed out, hit a permanent error, carry acks or
+// no longer want messages. The others keep waiting.
 func (d *dispatcher) conclude(waiters []*waiter, err error) {
 	dl := d.deliverer
 	dl.mu.Lock()
@@ -376,8 +374,8 @@ func (d *dispatcher) conclude(waiters []*waiter, err error) {
 	d.delivered(delivered)
 }
 
-// fit releases messages that are too large for the waiter's answer. The next claim asks for
-// as many messages as fitted, and each later claim for a few more.
+// fit releases the messages that did not fit into the waiter's response. The next claim asks for as many messages as
+// did fit, and each later claim for a few more.
 func (d *dispatcher) fit(w *waiter) {
 	switch {
 	case len(w.excess) > 0:
@@ -389,9 +387,8 @@ func (d *dispatcher) fit(w *waiter) {
 	}
 }
 
-// giveBack releases messages that were claimed for a waiter that does not get them. The next claim
-// waits for the release, because it must not deliver later messages first. The caller holds the
-// broker's mu.
+// giveBack releases messages that were claimed for a waiter but not handed to it. The next claim waits for the release,
+// so that it does not deliver later messages first. The caller holds the Deliverer's mu.
 func (d *dispatcher) giveBack(w *waiter, receipts []eventstore.Receipt) {
 	if len(receipts) == 0 {
 		return

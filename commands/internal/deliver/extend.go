@@ -14,7 +14,7 @@ import (
 // ExtendRequest asks for longer leases.
 type ExtendRequest struct {
 	SettleRequest
-	Lease time.Duration // from now on; 0: the queue's lease
+	Lease time.Duration // counted from now; 0: the queue's lease
 }
 
 const extendSQL = `-- commands.extend
@@ -53,8 +53,8 @@ func (dl *Deliverer) checkLease(lease time.Duration) (pgtype.Interval, error) {
 // extension is the result of extending leases.
 type extension struct {
 	SettleResult
-	until  time.Time                         // the earliest of the new ends, by the database's clock
-	leases map[leaseEnd][]eventstore.Receipt // the extended receipts
+	until  time.Time                         // the earliest new lease deadline, by the database's clock
+	leases map[leaseEnd][]eventstore.Receipt // the extended receipts, by their new lease deadline
 	// overdue are the failed receipts that are past the processing timeout.
 	overdue map[eventstore.Receipt]bool
 }

@@ -10,14 +10,15 @@ import (
 	"leat/eventstore/quiet"
 )
 
-// maxCheck is how long a fallback check may take: 1/20 of the time.
+// maxCheck is the time budget of a fallback check: 1/20 of its interval.
 const maxCheck = fallbackEvery / core.FullScanShare
 
-// checkPerQueue is the time that each queue adds to maxCheck. A claim for each would cost more.
+// checkPerQueue is the extra time budget per queue, on top of maxCheck. A separate claim for each queue would cost
+// more.
 const checkPerQueue = 200 * time.Microsecond
 
-// Each queue costs a few index descents, whatever the planner thinks of the tables. Without
-// limit, it might read all messages of all queues at once.
+// The check costs a few index lookups per queue, whatever the table statistics say. Without the LIMIT clauses, the
+// planner might read all messages of all queues.
 const (
 	lookPlanSQL = `-- commands.lookPlan
 select set_config('enable_seqscan', 'off', true),
@@ -62,14 +63,14 @@ func (dl *Deliverer) ensureFallbackCheck() {
 	}
 }
 
-// fallbackCheck finds messages that came without a wake-up. In one statement it asks for
-// all queues whose dispatchers rest. It does so each second. If the notifier wants it more often,
-// the checks in between cover only queues with new events. While the log does not move, it asks only for queues
-// that have just begun to rest. It ends when no dispatcher rests.
+// fallbackCheck polls for messages that arrived without a wake-up. Each second, one statement checks all queues with a
+// sleeping dispatcher. If the notifier asks for more frequent checks, the extra ones cover only queues with new events.
+// While the log is idle, it checks only queues whose dispatchers have just gone to sleep. It exits when no dispatcher
+// is sleeping.
 func (dl *Deliverer) fallbackCheck() {
 	defer dl.env.Leave()
 	var (
-		full time.Time           // of the last check of all queues
+		full time.Time           // time of the last check of all queues
 		seen eventstore.Position // the checks have covered all events up to here
 		scan quiet.Scan
 	)
@@ -117,7 +118,7 @@ func (dl *Deliverer) due(scan *quiet.Scan, queues int) bool {
 	return scan.Due(ctx, dl.env.Pool, queues)
 }
 
-// Reading the log has to be cheaper than checking all queues.
+// Thresholds that decide when reading the new events is cheaper than checking every queue.
 const (
 	fewQueues      = 8
 	eventsPerQueue = 10
@@ -144,8 +145,8 @@ func (dl *Deliverer) changedQueues(seen *eventstore.Position, most int) (queues 
 	return slices.DeleteFunc(queues, func(id eventstore.ChannelID) bool { return dl.dispatchers[id] == nil }), known
 }
 
-// resting returns the queues whose dispatchers rest, and those of them that it has not returned during this rest.
-// If none rests, the fallback check ends.
+// resting returns the queues with a sleeping dispatcher, and the subset not yet checked during this sleep. If there are
+// none, the fallback check ends.
 func (dl *Deliverer) resting() (queues, unchecked []eventstore.ChannelID) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
@@ -156,7 +157,7 @@ func (dl *Deliverer) resting() (queues, unchecked []eventstore.ChannelID) {
 		if !d.checked {
 			d.checked, unchecked = true, append(unchecked, id)
 		}
-		if queues = append(queues, id); len(d.waiters) == 0 { // a Reservation has served the last one
+		if queues = append(queues, id); len(d.waiters) == 0 { // a Reservation has served the last waiter
 			d.nudge()
 		}
 	}
@@ -164,10 +165,9 @@ func (dl *Deliverer) resting() (queues, unchecked []eventstore.ChannelID) {
 	return queues, unchecked
 }
 
-// findReady returns the queues whose dispatchers have to look for messages: queues that have
-// messages to deliver, and deleted queues. If the views are lost, or after an error, these are
-// all queues, so that each dispatcher tells the error to its waiters. After a slow check these
-// are all queues too: a dispatcher whose queue takes long to search then looks for itself.
+// findReady returns the queues whose dispatchers must be woken: those with deliverable messages, and deleted ones. If
+// the views are lost or the check fails, it returns all queues, so that each dispatcher reports the error to its
+// waiters. It does the same after a slow check, so that the dispatcher of the slow queue takes over polling it.
 func (dl *Deliverer) findReady(queues []eventstore.ChannelID) (found []eventstore.ChannelID) {
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()

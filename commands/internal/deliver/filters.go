@@ -10,12 +10,12 @@ import (
 const readyKeysSQL = `-- commands.readyKeys
 select leat_core.ready_keys($1, $2)`
 
-// promising returns those of the waiters with a key filter for which a claim may find messages, and ends the attempt of
-// the others. One statement asks for all their keys, so a message does not cost a claim for each consumer of another key.
-// A waiter that has to be answered now always gets its claim.
+// promising returns the key-filtered waiters for which a claim may find messages, and ends the attempt for the others.
+// One statement checks all their keys, so that a message does not trigger a claim for every consumer of another key. A
+// waiter that needs its response now always gets a claim.
 func (d *dispatcher) promising(filtering []*waiter) []*waiter {
 	if !slices.ContainsFunc(filtering, func(w *waiter) bool { return !slices.Equal(w.req.RoutingKeys, filtering[0].req.RoutingKeys) }) {
-		return filtering // they share one claim
+		return filtering // all want the same keys, so one claim serves them
 	}
 	var keys, found []string
 	for _, w := range filtering {
@@ -25,7 +25,7 @@ func (d *dispatcher) promising(filtering []*waiter) []*waiter {
 	ctx, cancel := dl.env.BatchContext()
 	defer cancel()
 	if err := stmt.QueryRow(ctx, dl.env.Pool, readyKeysSQL, []any{d.channel.ID, keys}, &found); err != nil {
-		return filtering // the claims say why
+		return filtering // the claims will report the error
 	}
 	ready := make(map[string]bool, len(found))
 	for _, key := range found {

@@ -5,19 +5,18 @@ import (
 	"time"
 )
 
-// Bounds of the messages that a waiter may get before the next waiter gets any.
+// Limits of the round-robin quantum: how many messages one waiter gets before the next is served.
 const (
 	flowTime = 100 * time.Millisecond
 	maxGrain = 16
 )
 
-// flow knows how many messages a queue delivered lately. A claim divides the messages that
-// it finds evenly among the waiters. But a delivery costs several times as much as a
-// message in it. So under load, waiters take turns and get several messages at once. Their
-// number is at most the average of what each waiter got lately. So the shares become even
-// as fast.
+// flow tracks a queue's recent delivery rate, to size the round-robin quantum. A claim normally splits its messages
+// evenly among the waiters, but a delivery costs several times as much as a message in it. So under load, waiters take
+// turns and get several messages at once. The quantum is at most the recent average per waiter, so shares even out
+// within that same period.
 type flow struct {
-	sum float64 // messages; decays with time
+	sum float64 // recently delivered messages, as a decaying sum
 	at  time.Time
 }
 
@@ -31,7 +30,7 @@ func (f *flow) now(now time.Time) float64 {
 	return f.sum * math.Exp(-now.Sub(f.at).Seconds()/flowTime.Seconds())
 }
 
-// grain returns how many messages a waiter gets at least, as long as there are messages.
+// grain returns the round-robin quantum: the minimum number of messages per waiter, while messages last.
 func (f *flow) grain(now time.Time, waiters int) int {
 	return max(1, min(maxGrain, int(f.now(now))/max(1, waiters)))
 }

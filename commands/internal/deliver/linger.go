@@ -6,15 +6,16 @@ import (
 )
 
 const (
-	idleAcksEvery = 10 * time.Millisecond // how often the acks of idle consumers commit at most
+	idleAcksEvery = 10 * time.Millisecond // minimum interval between commits of idle consumers' acks
 	leaseMargin   = time.Second           // an ack waits only if this much of its lease remains afterwards
 )
 
-// linger lets the ack of an idle consumer wait for those of others, so that they share a commit. Consumers that keep up with their
-// queues get their messages in turns, so each of their acks would otherwise have a transaction to itself.
+// linger briefly delays an idle consumer's ack, so that it can share a commit with others. Consumers that keep up with
+// their queues get messages in turns, so each of their acks would otherwise need its own transaction.
 //
-// A consumer is idle if it acks all that it has, and waits for more with room to spare. So the wait delays no work, even if the
-// consumer goes on only after the response: its next delivery ends the wait.
+// A consumer is idle if it is acking all its messages and is waiting for more, with room in its prefetch window. The
+// delay therefore holds up no work, even if the consumer waits for the ack's response: its next delivery ends the
+// delay.
 func (c *Consumer) linger(ctx context.Context, receipts int) {
 	c.mu.Lock()
 	idle := c.waiting && c.Independent() && receipts == c.outstanding.len() && receipts < c.request.Prefetch

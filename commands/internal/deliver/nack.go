@@ -22,8 +22,8 @@ const (
 type NackRequest struct {
 	SettleRequest
 	Action     string         // default RetryAction
-	Delay      *time.Duration // of a retry, instead of the policy's
-	Reason     string         // for the log and the dead letter, which keep 1,024 bytes
+	Delay      *time.Duration // retry delay; overrides the policy's backoff
+	Reason     string         // stored in the log and the dead letter, truncated to 1,024 bytes
 	ErrorClass string         // a class in the queue's NonRetryable list dead-letters the message at once
 	Stack      string         // stack trace and chain of causes, of which the log keeps 8 KiB
 }

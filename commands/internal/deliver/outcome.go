@@ -6,7 +6,7 @@ import (
 	"leat/eventstore"
 )
 
-// Outcomes of a receipt, as leat_core.receipt_outcome answers them.
+// Receipt outcomes returned by leat_core.receipt_outcome.
 const (
 	outcomeInFlight     = "in_flight"
 	outcomeAcked        = "acked"
@@ -32,8 +32,8 @@ var failures = map[string]FailedReceipt{
 	outcomeUnknown:      {Code: eventstore.ReceiptUnknown, Message: "No delivery of this queue has this receipt."},
 }
 
-// addOutcome counts a receipt that was not in flight any more. An outcome in same means
-// that the command was done before. Any other outcome is a failure.
+// addOutcome counts a receipt that was no longer in flight. An outcome listed in same counts as an idempotent repeat;
+// any other is a failure.
 func (r *SettleResult) addOutcome(receipt eventstore.Receipt, outcome string, same []string) {
 	if slices.Contains(same, outcome) {
 		r.AlreadySettled++

@@ -24,7 +24,7 @@ type holding struct {
 // leaseEnd says when a lease ends.
 type leaseEnd struct {
 	at      time.Time // by this broker's clock
-	timeout bool      // this is the processing timeout
+	timeout bool      // the lease ends at the processing timeout
 }
 
 // leaseGroup is a group of deliveries whose leases end together.
@@ -47,8 +47,8 @@ func (o *outstanding) find(r eventstore.Receipt) holding {
 	return holding{}
 }
 
-// add notes receipts and the end of their lease. Receipts that were outstanding before get
-// the new end. attempt returns the attempt of the receipt with an index.
+// add records receipts with their lease deadline, replacing any earlier deadline. attempt returns the attempt number of
+// the i-th receipt.
 func (o *outstanding) add(receipts []eventstore.Receipt, end leaseEnd, attempt func(int) int) {
 	group := &leaseGroup{end: end, receipts: receipts, left: len(receipts)}
 	for i, r := range receipts {
@@ -60,7 +60,7 @@ func (o *outstanding) add(receipts []eventstore.Receipt, end leaseEnd, attempt f
 	}
 }
 
-// remove removes receipts, and answers how many of them were outstanding.
+// remove removes receipts, and returns how many of them were outstanding.
 func (o *outstanding) remove(receipts []eventstore.Receipt) (n int) {
 	for _, r := range receipts {
 		if group := o.find(r).group; group != nil {
@@ -72,7 +72,7 @@ func (o *outstanding) remove(receipts []eventstore.Receipt) (n int) {
 	return n
 }
 
-// leave counts a receipt out of its group, which may be nil.
+// leave decrements the group's count of outstanding receipts. group may be nil.
 func (o *outstanding) leave(group *leaseGroup) {
 	if group == nil {
 		return
@@ -82,8 +82,8 @@ func (o *outstanding) leave(group *leaseGroup) {
 	}
 }
 
-// expire removes deliveries whose lease has ended. It answers when the next lease ends, or
-// the zero time, and which deliveries have reached the processing timeout.
+// expire removes deliveries whose lease has expired. It returns the next lease deadline, or the zero time, and the
+// deliveries that reached the processing timeout.
 func (o *outstanding) expire(now time.Time) (next time.Time, timedOut []eventstore.Receipt) {
 	for len(o.groups) > 0 {
 		group := o.groups[0]
@@ -149,7 +149,7 @@ func (o *outstanding) oldest() (delivery eventstore.Position) {
 	return delivery
 }
 
-// leaseHeap is a heap with the group on top that ends first.
+// leaseHeap is a min-heap of lease groups, ordered by deadline.
 type leaseHeap []*leaseGroup
 
 func (h leaseHeap) Len() int           { return len(h) }
@@ -161,7 +161,7 @@ func (h leaseHeap) Swap(i, j int) {
 }
 
 func (h *leaseHeap) Push(x any) {
-	group := x.(*leaseGroup) // nothing else is pushed
+	group := x.(*leaseGroup) // the heap holds only lease groups
 	group.place = len(*h)
 	*h = append(*h, group)
 }

@@ -37,11 +37,11 @@ type Delivery struct {
 	Attempt         int // 1 at the first delivery
 	PublishedAt     time.Time
 	LeaseUntil      time.Time
-	CausedBy        []eventstore.MessageID // of a copy: those of its origin
+	CausedBy        []eventstore.MessageID // a copy has the causes of its origin
 	// Redelivered says that a consumer may have seen the message. It is also true at the first attempt if the message is
 	// older than the last restore or asynchronous failover of the database, which can lose the record of a delivery.
 	Redelivered bool
-	source      eventstore.ChannelID // PublishedTo, if that is another channel
+	source      eventstore.ChannelID // the ID of PublishedTo, if that is another channel
 }
 
 // Poll implements commands.Broker.Poll.
@@ -57,9 +57,9 @@ func (dl *Deliverer) Poll(ctx context.Context, req PollRequest) ([]Delivery, err
 	return dl.poll(ctx, req)
 }
 
-// poll serves a checked request.
+// poll serves a validated request.
 func (dl *Deliverer) poll(ctx context.Context, req PollRequest) ([]Delivery, error) {
-	if req.Wait > 0 && eventstore.IsName(req.Queue) { // the queue may get its DeleteAfter during the wait
+	if req.Wait > 0 && eventstore.IsName(req.Queue) { // DeleteAfter may be set on the queue during the wait
 		dl.tracker.Add(req.Queue, 1)
 		defer dl.tracker.Add(req.Queue, -1)
 	}
@@ -92,7 +92,7 @@ func (dl *Deliverer) pollOnce(ctx context.Context, req PollRequest, deadline tim
 	}
 }
 
-// temporary reports whether a poll may wait until the error is over.
+// temporary reports whether an error is transient, so that a poll can keep waiting.
 func temporary(err error) bool {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	return ok && e.Code.Temporary()

@@ -15,7 +15,7 @@ const (
 	LookSQL  = lookSQL
 )
 
-// Polls counts all polls, those for which no claim runs, and those of them that have found no message.
+// Polls counts all polls, the polls with no claim in progress, and the subset of those that found no message.
 func (dl *Probe) Polls() (all, atRest, waiting int) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()

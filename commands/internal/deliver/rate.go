@@ -4,11 +4,11 @@ import (
 	"time"
 )
 
-// bound reads the queue's limits, and asks how many messages it may deliver now.
+// bound reloads the queue's limits, and computes how many messages it may deliver now.
 func (d *dispatcher) bound() {
 	ctx, cancel := d.deliverer.env.BatchContext()
 	defer cancel()
-	// The settings may be newer than those of d.channel. If they cannot be read, the claim says why.
+	// The settings may be newer than d.channel. If reading them fails, the claim will report the error.
 	ch, err := d.deliverer.env.Channels.Find(ctx, d.deliverer.env.Pool, d.channel.Name)
 	d.keysBounded = ch.KeysBounded
 	if d.room = unlimited; err == nil && ch.DeliveryRate > 0 {
@@ -28,8 +28,7 @@ func (d *dispatcher) delivered(messages int) {
 	}
 }
 
-// allot makes a group of waiters want no more messages together than the queue may deliver. Each of them
-// may want one.
+// allot caps the total that a group of waiters requests at what the rate limit allows, with at least one message each.
 func (d *dispatcher) allot(group []*waiter) {
 	left := d.room - len(group)
 	for _, w := range group {

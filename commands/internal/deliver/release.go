@@ -47,10 +47,9 @@ func (dl *Deliverer) releaseSettlement(ctx context.Context, s settlement, delay 
 	return result, err
 }
 
-// returned makes the next short claim start before released messages. So these are
-// delivered before newer messages. Call it before the release, because a claim may see the
-// released messages at once. Call it again after the release, for a claim that ran at the
-// same time.
+// returned rewinds the next bounded scan to before the released messages, so that they are delivered ahead of newer
+// ones. Call it before the release, because a claim may see the messages at once, and again afterwards, in case a claim
+// ran concurrently.
 func (dl *Deliverer) returned(queue eventstore.ChannelID, receipts []eventstore.Receipt) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
@@ -63,7 +62,7 @@ func (dl *Deliverer) returned(queue eventstore.ChannelID, receipts []eventstore.
 	}
 }
 
-// Bounds of giveBack.
+// Limits on how giveBack releases and retries.
 const (
 	giveBackWithin = 5 * time.Second
 	giveBackEvery  = 100 * time.Millisecond

@@ -19,20 +19,20 @@ import (
 // RelieveRequest names a consumer whose messages are to go to other consumers.
 type RelieveRequest struct {
 	Queue      string
-	Actor      string // who asks, for the log
-	Consumer   string // as the list of consumers has it
+	Actor      string // the caller, recorded in the log
+	Consumer   string // the name shown in the consumer list
 	Address    string // only the connection from this address; "": all connections, and what the consumer has polled
 	Disconnect bool   // also end the connections
 }
 
-// RelieveResult says what Relieve has found.
+// RelieveResult counts the consumer's connections and released messages.
 type RelieveResult struct {
 	Connections int
-	Released    int // messages
+	Released    int // number of messages released
 }
 
-// Only the broker that has a connection knows its messages, and can keep it from getting them again. So Relieve leaves an
-// order in leat.consumer_orders for each such broker, which watchUses finds.
+// Only the broker that holds a connection knows its messages, and can avoid redelivering them to it. So Relieve writes
+// a request for each such broker to leat.consumer_orders, where watchUses picks it up.
 const (
 	orderWithin = 10 * time.Second
 	answerEvery = 50 * time.Millisecond
@@ -75,7 +75,7 @@ func (dl *Deliverer) Relieve(ctx context.Context, req RelieveRequest) (result Re
 	if err := f.Err(); err != nil {
 		return result, err
 	}
-	dl.env.Channels.Forget(req.Queue) // it may have been declared again
+	dl.env.Channels.Forget(req.Queue) // the queue may have been recreated
 	ch, err := dl.env.Channels.FindQueue(ctx, dl.env.Pool, req.Queue)
 	if err != nil {
 		return result, err
@@ -99,7 +99,8 @@ func (dl *Deliverer) Relieve(ctx context.Context, req RelieveRequest) (result Re
 	return result, nil
 }
 
-// order asks the consumer's brokers, and waits for their answers. silent counts those that gave none.
+// order sends the request to the consumer's brokers, and waits for their responses. silent counts the brokers that did
+// not respond.
 func (dl *Deliverer) order(ctx context.Context, ch core.Channel, req RelieveRequest) (result RelieveResult, silent int, err error) {
 	id, pool := rand.Text(), dl.env.Pool
 	err = stmt.Run(ctx, pool, stmt.NoRow(orderSQL, id, ch.ID, req.Consumer, req.Address, req.Disconnect, req.Actor,
@@ -107,7 +108,7 @@ func (dl *Deliverer) order(ctx context.Context, ch core.Channel, req RelieveRequ
 	if err != nil {
 		return result, 0, err
 	}
-	defer func() { _ = stmt.Run(ctx, pool, stmt.NoRow(forgetOrdersSQL, id)) }() // otherwise a later request deletes them
+	defer func() { _ = stmt.Run(ctx, pool, stmt.NoRow(forgetOrdersSQL, id)) }() // if this fails, a later request deletes the rows
 	if err := dl.obey(ctx); err != nil {
 		return result, 0, err
 	}
@@ -122,7 +123,8 @@ func (dl *Deliverer) order(ctx context.Context, ch core.Channel, req RelieveRequ
 	}
 }
 
-// releaseHeld releases what the consumer has without a connection: from polls, or from a connection that has ended.
+// releaseHeld releases the consumer's leases that have no live connection: those from polls or from a closed
+// connection.
 func (dl *Deliverer) releaseHeld(ctx context.Context, ch core.Channel, req RelieveRequest) (released int, err error) {
 	var receipts []eventstore.Receipt
 	err = stmt.Run(ctx, dl.env.Pool, stmt.Statement{SQL: heldBySQL, Args: []any{ch.ID, req.Consumer}, Read: func(rows pgx.Rows) (err error) {
@@ -168,13 +170,13 @@ type order struct {
 	Actor             string
 }
 
-// covers compares names as the list of consumers cuts them.
+// covers reports whether the order applies to a consumer. Names are truncated as in the consumer list.
 func (o *order) covers(c *Consumer) bool {
 	return c.channel.ID == o.Queue && (o.Address == "" || o.Address == c.request.Client) &&
 		fmt.Sprintf("%.200s", c.request.Consumer) == fmt.Sprintf("%.200s", o.Consumer)
 }
 
-// obey carries out the orders for this broker.
+// obey executes this broker's requests in leat.consumer_orders.
 func (dl *Deliverer) obey(ctx context.Context) error {
 	dl.obeying.Lock()
 	defer dl.obeying.Unlock()
@@ -202,7 +204,8 @@ func (dl *Deliverer) obey(ctx context.Context) error {
 	return nil
 }
 
-// relieve releases the messages of consumers. All of them leave the line first, so that none gets those of another.
+// relieve releases the consumers' messages. It first stops deliveries to all of them, so that none receives another's
+// messages.
 func (dl *Deliverer) relieve(ctx context.Context, consumers []*Consumer, o *order) (released int, err error) {
 	for _, c := range consumers {
 		c.stayAway(true)

@@ -7,11 +7,11 @@ import (
 	"leat/eventstore"
 )
 
-// Bounds of direct delivery.
+// Limits of direct delivery, in which a publish hands its messages straight to a waiting consumer.
 const (
-	mostDirect     = 100                   // messages; for more, a claim costs little
-	reserveWait    = 10 * time.Millisecond // for a claim that is due
-	reserveBackoff = 50 * time.Millisecond // after the database has refused a direct delivery
+	mostDirect     = 100                   // maximum batch size; above it, a separate claim adds little
+	reserveWait    = 10 * time.Millisecond // how long Reserve waits for a pending claim
+	reserveBackoff = 50 * time.Millisecond // pause after the database has refused a direct delivery
 )
 
 // Reservation holds a waiting consumer for a publish, which delivers its messages in its own transaction
@@ -24,9 +24,9 @@ type Reservation struct {
 	leave      func()
 }
 
-// Reserve returns the consumer that a claim would give all of a queue's next messages to, or nil. The caller has to
-// call Deliver. With patient, it waits for a claim that is due, if that will probably leave such a consumer. Otherwise the
-// claim for one publish would keep the next publish from delivering, and so on for as long as the queue is busy.
+// Reserve returns the consumer that a claim would give all of a queue's next messages to, or nil. The caller must call
+// Deliver. If patient is true, it waits for a pending claim that will probably leave such a consumer. Otherwise the
+// claim for one publish would prevent direct delivery of the next, and so on for as long as the queue is busy.
 func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, patient bool) *Reservation {
 	dl.mu.Lock()
 	d := dl.dispatchers[queue]
@@ -59,7 +59,7 @@ func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, patient b
 	return nil
 }
 
-// endTurn ends an attempt, and the wait of Reserve for it.
+// endTurn ends an attempt, and wakes any Reserve call that is waiting for it.
 func (d *dispatcher) endTurn() {
 	d.turn.Unlock()
 	d.deliverer.mu.Lock()
@@ -70,7 +70,7 @@ func (d *dispatcher) endTurn() {
 	}
 }
 
-// reserve marks the first waiter, if the queue is empty and the waiter is due all the messages.
+// reserve reserves the first waiter, if the queue is empty and the waiter's fair share covers all the messages.
 func (d *dispatcher) reserve(messages int) *waiter {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -105,7 +105,8 @@ func (r *Reservation) AppendArgs(args []any) []any {
 	return append(args, r.dispatcher.from.last()-1, consumer, lease)
 }
 
-// Deliver ends the reservation. err is the result of the publish's commit. Without deliveries, the consumer goes on waiting.
+// Deliver ends the reservation. err is the result of the publish's commit. If there are no deliveries, the consumer
+// keeps waiting.
 func (r *Reservation) Deliver(deliveries []Delivery, err error) {
 	if len(deliveries) > 0 {
 		r.waiter.deliveries = deliveries

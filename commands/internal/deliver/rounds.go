@@ -11,11 +11,11 @@ import (
 	"leat/commands/internal/stmt"
 )
 
-// Bounds of a round.
+// Limits of a round, the transaction that acks and claims share.
 const (
-	roundClaims   = 64                     // how many queues it claims from
-	roundTimeout  = 500 * time.Millisecond // of each claim
-	roundFailures = 4                      // after so many, all claims leave: the cause may be common to them, and the acks wait
+	roundClaims   = 64                     // maximum number of queues per round
+	roundTimeout  = 500 * time.Millisecond // statement timeout of each claim
+	roundFailures = 4                      // failed claims after which all are evicted, so that the acks can commit
 )
 
 // newRounds makes the coalescer for acks and short claims, which consumers send all the
@@ -39,11 +39,12 @@ type roundClaim struct {
 	*claimJob
 	acks        []*ackJob
 	keysBounded bool          // the queue has keyConcurrency
-	took        time.Duration // of a full scan: the transaction, without the full scans of other queues
-	evicted     bool          // the claim failed or took too long, so the round went on without it and its acks
+	took        time.Duration // for a full scan: the transaction's duration, minus the full scans of other queues
+	evicted     bool          // the claim failed or timed out, so the round was retried without it and its acks
 }
 
-// Size weighs a queue with keyConcurrency so that a round has only one, because its claim takes up to 1,024 locks.
+// Size gives a queue with keyConcurrency so much weight that a round can hold only one, because its claim takes up to
+// 1,024 locks.
 func (c *roundClaim) Size() (items, weight int) {
 	items = c.likely
 	for _, a := range c.acks {
@@ -109,9 +110,9 @@ func (dl *Deliverer) commitRound(acks []*ackJob, claims []*roundClaim) (failed i
 	}
 	failed = -1
 	timeout := []any{dl.roundTimeout.Milliseconds()}
-	clock := make([]time.Time, len(claims)+1) // the database's, before each claim; read only around full scans
+	clock := make([]time.Time, len(claims)+1) // database time before each claim; read only around full scans
 	for i, c := range claims {
-		if c.commit == nil { // otherwise the claim is repeated
+		if c.commit == nil { // a retried claim keeps its commit watch
 			c.commit = dl.watchCommit(c.channel.ID)
 		}
 		if c.full() || i == 0 && !lone || i > 0 && claims[i-1].full() {
@@ -131,7 +132,8 @@ func (dl *Deliverer) commitRound(acks []*ackJob, claims []*roundClaim) (failed i
 	return failed, err
 }
 
-// timeScans sets how long each full scan would have taken without the others. So a slow one makes only its own queue leave the rounds.
+// timeScans attributes a round's duration to its full scans, so that a slow scan excludes only its own queue from
+// shared rounds.
 func timeScans(claims []*roundClaim, clock []time.Time, total time.Duration) {
 	for i, c := range claims {
 		if c.took = 0; c.full() && len(claims) > 1 {

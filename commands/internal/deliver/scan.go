@@ -12,10 +12,10 @@ import (
 // maxSharedScan is how long a queue's last full scan may have taken if the next one is to run in a round.
 const maxSharedScan = 50 * time.Millisecond
 
-// errEvicted says that a claim and its acks have had no effect in a round, and have to run by themselves.
+// errEvicted means that a claim and its acks were dropped from a shared round without effect, and must run separately.
 var errEvicted = errors.New("the claim has left its round")
 
-// shares reports whether the next scan runs in a round, where other queues wait for it.
+// shares reports whether the next scan runs in a shared round, where it can delay other queues.
 func (d *dispatcher) shares(full bool) bool {
 	return !d.evicted && (!full || d.full.Took <= maxSharedScan)
 }

@@ -20,13 +20,12 @@ type SettleRequest struct {
 	Receipts []string
 }
 
-// SettleResult says what became of the receipts. Each receipt is either counted or listed
-// in Failed.
+// SettleResult is the outcome of a settlement. Each receipt is either counted or listed in Failed.
 type SettleResult struct {
 	Settled        int
 	AlreadySettled int // settled before in the same way, or named twice in this request
 	Failed         []FailedReceipt
-	Position       eventstore.Position // the events of the request are at or below it
+	Position       eventstore.Position // upper bound on the positions of the request's events
 }
 
 // FailedReceipt is a receipt that changed nothing.
@@ -36,7 +35,7 @@ type FailedReceipt struct {
 	Message string
 }
 
-// status of a receipt in the answer of an SQL function.
+// status is the per-receipt status that an SQL function returns.
 type status int16
 
 const (
@@ -44,12 +43,12 @@ const (
 	notInFlight
 )
 
-// settlement is a checked SettleRequest.
+// settlement is a validated SettleRequest.
 type settlement struct {
 	channel  core.Channel
 	actor    string
 	receipts []eventstore.Receipt
-	repeated int // receipts that the request names again
+	repeated int // number of duplicate receipts in the request
 }
 
 // prepareSettle checks a request and looks up its queue.
@@ -126,7 +125,7 @@ select leat_core.receipt_outcome($1, u.delivery, u.message)
 from unnest($2::bigint[], $3::bigint[]) with ordinality u (delivery, message, n)
 order by u.n`
 
-// settle runs a statement that answers statuses and a position. For same see settled.
+// settle runs a statement that returns statuses and a position. See settled for the parameter same.
 func (dl *Deliverer) settle(ctx context.Context, s settlement, same []string, sql string, args ...any) (SettleResult, error) {
 	var (
 		statuses []status
@@ -146,8 +145,7 @@ func bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, core.BatchTimeout)
 }
 
-// settled counts the statuses of a settlement. same are the outcomes that the command
-// itself leads to.
+// settled builds a settlement's result from its statuses. same lists the outcomes that count as an idempotent repeat.
 func (dl *Deliverer) settled(
 	ctx context.Context, s settlement, statuses []status, position eventstore.Position, same ...string,
 ) (SettleResult, error) {

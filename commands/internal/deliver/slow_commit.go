@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	slowCommit   = 500 * time.Millisecond // after a faster commit, leases stay as they are
-	mostRestarts = 3                      // of one lease, if these commits are slow, too
+	slowCommit   = 500 * time.Millisecond // a commit slower than this has its leases restarted
+	mostRestarts = 3                      // restarts per lease, if the restarts also commit slowly
 )
 
 // commitWatch follows a transaction that delivers messages of a queue. Their leases run while it commits, which can take
@@ -26,7 +26,7 @@ type commitWatch struct {
 	deliverer *Deliverer
 	queue     eventstore.ChannelID
 	began     time.Time
-	timer     *time.Timer   // runs announce; nil: it was stopped in time
+	timer     *time.Timer   // triggers announce; nil if it was stopped before firing
 	finished  chan struct{} // an unbuffered signal that ends announce
 }
 
@@ -44,8 +44,8 @@ func (c *commitWatch) slow() bool {
 	return c != nil && c.timer != nil
 }
 
-// finish follows the commit, whose result is err. The waiters keep only messages that are still theirs, and none after
-// an error. A nil watch stands for a fast commit.
+// finish is called after the commit, whose outcome is err. The waiters keep only the messages that they still lease,
+// and none after an error. A nil watch means that the commit was fast.
 func (c *commitWatch) finish(waiters []*waiter, err error) error {
 	if c.slow() {
 		if err == nil {
@@ -73,7 +73,8 @@ delete from leat.slow_commits s
 where (s.channel_id = $1 and s.broker = $2) or s.until < clock_timestamp()`
 )
 
-// announce tells the sweepers of all brokers about the commit, until finish. If this broker dies, the notice runs out.
+// announce records the slow commit in leat.slow_commits until finish, so that no broker's sweeper expires its leases.
+// If this broker dies, the record expires.
 func (c *commitWatch) announce() {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -99,7 +100,8 @@ func (c *commitWatch) note(sql string, args ...any) {
 	}
 }
 
-// restartLeases gives the waiters whole leases. If that commit is slow as well, the next one allows for its own duration.
+// restartLeases resets the waiters' leases to their full length. If that commit is slow too, the next restart adds an
+// allowance for the delay.
 func (c *commitWatch) restartLeases(waiters []*waiter) error {
 	waiters = slices.DeleteFunc(slices.Clone(waiters), func(w *waiter) bool { return len(w.deliveries) == 0 })
 	var allowance time.Duration
@@ -127,7 +129,7 @@ type leased struct {
 	Delivery eventstore.Position
 	Messages []eventstore.MessageID
 	Until    time.Time
-	Left     float64 // seconds
+	Left     float64 // remaining lease time in seconds
 }
 
 // restart runs one transaction for waiters that have a delivery each.
@@ -158,7 +160,7 @@ func (c *commitWatch) restart(waiters []*waiter, allowance time.Duration) error 
 		return err
 	}
 	for i, w := range waiters {
-		var lease leased // of a delivery that is over
+		var lease leased // stays zero if the delivery has ended
 		if at := slices.IndexFunc(held, func(l leased) bool { return l.Delivery == deliveries[i] }); at >= 0 {
 			lease = held[at]
 		}
@@ -180,8 +182,8 @@ func uncertain(err error) bool {
 const probeCommitSQL = `-- commands.probeCommit
 select leat_core.durable_position(-1, true)`
 
-// probeCommit follows a delivery with an unknown outcome, and fails until commits succeed again. A commit that gives up
-// waiting for a standby takes effect nevertheless, so each further claim would cost more messages an attempt.
+// probeCommit runs after a delivery with an unknown outcome, and fails until commits succeed again. A commit that gives
+// up waiting for a standby still takes effect, so each further claim would waste an attempt of more messages.
 func (d *dispatcher) probeCommit() error {
 	if !d.doubtful {
 		return nil

@@ -16,7 +16,7 @@ import (
 	"leat/eventstore"
 )
 
-// uses has the consumers of this broker. leat.queue_uses has their numbers, for the other brokers.
+// uses is the registry of this broker's consumers. Their counts are shared with other brokers in leat.queue_uses.
 type uses struct {
 	mu     sync.Mutex
 	queues map[eventstore.ChannelID]*queueUse
@@ -29,7 +29,7 @@ type queueUse struct {
 	consumers []*Consumer   // in the order of their arrival
 	stale     bool          // leat.queue_uses does not have these consumers yet
 	first     bool          // no other broker has a Single consumer that came earlier
-	writing   chan struct{} // holds an item while a call of note runs
+	writing   chan struct{} // mutex that serializes calls of note
 }
 
 // queue returns the consumers of a queue. The caller holds mu.
@@ -42,7 +42,7 @@ func (u *uses) queue(id eventstore.ChannelID) *queueUse {
 	return q
 }
 
-// add adds a consumer. Beside an Exclusive consumer there is no other one.
+// add registers a consumer. It fails if an Exclusive consumer would have to share the queue.
 func (u *uses) add(c *Consumer) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -86,7 +86,7 @@ func (q *queueUse) since() *time.Time {
 	return nil
 }
 
-// lead notes whether the first Single consumer of this broker is that of all brokers.
+// lead records whether this broker's first Single consumer is also the first across all brokers.
 func (q *queueUse) lead(first bool) {
 	if q.first != first {
 		q.first = first
@@ -110,8 +110,8 @@ func queueInUse(c *Consumer) *eventstore.Error {
 	return eventstore.NewError(eventstore.QueueInUse, "The queue %s has an exclusive consumer.", c.channel.Name)
 }
 
-// Consumers of a queue begin one after another, and not while the queue is being deleted. They commit durably:
-// a queue without a record of its consumer could be deleted as unused.
+// Consumer registrations on a queue are serialized with each other and with its deletion. They commit durably, because
+// a queue that lost the record of its consumer could be deleted as unused.
 const (
 	briefLocksSQL = `-- commands.briefLocks
 select set_config('lock_timeout', $1, true)`
@@ -140,7 +140,7 @@ returning u.used_until, ` + firstSQL
     where o.channel_id = u.channel_id and o.broker <> u.broker and o.single_since < u.single_since))`
 )
 
-// leaveSQL ends uses. A condition follows.
+// leaveSQL deregisters consumers in leat.queue_uses. Callers append a condition.
 const leaveSQL = `
 update leat.queue_uses u
 set consumers = 0, exclusive = false, single_since = null, used_until = clock_timestamp()
@@ -148,8 +148,8 @@ where u.consumers > 0 and `
 
 const leaveQueueSQL = `-- commands.leaveQueue` + leaveSQL + `u.channel_id = $1 and u.broker = $2`
 
-// note writes the consumers of a queue to leat.queue_uses, unless another call has done so meanwhile. It
-// answers queue_in_use if an Exclusive consumer is in the way.
+// note writes a queue's consumers to leat.queue_uses, unless another call has done so meanwhile. It returns
+// queue_in_use on a conflict with an Exclusive consumer.
 func (dl *Deliverer) note(ctx context.Context, q *queueUse) error {
 	select {
 	case q.writing <- struct{}{}:
@@ -167,7 +167,7 @@ func (dl *Deliverer) note(ctx context.Context, q *queueUse) error {
 		return nil
 	}
 	var (
-		now          time.Time // by the server's clock
+		now          time.Time // the database's current time
 		alive, first bool
 		err          error
 		broker       = dl.env.Notifier.Broker()
@@ -219,11 +219,11 @@ func connected(consumers []*Consumer) string {
 		c := consumers[i]
 		list[i] = connection{c.request.Consumer, c.through.Client, c.through.Prefetch, c.through.Since, c.listedHold()}
 	}
-	text, _ := json.Marshal(list) // all values are JSON
+	text, _ := json.Marshal(list) // cannot fail for these types
 	return string(text)
 }
 
-// register makes a consumer one of its queue.
+// register registers a consumer with its queue.
 func (dl *Deliverer) register(ctx context.Context, c *Consumer) error {
 	if err := dl.uses.add(c); err != nil {
 		return err
@@ -235,11 +235,10 @@ func (dl *Deliverer) register(ctx context.Context, c *Consumer) error {
 	return err
 }
 
-// noteWithin is how long a consumer waits at its end until leat.queue_uses has changed. After an error,
-// watchUses tries again.
+// noteWithin is how long a closing consumer waits for leat.queue_uses to be updated. After an error, watchUses retries.
 const noteWithin = time.Second
 
-// unregister is the end of register. It may be called again.
+// unregister undoes register. It is idempotent.
 func (dl *Deliverer) unregister(c *Consumer) {
 	if !dl.uses.remove(c) {
 		return
@@ -254,7 +253,7 @@ const (
 	endDeadUsesSQL = `-- commands.endDeadUses` + leaveSQL + `u.broker <> $1
   and u.used_until < clock_timestamp() - $2::interval and leat_core.broker_is_dead(u.broker)`
 
-	// Of the uses that are over, only the last one counts, and whether there ever was a consumer.
+	// For past uses, only two things matter: the most recent one, and whether the queue ever had a consumer.
 	tidyUsesSQL = `-- commands.tidyUses
 delete from leat.queue_uses u
 using leat.channels c
@@ -283,13 +282,13 @@ type ownUse struct {
 	Since     *time.Time
 	First     bool
 	Timeout   time.Duration // the queue's processing timeout
-	Lease     time.Duration // the queue's
+	Lease     time.Duration // the queue's default lease
 	Ordered   bool          // the broker has orders in leat.consumer_orders
 }
 
-// watchUses ends the uses of dead brokers, carries out orders, and tells Single consumers that it is their turn. It also compares
-// leat.queue_uses with the consumers of this broker. The table may have lost rows in a crash, and another
-// broker may have thought that this one is dead.
+// watchUses deregisters the consumers of dead brokers, processes leat.consumer_orders, and activates Single consumers
+// whose turn has come. It also reconciles leat.queue_uses with this broker's consumers: a crash may have lost rows, or
+// another broker may have taken this one for dead.
 func (dl *Deliverer) watchUses(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, core.BatchTimeout)
 	defer cancel()
@@ -307,7 +306,7 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 	}
 	if queues, consumers, steady := dl.uses.census(); !steady {
 		dl.useScan.Reset()
-	} else if !dl.useScan.Due(ctx, dl.env.Pool, queues) { // no policy has changed
+	} else if !dl.useScan.Due(ctx, dl.env.Pool, queues) { // the log is idle, so no policy has changed
 		if err := tidyAnd(stmt.OneRow(sameUsesSQL, []any{broker, consumers}, &same)); err != nil || same {
 			dl.uses.lookAtHolds()
 			return err
@@ -327,7 +326,7 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 	dl.uses.lookAtHolds()
 	for _, q := range dl.uses.compare(rows) {
 		switch err := dl.note(ctx, q); {
-		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // consumers without room would not notice
+		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // consumers with a full prefetch window would not notice on their own
 			dl.uses.end(q, err)
 		default:
 			errs = append(errs, err)
@@ -336,7 +335,8 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// census counts the queues and their consumers. They are steady if no consumer is new or Single, and no row needs a write.
+// census counts the queues and their consumers. steady is true if no consumer is new or Single, and no row needs
+// updating.
 func (u *uses) census() (queues, consumers int, steady bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -355,7 +355,7 @@ func (u *uses) compare(rows []ownUse) (wrong []*queueUse) {
 	known := make(map[eventstore.ChannelID]ownUse, len(rows))
 	for _, row := range rows {
 		known[row.Queue] = row
-		u.queue(row.Queue) // it may have no consumers
+		u.queue(row.Queue) // creates an entry even if the queue has no local consumers
 	}
 	for id, q := range u.queues {
 		row, since := known[id], q.since()

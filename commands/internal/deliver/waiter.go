@@ -11,25 +11,25 @@ import (
 	"leat/eventstore"
 )
 
-// waiter is a poll that waits for its answer. The broker's mu guards its fields. But while
-// claiming is set, the dispatcher alone uses want, deliveries, excess and ends.
+// waiter is a pending poll. The Deliverer's mu guards its fields, except that while claiming is set, the dispatcher has
+// exclusive use of want, deliveries, excess and ends.
 type waiter struct {
 	req        PollRequest
-	ack        *ackJob // to commit with the first claim; such a waiter is answered after one attempt
-	priority   int     // waiters with a higher one are served first
+	ack        *ackJob // acks to commit with the first claim; such a waiter completes after one attempt
+	priority   int     // higher priorities are served first
 	deadline   time.Time
 	want       int // messages that the current claim asks for, at most req.Max
 	deliveries []Delivery
-	excess     []eventstore.Receipt // claimed messages that are too large for the memory
+	excess     []eventstore.Receipt // claimed messages to release, because their payloads were not loaded
 	ends       time.Time            // end of the lease, by this broker's clock
-	err        error                // of the last attempt
-	claiming   bool                 // a claim for the waiter runs
-	unwanted   bool                 // the consumer has lost its room during that claim
+	err        error                // error of the last attempt
+	claiming   bool                 // a claim for this waiter is in progress
+	unwanted   bool                 // the consumer's prefetch window closed during that claim
 	tried      bool                 // at least one attempt was made
-	left       bool                 // the waiter is not in line any more
-	answered   bool                 // the waiter has its answer
-	done       chan struct{}        // closed when the waiter has its answer
-	newError   chan struct{}        // of a consumer: holds a signal that err is a new temporary error
+	left       bool                 // the waiter has been removed from the dispatcher
+	answered   bool                 // the waiter has its result
+	done       chan struct{}        // closed when the waiter has its result
+	newError   chan struct{}        // for consumers: signals that err is a new temporary error
 }
 
 func newWaiter(req PollRequest, deadline time.Time) *waiter {
@@ -50,10 +50,10 @@ const forever = 100 * 365 * 24 * time.Hour
 // with waiters that want the same keys.
 func (w *waiter) filters() bool { return len(w.req.RoutingKeys) > 0 }
 
-// expired reports whether the time of the waiter is over.
+// expired reports whether the waiter's deadline has passed.
 func (w *waiter) expired(now time.Time) bool { return !now.Before(w.deadline) }
 
-// await adds a waiter to the line of its queue, and waits for its answer.
+// await queues a waiter with its dispatcher, and waits for the result.
 func (dl *Deliverer) await(ctx context.Context, ch core.Channel, w *waiter) ([]Delivery, error) {
 	_, hasDeadline := ctx.Deadline()
 	d := dl.join(ch, w, !hasDeadline)
@@ -69,7 +69,7 @@ func (dl *Deliverer) await(ctx context.Context, ch core.Channel, w *waiter) ([]D
 			}
 			return w.deliveries, w.err
 		case <-wait.C:
-			// Without an attempt yet, the dispatcher answers after the first attempt.
+			// If no attempt has been made yet, the dispatcher responds after the first one.
 			if d.dismiss(w) {
 				return nil, w.err
 			}
@@ -85,11 +85,10 @@ func (dl *Deliverer) await(ctx context.Context, ch core.Channel, w *waiter) ([]D
 	}
 }
 
-// join adds the waiter to its dispatcher, and starts the dispatcher if it does not run. If
-// the last claim found too few messages and no wake-up came since, there is nothing to look
-// for. Then the first attempt comes with the next wake-up, or when the waiter's time ends.
+// join adds the waiter to its dispatcher, and starts the dispatcher if necessary. If the last claim emptied the queue
+// and no wake-up has come since, the first attempt is put off until the next wake-up or the waiter's deadline.
 //
-// With helps, the caller makes the first attempt itself, as in coalescer.submit.
+// If helps is true, the calling goroutine makes the first attempt itself, as in Coalescer.Submit.
 func (dl *Deliverer) join(ch core.Channel, w *waiter, helps bool) *dispatcher {
 	d, first := dl.enqueue(ch, w)
 	if !first {
@@ -137,8 +136,8 @@ func (dl *Deliverer) enqueue(ch core.Channel, w *waiter) (d *dispatcher, first b
 	return d, first
 }
 
-// dismiss removes a waiter whose time is over. It answers false if a claim for the waiter
-// runs, or if no attempt was made yet. Then the dispatcher answers after that attempt.
+// dismiss removes a waiter that has timed out. It returns false if a claim for the waiter is running, or if no attempt
+// has been made yet. The dispatcher then responds after that attempt.
 func (d *dispatcher) dismiss(w *waiter) bool {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -158,8 +157,8 @@ func (d *dispatcher) abandon(w *waiter) {
 	d.deliverer.giveBack(d.channel, w.req.Consumer, receiptsOf(d.withdraw(w)))
 }
 
-// withdraw removes a waiter and answers the messages that it got. If a claim for it runs,
-// the dispatcher releases the messages of that claim.
+// withdraw removes a waiter and returns the messages that it got. If a claim for it is running, the dispatcher releases
+// that claim's messages.
 func (d *dispatcher) withdraw(w *waiter) []Delivery {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
@@ -194,8 +193,8 @@ func (d *dispatcher) lastError(w *waiter) error {
 	return w.err
 }
 
-// note keeps the error of an attempt, while the waiter stays in line. A consumer gets a
-// signal if the error has another code than the last.
+// note records an attempt's error on a waiter that keeps waiting. A consumer is signalled if the error code has
+// changed.
 func (w *waiter) note(err error) {
 	if w.newError != nil && err != nil && !sameCode(err, w.err) {
 		select {
@@ -206,7 +205,7 @@ func (w *waiter) note(err error) {
 	w.err = err
 }
 
-// drop removes a waiter that has no answer. The dispatcher ends after its last waiter.
+// drop removes a waiter without a result. The dispatcher exits when its last waiter is gone.
 func (d *dispatcher) drop(w *waiter) {
 	if d.remove(w); len(d.waiters) == 0 {
 		d.nudge()

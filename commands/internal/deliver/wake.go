@@ -24,7 +24,7 @@ func (dl *Deliverer) wake(channels ...eventstore.ChannelID) {
 	}
 }
 
-// Gone makes the dispatcher of a deleted queue tell its consumers. Those of other brokers notice it within a second.
+// Gone makes the dispatcher of a deleted queue notify its consumers. Consumers on other brokers notice within a second.
 func (dl *Deliverer) Gone(queue string) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 	"leat/eventstore/spec"
 )
 
-// longestDelay bounds the backoff, during which the point delivers nothing.
+// longestDelay is the maximum retry backoff, during which the point delivers nothing.
 const longestDelay = 24 * time.Hour
 
 // Patch is commands.PointPatch.
@@ -33,7 +33,7 @@ select leat_core.set_match($1, $2, leat_core.parsed_match($3), nullif($4, ''))`
 select leat_core.set_failure_policy($1, $2, $3, $4, $5::text::jsonb, nullif($6, ''))`
 )
 
-// Alter applies a patch as a whole.
+// Alter applies a patch atomically.
 func Alter(ctx context.Context, db stmt.Querier, actor, stream, point string, p Patch) error {
 	if err := Check(actor, stream, point); err != nil {
 		return err

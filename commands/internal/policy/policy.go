@@ -17,7 +17,7 @@ import (
 	"leat/eventstore/spec"
 )
 
-// Lengths of lists.
+// Maximum lengths of the lists in a policy.
 const (
 	maxClasses   = 100
 	maxProducers = 1000
@@ -65,13 +65,14 @@ func Columns(p Patch) (string, error) {
 	return string(text), err
 }
 
-// Check notes values that are out of range. The SQL functions check whether the channel's kind has the fields.
+// Check records an error for each value that is out of range. The SQL functions check whether the channel's kind allows
+// the fields.
 func Check(f *check.Faults, p Patch) {
 	for field, value := range p.given() {
 		switch v := value.(type) {
 		case time.Duration:
 			f.Between(-1, field.Path, v, durationOr(field.Min, 0), durationOr(field.Max, check.MaxAhead))
-			if field.Rule == "timeout" && v > 0 && v < check.MinLease { // it bounds leases
+			if field.Rule == "timeout" && v > 0 && v < check.MinLease { // the timeout caps leases, so it has the same minimum
 				f.Invalid(-1, field.Path, "must be at least %v; 0s is no limit", check.MinLease)
 			}
 		case int:
@@ -96,7 +97,7 @@ func durationOr(text string, otherwise time.Duration) time.Duration {
 }
 
 func checkNumber(f *check.Faults, field spec.PolicyField, n float64) {
-	low, _ := strconv.ParseFloat(field.Min, 64) // 0 without a minimum
+	low, _ := strconv.ParseFloat(field.Min, 64) // 0 if the field has no minimum
 	high, unbounded := strconv.ParseFloat(field.Max, 64)
 	if n >= low && (unbounded != nil || n <= high) { // false for NaN
 		return

@@ -24,12 +24,12 @@ select record_send(leat_core.write_messages($1, $2, $3, $4, $5, $6, $7, $8, $9, 
     extras => $25::text[]::jsonb[], -- pgx sends text[] in the binary format, which costs half as much
     latest_cause => $26, drained => $27, consumer => $28, lease => $29))`
 
-// publishJob is a submission in a batch, with the answers to its pending messages.
+// publishJob is a submission in a batch, with the results for its pending messages.
 type publishJob struct {
 	*submission
 	routes
 	answers []publishAnswer
-	stale   bool // the database did not use the routes
+	stale   bool // the database found the broker's routes stale and ignored them
 }
 
 func (p *publishJob) Size() (items, weight int) { return p.items, p.weight + routeWeight*len(p.copies) }
@@ -54,7 +54,7 @@ func (pub *Publisher) newCoalescer(parallel, maxItems int, patience time.Duratio
 
 // commit stores a batch in one transaction.
 func (pub *Publisher) commit(jobs []*publishJob, way publishWay) error {
-	// Two batches lock the channels in the same order.
+	// Sort by channel, so that concurrent batches take their locks in the same order.
 	slices.SortStableFunc(jobs, func(a, b *publishJob) int { return cmp.Compare(a.channel.ID, b.channel.ID) })
 	var (
 		writes     []*write
@@ -119,11 +119,11 @@ type written struct {
 	notes        pgtype.FlatArray[pgtype.Text]
 	ns, channels pgtype.FlatArray[int32]
 	dead         []bool
-	targets      pgtype.FlatArray[int32] // ascending
+	targets      pgtype.FlatArray[int32] // target channel IDs, in ascending order
 	names        pgtype.FlatArray[string]
 	stale        bool
 	versions     pgtype.FlatArray[pgtype.Int8]
-	copies       pgtype.FlatArray[int64] // of each message, in the only target
+	copies       pgtype.FlatArray[int64] // ID of each message's copy, if there is a single target
 
 	delivery                pgtype.Int8 // null: the messages were not delivered at once
 	deliveredAt, leaseUntil pgtype.Timestamptz
@@ -131,7 +131,7 @@ type written struct {
 	headers                 [][]byte
 }
 
-// answers returns the result message by message.
+// answers unpacks the arrays into one result per message.
 func (w *written) answers(messages int) ([]publishAnswer, error) {
 	answers := make([]publishAnswer, messages)
 	for i := range answers {
@@ -170,7 +170,7 @@ func (w *written) answers(messages int) ([]publishAnswer, error) {
 	return answers, nil
 }
 
-// arrive notes a copy, or the message itself if to has no name.
+// arrive records that a copy reached a channel, or that the message itself did if the channel's name is empty.
 func (a *publishAnswer) arrive(to routed) {
 	if to.name == "" {
 		a.dead = to.dead
@@ -179,7 +179,7 @@ func (a *publishAnswer) arrive(to routed) {
 	}
 }
 
-// publishError says whether messages may have been stored when a connection was lost.
+// publishError converts a database error. After a lost connection, it says whether the messages may have been stored.
 func publishError(err error) error {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || e.Code != eventstore.DatabaseUnavailable {

@@ -35,7 +35,8 @@ func (c *publishColumns) addCauses(n, i int, ids []eventstore.MessageID) {
 	set(&c.extras, n, i, stmt.Text(string(append(data, "]}"...))))
 }
 
-// causeChannelsSQL ends with the first message that the log does not have, whose channel is 0.
+// causeChannelsSQL returns the channel of each cause. It stops at the first message missing from the log, for which it
+// returns 0.
 const causeChannelsSQL = `-- commands.causeChannels
 select array_agg(coalesce(c.channel_id, 0) order by c.n)
 from leat_core.channels_of($1, true) with ordinality c (message_id, channel_id, n)`
@@ -44,15 +45,16 @@ from leat_core.channels_of($1, true) with ordinality c (message_id, channel_id, 
 // have not been looked up by then are omitted.
 const mostMissingCauses = 8
 
-// allowCauses asks allow about the channels of the causes that the pending messages name. An AMQP request is not refused, but
-// loses these causes: its client may only be repeating a header that the broker has added to a delivery.
+// allowCauses authorizes the causes of the pending messages, by calling allow with their channels. An AMQP request is
+// not rejected, but loses the forbidden causes: its client may just be echoing a header that the broker added to a
+// delivery.
 func (pub *Publisher) allowCauses(ctx context.Context, db stmt.Querier, p *submission, allow func(channel string) error) error {
 	var ids []eventstore.MessageID
 	for _, i := range p.pending {
 		ids = append(ids, p.messages[i].CausedBy...)
 	}
 	ids = ordered(ids)
-	slices.Reverse(ids) // those that retention has dropped come last
+	slices.Reverse(ids) // newest first, so that messages dropped by retention come last
 	refused, verdicts := map[eventstore.MessageID]bool{}, map[eventstore.ChannelID]error{}
 	for missing := 0; len(ids) > 0 && missing < mostMissingCauses; missing++ {
 		var channels []eventstore.ChannelID

@@ -134,7 +134,7 @@ func (c *publishColumns) add(n int, request int32, actor string, m *Message) {
 	}
 }
 
-// set makes the column when the first message uses it. The other values are null, or 0.
+// set stores element i of a column, and allocates the column on first use. The other elements are null or 0.
 func set[S ~[]T, T any](column *S, n, i int, value T) {
 	if *column == nil {
 		*column = make(S, n)

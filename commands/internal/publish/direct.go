@@ -8,7 +8,7 @@ import (
 	"leat/eventstore"
 )
 
-// directBytes bounds the payloads of a direct delivery, which are copied.
+// directBytes limits the payload bytes of a direct delivery, because they are copied in memory.
 const directBytes = 256 << 10
 
 // reserve looks for a consumer that waits for these messages. See deliver.Reserve for patient.
@@ -40,7 +40,7 @@ func (x *write) deliver(err error) {
 				Receipt:   eventstore.Receipt{Delivery: eventstore.Position(w.delivery.Int64), Message: id},
 				MessageID: id, OriginMessageID: eventstore.MessageID(origin),
 				Channel: x.reservation.Queue(), PublishedTo: x.jobs[0].channel.Name, RoutingKey: c.keys[i],
-				Payload:     append([]byte{}, c.payloads[i]...), // the publisher may reuse its own
+				Payload:     append([]byte{}, c.payloads[i]...), // copied, because the publisher may reuse its buffer
 				ContentType: cmp.Or(get(c.contentTypes, i).String, JSON), Headers: headers,
 				Priority: int(w.priority.Int16), Attempt: 1, PublishedAt: w.deliveredAt.Time, LeaseUntil: w.leaseUntil.Time,
 				CausedBy: get(c.causes, i),

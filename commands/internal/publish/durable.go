@@ -26,8 +26,8 @@ type DurableAppend struct {
 	MaxPayload int       // as in PublishRequest
 	Close      bool      // the stream takes no more messages after these
 
-	// Producer numbers its requests in each of its epochs, from 0 on. So a request that is repeated changes nothing.
-	// "" means that the requests have no numbers.
+	// Producer identifies an idempotent producer, which numbers its requests from 0 in each epoch, so that retries are
+	// deduplicated. If it is empty, requests are not numbered.
 	Producer string
 	Epoch    int64
 	Seq      int64
@@ -35,17 +35,17 @@ type DurableAppend struct {
 	StreamSeq string
 }
 
-// DurableState is what a stream knows after a DurableAppend, also after one that it has refused.
+// DurableState is the stream's state after a DurableAppend, even a rejected one.
 type DurableState struct {
 	Channel   eventstore.ChannelID
 	End       eventstore.Offset // offset of the next message
 	Closed    bool
-	Epoch     int64 // of the producer
-	Seq       int64 // of its last request that was accepted; -1: there is none
+	Epoch     int64 // the producer's epoch
+	Seq       int64 // sequence number of the producer's last accepted request; -1 if none
 	Duplicate bool  // the request had been accepted before
 }
 
-// check decides whether the request is the next one.
+// check verifies that the request is the next in sequence.
 func (a *DurableAppend) check(s *DurableState, last string) error {
 	if a.Producer != "" && a.Epoch < s.Epoch {
 		return eventstore.NewError(eventstore.ProducerRefused, "The producer has begun epoch %d, so requests of epoch %d are too late.", s.Epoch, a.Epoch)
@@ -70,7 +70,8 @@ func (a *DurableAppend) check(s *DurableState, last string) error {
 	return nil
 }
 
-// holdStreamSQL takes the locks of a publish. The next statement sees what happened before them.
+// holdStreamSQL takes the locks for a publish. It is a separate statement, so that the next one sees the previous
+// holder's changes.
 const (
 	holdStreamSQL = `-- commands.holdStream
 select pg_advisory_xact_lock_shared(leat_core.lock_class('channel'), c.id),
@@ -85,7 +86,7 @@ from leat.channels c
 join leat.stream_ends h on h.channel_id = c.id
 left join lateral (
     select p.epoch, p.seq from leat.stream_producers p where p.channel_id = c.id and p.producer = $2
-    union all -- an erasure has renamed it
+    union all -- in case an erasure has renamed the producer
     select p.epoch, p.seq from leat.stream_producers p where p.channel_id = c.id and p.producer = (select leat_core.pseudonym($2))
     limit 1
 ) p on $2 <> ''
@@ -96,7 +97,8 @@ where c.name = $1 and c.deleted_at is null and c.kind = 'stream'`
 select leat_core.record_catalog('producer.advanced', $1, nullif($5, ''),
     jsonb_build_object('producer', $2::text, 'epoch', $3::bigint, 'seq', $4::text))`
 
-	// A commit waits for the disk and for the synchronous standby only if the transaction has written something.
+	// confirmSQL forces a WAL write, because a commit waits for the disk and the synchronous standby only if the
+	// transaction has written something.
 	confirmSQL = `-- commands.confirm
 select pg_logical_emit_message(true, 'leat', '')`
 
@@ -191,10 +193,10 @@ func (pub *Publisher) appendDurable(ctx context.Context, tx pgx.Tx, a *DurableAp
 	return s, stmt.Run(ctx, tx, notes...)
 }
 
-// publishHeld publishes to a stream in a transaction that has its locks, or has made it.
+// publishHeld publishes to a stream in a transaction that has already locked or created the stream.
 func (pub *Publisher) publishHeld(ctx context.Context, tx pgx.Tx, stream eventstore.ChannelID, req PublishRequest) (job publishJob, err error) {
 	if ch, err := pub.env.Channels.Find(ctx, tx, req.Channel); err == nil && ch.ID != stream {
-		pub.env.Channels.Forget(req.Channel) // it was declared again
+		pub.env.Channels.Forget(req.Channel) // the stream was recreated
 	}
 	if job.submission, err = pub.preparePublish(ctx, tx, req); err != nil {
 		return job, err
@@ -216,7 +218,7 @@ type DurableSpec struct {
 	Name        string
 	Stream      eventstore.DurableStream
 	DeleteAfter *time.Duration
-	Messages    []Message // the first messages; of a fork, they come after those of the source
+	Messages    []Message // the initial messages; in a fork, they follow those copied from the source
 	MaxPayload  int       // as in PublishRequest
 	Closed      bool      // the stream takes no more messages
 
@@ -253,11 +255,11 @@ from leat_core.write_copies(array(
     order by m.stream_offset), 'republish', false) a
 where a.status = 'stored'`
 
-	// The fork has read the message that it cuts before it got the lock.
+	// A fork reads the message that it truncates before taking the lock, so the message may have been erased since.
 	cutErasedSQL = `-- commands.cutErased
 select exists (select from leat_core.stream_contents($1, $2, 1) m where m.payload is null)`
 
-	forkPage = 10_000 // messages
+	forkPage = 10_000 // messages copied per page
 )
 
 // DeclareDurable implements commands.Broker.DeclareDurable.

@@ -38,7 +38,7 @@ func (m *Message) weight() int {
 	return len(m.Payload) + len(m.Headers) + len(m.RoutingKey) + 16*len(m.CausedBy) + 64
 }
 
-// CheckMessage notes the errors of message i.
+// CheckMessage validates message i, and adds its errors to f.
 func CheckMessage(m *Message, f *check.Faults, i int, ch core.Channel, now time.Time, maxPayload int) {
 	m.check(f, i, ch, now, PublishRequest{MaxPayload: maxPayload}.limits())
 }
@@ -54,7 +54,7 @@ func (r PublishRequest) limits() limits {
 	return limits{payload, check.MaxHeaders, check.MaxPriority}
 }
 
-// fitted returns messages without the priorities and TTLs that the channel would refuse.
+// fitted returns the messages with any priority or TTL removed that the channel would reject.
 func fitted(messages []Message, ch core.Channel) []Message {
 	if !ch.Stream && !ch.FIFO {
 		return messages
@@ -91,7 +91,7 @@ func (m *Message) check(f *check.Faults, i int, ch core.Channel, now time.Time, 
 	m.checkMode(f, i, ch)
 }
 
-// checkMode notes fields that the channel does not allow.
+// checkMode records an error for fields that the channel does not allow.
 func (m *Message) checkMode(f *check.Faults, i int, ch core.Channel) {
 	if ch.FIFO && m.Priority > 0 && m.Priority <= check.MaxPriority {
 		f.Invalid(i, "priority", "must be 0 in a FIFO queue")

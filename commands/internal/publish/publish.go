@@ -32,7 +32,7 @@ type PublishRequest struct {
 	// AMQP applies RabbitMQ's rules: priorities go up to 255, headers may fill a frame, and a channel ignores a priority or
 	// TTL that it cannot have. With Partial, a full queue refuses only its own copy: the outcome has both Err and RoutedTo.
 	AMQP bool
-	// Impatient waits only a moment for other transactions, so that a locked key does not delay the response for the others.
+	// Impatient uses a very short lock wait, so that one locked key does not delay the response for the other messages.
 	Impatient bool
 	// AllowCause gets the channel of each message that is named in CausedBy, or "" if the log does not have the message.
 	// Its error refuses the whole request; with AMQP, it only omits that cause. nil allows all causes.
@@ -57,7 +57,7 @@ type Published struct {
 // PublishResult has the outcomes in the order of the request.
 type PublishResult struct {
 	Messages []Published
-	Position eventstore.Position // the events of the request are at or below it
+	Position eventstore.Position // upper bound on the positions of the request's events
 }
 
 // Publish implements commands.Broker.Publish.
@@ -196,7 +196,7 @@ func (pub *Publisher) checkBatch(req PublishRequest) error {
 // Delays between two tries while another transaction holds a key, a stream or a dedupId.
 var heldBackoff = supervise.Backoff{Min: 5 * time.Millisecond, Max: 100 * time.Millisecond}
 
-// briefWait outlasts the commits of other publishers, but not a transaction that stays open.
+// briefWait is a lock wait that covers other publishers' commits, but not a long-running transaction.
 const briefWait = 100 * time.Millisecond
 
 // publish sends the pending messages until each of them has an outcome.
@@ -253,7 +253,7 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 // coalescer returns the coalescer for a submission's channel.
 func (pub *Publisher) coalescer(p *publishJob, held bool) *batch.Coalescer[*publishJob] {
 	switch {
-	case held: // no other publish should wait for the lock in the same batch
+	case held: // a separate batch, so that other publishes do not wait for the lock
 		return pub.held
 	case p.channel.Stream || p.channel.Limited:
 		return pub.streams[int(p.channel.ID)%len(pub.streams)]
@@ -264,7 +264,7 @@ func (pub *Publisher) coalescer(p *publishJob, held bool) *batch.Coalescer[*publ
 	}
 }
 
-// refresh looks up a channel again by its name, because its id is gone.
+// refresh looks up the channel by name again, because its cached ID no longer exists.
 func (pub *Publisher) refresh(ctx context.Context, p *submission) error {
 	pub.env.Channels.Forget(p.channel.Name)
 	ch, err := pub.env.Channels.Find(ctx, pub.env.Pool, p.channel.Name)

@@ -22,7 +22,7 @@ type Publisher struct {
 	standard  *batch.Coalescer[*publishJob]   // publishes to standard queues
 	fifo      *batch.Coalescer[*publishJob]   // publishes to FIFO queues, and to exchanges
 	streams   []*batch.Coalescer[*publishJob] // publishes to streams and to queues with a limit; a channel always uses the same one
-	held      *batch.Coalescer[*publishJob]   // publishes that met a lock
+	held      *batch.Coalescer[*publishJob]   // publishes that were blocked by a lock
 	durable   chan struct{}                   // one slot for each AppendDurable, so that they leave connections for other commands
 }
 
@@ -52,9 +52,8 @@ const (
 	heldBatches      = 2
 )
 
-// How long a batch waits while another transaction publishes to the same stream. All
-// publishes of the batch wait with it. fifoPatience is shorter, because all FIFO publishes
-// of the broker wait too.
+// Lock timeouts for a batch while another transaction publishes to the same stream, which delays every publish in the
+// batch. The timeout for FIFO batches is shorter, because all of the broker's FIFO publishes wait behind them.
 const (
 	StreamPatience = 100 * time.Millisecond
 	fifoPatience   = 20 * time.Millisecond

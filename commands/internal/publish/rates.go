@@ -22,10 +22,10 @@ func producerOf(actor string) string {
 	return name
 }
 
-// maxRates bounds the memory for the rates of producers.
+// maxRates limits the number of per-producer rate limiters in memory.
 const maxRates = 10_000
 
-// producerRates has the rates of the producers that published lately.
+// producerRates holds a rate limiter for each producer that has published recently.
 type producerRates struct {
 	mu    sync.Mutex
 	rates map[producer]*core.Rate
@@ -75,8 +75,8 @@ func (pub *Publisher) checkRate(ch core.Channel, actor string, messages int) err
 	return e
 }
 
-// refund returns a function for the end of a publish, which gives the producer back what was charged and not stored.
-// Messages with an unknown outcome stay charged.
+// refund returns a function to call when the publish ends. It refunds the producer's rate limit for messages that were
+// not stored. Messages with an unknown outcome are not refunded.
 func (pub *Publisher) refund(p *submission, actor string) func(error) {
 	if p.channel.PublishRate == 0 {
 		return func(error) {}

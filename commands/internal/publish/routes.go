@@ -7,11 +7,11 @@ import (
 )
 
 const (
-	maxRoutes   = 100_000 // of a request, in the broker's memory; the database routes a wider fan-out
+	maxRoutes   = 100_000 // routes per request that the broker computes in memory; the database handles a wider fan-out
 	routeWeight = 64      // roughly the bytes of a route on the wire
 )
 
-// routes are the copies that a broker has decided on. Without a table, the database decides.
+// routes lists the copies to make, as computed by the broker. If table is nil, the database does the routing.
 type routes struct {
 	table  *routing.Table
 	copies []route
@@ -45,7 +45,7 @@ func (pub *Publisher) route(ctx context.Context, p *submission) (routes, error) 
 	return routes{table, copies}, nil
 }
 
-// outdate makes the next publish reload what the database has found stale.
+// outdate invalidates the cached routes that the database found stale, so that the next publish reloads them.
 func (pub *Publisher) outdate(job *publishJob) {
 	pub.routes.Outdated(job.channel.ID, job.table)
 	if !job.channel.Linked {

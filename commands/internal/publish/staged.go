@@ -9,11 +9,11 @@ import (
 	"leat/eventstore"
 )
 
-// Staged is a validated publish for a transaction of the broker's own.
+// Staged is a validated publish that is ready to be written in a broker-managed transaction.
 type Staged struct {
 	publisher *Publisher
 	p         *submission
-	job       *publishJob // of the last Write
+	job       *publishJob // the job from the most recent Write
 	end       func(error)
 	refund    func(error)
 }
@@ -31,8 +31,8 @@ func (pub *Publisher) Stage(ctx context.Context, req PublishRequest) (*Staged, e
 // Linked reports whether links may take the messages to other channels.
 func (s *Staged) Linked() bool { return s.p.channel.Linked }
 
-// Write stores the messages in tx. Unless input is 0, it is the cause of those that name none. Write may be called again
-// after a rollback.
+// Write stores the messages in tx. A nonzero input becomes the cause of each message without CausedBy. Write may be
+// called again after a rollback.
 func (s *Staged) Write(ctx context.Context, tx pgx.Tx, input eventstore.MessageID) (PublishResult, error) {
 	p := new(*s.p)
 	p.input = input

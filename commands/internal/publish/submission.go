@@ -13,15 +13,14 @@ import (
 	"leat/eventstore"
 )
 
-// submission is a publish that runs. Some of its messages have an outcome, and the others
-// are pending.
+// submission is a publish in progress. Some of its messages have an outcome, and the others are pending.
 type submission struct {
 	channel     core.Channel
 	actor       string
 	messages    []Message
 	partial     bool
 	amqp        bool
-	input       eventstore.MessageID // the cause of the messages that name none; 0: there is none
+	input       eventstore.MessageID // default cause for messages without CausedBy; 0: none
 	unchanged   string               // ExpectedVersions as JSON
 	outcomes    []Published
 	pending     []int // indexes of messages that have no outcome yet
@@ -29,7 +28,7 @@ type submission struct {
 	weight      int
 	deliverable bool // at least one message is not delayed
 	dueSoon     bool // at least one has a short TTL or delay
-	gone        bool // the channel's id was refused
+	gone        bool // the cached channel ID no longer exists
 	position    eventstore.Position
 	refused     check.Faults // why the request was refused
 	stored      int          // number of messages that were stored
@@ -53,15 +52,15 @@ const (
 	causeUnknown      publishStatus = "unknown_cause"
 )
 
-// publishAnswer is what one transaction did with a message.
+// publishAnswer is the outcome of one transaction for one message.
 type publishAnswer struct {
 	id       eventstore.MessageID
 	status   publishStatus
 	dead     bool               // the message went to the dead letters
-	offset   *eventstore.Offset // in a stream
+	offset   *eventstore.Offset // set only in a stream
 	routedTo []routed
-	refuser  string // of queueFull and overLimit: the name of the queue; of versionConflict: the key
-	version  int64  // of the message; of versionConflict: of the key
+	refuser  string // the queue's name for queueFull and overLimit; the routing key for versionConflict
+	version  int64  // the message's version, or the key's current version for versionConflict
 }
 
 // routed is a channel that got a copy.
@@ -105,7 +104,7 @@ func (p *submission) addPending(now time.Time) {
 	p.items = len(p.pending)
 }
 
-// settle takes the answers of a transaction.
+// settle records the per-message results of a transaction.
 func (p *submission) settle(answers []publishAnswer) {
 	asked, still := p.pending, p.pending[:0:0]
 	for n, i := range asked {
@@ -116,9 +115,8 @@ func (p *submission) settle(answers []publishAnswer) {
 	p.wait(asked, still)
 }
 
-// wait decides which messages stay pending. A request that was refused waits for nothing
-// more. Without partial, messages are stored together or not at all, so all of them stay
-// pending while one does.
+// wait decides which messages stay pending for a retry. A rejected request has none. Unless the request is partial, it
+// is atomic, so all messages stay pending if any does.
 func (p *submission) wait(asked, still []int) {
 	switch {
 	case p.refused.Err() != nil:
@@ -129,7 +127,7 @@ func (p *submission) wait(asked, still []int) {
 	p.pending, p.items = still, len(still)
 }
 
-// settleOne notes the outcome of a message. It answers false if the message stays pending.
+// settleOne records the outcome of a message. It returns false if the message is still pending.
 func (p *submission) settleOne(i int, a publishAnswer) bool {
 	switch a.status {
 	case stored, duplicate:
@@ -204,8 +202,8 @@ func (p *submission) refuseRequest(i int, e *eventstore.Error) (settled bool) {
 	return true
 }
 
-// moveTo continues with the channel that has the name now. It may refuse messages that the
-// old channel allowed.
+// moveTo switches to a channel that was recreated under the same name, which may reject messages that the old one
+// allowed.
 func (p *submission) moveTo(ch core.Channel) {
 	p.channel, p.gone = ch, false
 	if p.amqp {
@@ -234,7 +232,7 @@ func (p *submission) giveUp() {
 	p.pending = nil
 }
 
-// fail ends a publish by an error. If a part of the messages has been stored before, it is the error of the others.
+// fail ends a publish with an error. If some messages are already stored, the error is reported only for the rest.
 func (p *submission) fail(err error) (PublishResult, error) {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || !p.partial || p.position == 0 {
@@ -264,7 +262,7 @@ func (p *submission) trace(ctx context.Context, t *telemetry.Traces) (context.Co
 	if t == nil {
 		return ctx, func(error) {}
 	}
-	p.messages = slices.Clone(p.messages) // they belong to the caller
+	p.messages = slices.Clone(p.messages) // copy, to leave the caller's messages unchanged
 	headers := make([]*json.RawMessage, len(p.messages))
 	for i := range p.messages {
 		headers[i] = &p.messages[i].Headers

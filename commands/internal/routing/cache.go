@@ -13,8 +13,8 @@ import (
 
 const (
 	loadShare = 10              // reloading a channel whose links keep changing takes at most 1/10 of the time
-	maxPause  = 2 * time.Second // between two reloads; a slow load may only have waited for a connection
-	idleTime  = time.Minute     // after which an unused table may be evicted
+	maxPause  = 2 * time.Second // maximum pause between reloads; a slow load may only have waited for a connection
+	idleTime  = time.Minute     // idle time after which a table may be evicted
 )
 
 // Cache keeps the tables of the channels that a broker publishes to. Its zero value is ready for use.
@@ -28,7 +28,7 @@ type entry struct {
 	table   *Table
 	current bool
 	loading chan struct{} // closed when the load ends; nil: none runs
-	next    time.Time     // the earliest reload
+	next    time.Time     // earliest time of the next reload
 	used    time.Time
 }
 

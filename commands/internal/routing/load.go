@@ -10,8 +10,8 @@ import (
 	"leat/eventstore/matching"
 )
 
-// One statement, so that the version belongs to the links. It only visits channels that have links: if one exchange
-// has most of them, each visit is planned as a scan of all links.
+// A single statement, so that the version is consistent with the links. It visits only channels that have links: if one
+// exchange has most of them, each visit is planned as a scan of all links.
 const loadSQL = `-- routing.load
 with recursive reached (id) as (
     select $1::integer

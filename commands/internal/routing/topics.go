@@ -6,7 +6,7 @@ import "strings"
 type trie struct {
 	words     map[string]*trie
 	one, many *trie
-	links     []*link // whose patterns end here
+	links     []*link // links whose patterns end at this node
 	nested    bool    // a # behind another #, so a key can get here in several ways
 }
 
@@ -53,8 +53,8 @@ func (t *trie) match(links []*link, key string) []*link {
 	return s.links
 }
 
-// search visits each node at most once for each word of the key: a # is first entered with the longest
-// rest of the key, which covers every later entry.
+// search is the state of one match. It visits each node at most once per word of the key, because a # node is first
+// entered with the longest remainder of the key, which covers all later entries.
 type search struct {
 	links   []*link
 	entered map[*trie]bool
@@ -77,7 +77,7 @@ func (s *search) walk(t *trie, rest string, more bool) {
 	s.walk(t.one, rest, more)
 }
 
-// enter lets a # take no word, then one, and so on.
+// enter matches a # against zero words, then one, and so on.
 func (s *search) enter(many *trie, rest string, more bool) {
 	if many.nested {
 		if s.entered == nil {

@@ -40,7 +40,7 @@ func parseCron(text string) (cron.Schedule, error) {
 	case len(fields) > len(fullSteps):
 		return nil, errors.New("has more than six fields: leave out the year or command")
 	case len(fields) < len(fullSteps)-1:
-		if at, err := parser.Parse(text); err == nil { // its commas may end fields
+		if at, err := parser.Parse(text); err == nil { // try the text as written, since a trailing comma may end a field
 			return at, nil
 		}
 		return nil, errors.New("must have " + cronFields)
@@ -57,7 +57,8 @@ func parseCron(text string) (cron.Schedule, error) {
 	return at, nil
 }
 
-// endsWithYear recognizes the dialect of AWS, whose ? is not in a day field if the first field is read as seconds.
+// endsWithYear detects the AWS cron dialect, whose sixth field is a year: if the first field is read as seconds, its ?
+// falls outside the day fields.
 func endsWithYear(text string) bool {
 	fields := fieldsOf(text)
 	return len(fields) == 6 && (fields[2] == "?" || fields[4] == "?")

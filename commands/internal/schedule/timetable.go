@@ -3,7 +3,7 @@ package schedule
 
 import (
 	"time"
-	_ "time/tzdata" // for machines without time zones
+	_ "time/tzdata" // embedded for machines without a time zone database
 
 	"github.com/netresearch/go-cron"
 
@@ -111,7 +111,7 @@ func (t Timetable) hourly(wall time.Time) bool {
 	return true
 }
 
-// Last returns the last run up to now. The run at first is not after now.
+// Last returns the latest run at or before now. first is a known run that is not after now.
 func (t Timetable) Last(first, now time.Time) time.Time {
 	last := first
 	for back := time.Second; now.Add(-back).After(first); back *= 4 { // there may be millions of runs since the first

@@ -11,7 +11,7 @@ import (
 	"leat/migrations/fuzztest"
 )
 
-// Whatever the clocks do, a year has each run of each day once.
+// Whatever the daylight saving rules, each daily run happens exactly once per day of the year.
 func TestRunsOfAYear(t *testing.T) {
 	t.Parallel()
 	for _, zone := range []string{"utc", "Europe/Berlin", "America/Santiago", "America/Havana", "Australia/Lord_Howe", "Antarctica/Troll", "Africa/Casablanca"} {

@@ -18,16 +18,16 @@ type Querier interface {
 	SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults
 }
 
-// Statement is an SQL statement with a function that reads the answer. The
-// answer is valid only if there was no error, not even at the commit.
+// Statement is an SQL statement with a function that reads its result. The result is valid only if nothing failed,
+// including the commit.
 type Statement struct {
 	SQL  string
 	Args []any
 	Read func(pgx.Rows) error
 }
 
-// OneRow is a statement that answers one row. Without targets, the row is ignored. If there
-// is no row, the error is pgx.ErrNoRows.
+// OneRow is a statement that returns one row. Without targets, the row is discarded. If there is no row, the error is
+// pgx.ErrNoRows.
 func OneRow(sql string, args []any, targets ...any) Statement {
 	return Statement{SQL: sql, Args: args, Read: func(rows pgx.Rows) error {
 		_, err := pgx.CollectExactlyOneRow(rows, func(row pgx.CollectableRow) (struct{}, error) {
@@ -72,7 +72,7 @@ func scanFields(types *pgtype.Map, record []byte, targets []any) error {
 	return nil
 }
 
-// NoRow is a statement whose answer does not matter.
+// NoRow is a statement whose result is ignored.
 func NoRow(sql string, args ...any) Statement {
 	return Statement{SQL: sql, Args: args, Read: func(rows pgx.Rows) error {
 		rows.Close()
@@ -80,7 +80,7 @@ func NoRow(sql string, args ...any) Statement {
 	}}
 }
 
-// Then adds a step after the answer was read.
+// Then adds a callback that runs after the result has been read.
 func (s Statement) Then(do func() error) Statement {
 	read := s.Read
 	s.Read = func(rows pgx.Rows) error {
@@ -126,13 +126,12 @@ func Run(ctx context.Context, db Querier, statements ...Statement) error {
 	return eventstore.FromPg(db.SendBatch(ctx, batch).Close())
 }
 
-// QueryRow runs a statement that answers one row. Errors of PostgreSQL become errors of
-// eventstore.
+// QueryRow runs a statement that returns one row. It converts PostgreSQL errors to eventstore errors.
 func QueryRow(ctx context.Context, db Querier, sql string, args []any, targets ...any) error {
 	return Run(ctx, db, OneRow(sql, args, targets...))
 }
 
-// Savepoints is a transaction in which a call that fails undoes only itself.
+// Savepoints is a transaction that wraps each call in a savepoint, so that a failure rolls back only that call.
 type Savepoints struct{ pgx.Tx }
 
 // run is Run with a savepoint, in one round trip.

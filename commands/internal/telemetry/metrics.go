@@ -9,12 +9,12 @@ import (
 // counting costs some nanoseconds.
 type Metrics struct {
 	Received, Delivered, Redelivered, Acked prometheus.Counter
-	Nacked                                  map[string]prometheus.Counter // by action
+	Nacked                                  map[string]prometheus.Counter // keyed by nack action
 	PublishCommits, ConsumeCommits          prometheus.Observer
 	All                                     []prometheus.Collector
 }
 
-// NewMetrics returns the metrics of a broker that knows these actions of a nack.
+// NewMetrics returns a broker's metrics, with a counter for each nack action.
 func NewMetrics(nackActions ...string) *Metrics {
 	var (
 		m       = &Metrics{Nacked: map[string]prometheus.Counter{}}

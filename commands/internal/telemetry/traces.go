@@ -28,7 +28,7 @@ type Traces struct {
 	tracer trace.Tracer
 
 	mu         sync.Mutex
-	publishers map[eventstore.Receipt]trace.SpanContext // of messages in flight
+	publishers map[eventstore.Receipt]trace.SpanContext // publish span of each message in flight
 	receipts   []eventstore.Receipt                     // keys of publishers, the oldest first
 }
 
@@ -91,7 +91,7 @@ func (t *Traces) Receive(ctx context.Context, channel string, began time.Time, m
 	span.End()
 }
 
-// Settle makes a span for a settlement that began then. operation is ack, nack, release or commit.
+// Settle records a span for a settlement that started at began. operation is ack, nack, release or commit.
 func (t *Traces) Settle(ctx context.Context, operation, channel string, began time.Time, receipts []eventstore.Receipt, err error) {
 	if t == nil {
 		return
@@ -113,7 +113,7 @@ func (t *Traces) start(
 		))
 }
 
-// end ends a span. Of an error, it has only the code.
+// end ends a span. For an error, it records only the code.
 func end(span trace.Span, err error) {
 	if err != nil {
 		code := "internal"
@@ -139,7 +139,7 @@ func (t *Traces) remember(receipt eventstore.Receipt, publisher trace.SpanContex
 	t.receipts = append(t.receipts, receipt)
 }
 
-// forget returns links to the publishers of settled messages.
+// forget removes the remembered publish spans of settled messages, and returns links to them.
 func (t *Traces) forget(receipts []eventstore.Receipt) (links []trace.Link) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -186,7 +186,7 @@ func (t *Traces) withPublisher(ctx context.Context, headers json.RawMessage) jso
 		all = map[string]json.RawMessage{}
 	}
 	for name, value := range carrier {
-		all[name], _ = json.Marshal(value) // a string can always be written
+		all[name], _ = json.Marshal(value) // marshaling a string cannot fail
 	}
 	with, err := json.Marshal(all)
 	if err != nil {

@@ -43,7 +43,8 @@ func (w *Tracker) take() []string {
 const reportServiceSQL = `-- commands.reportService
 select leat_core.report_service($1, $2, $3)`
 
-// ReportService proves that this broker can serve clients. It uses their pool, so an exhausted pool counts as an outage.
+// ReportService sends a heartbeat that shows that this broker can serve clients. It uses the same pool as client
+// requests, so an exhausted pool counts as an outage.
 func (w *Tracker) ReportService(ctx context.Context) error {
 	err := stmt.Run(ctx, w.env.Pool, stmt.NoRow(AsyncSQL), stmt.NoRow(reportServiceSQL, w.env.Notifier.Broker(), w.take(), w.interrupted))
 	w.interrupted = err != nil
@@ -56,7 +57,7 @@ select leat_core.touch(c.id, $2)
 from leat.channels c
 where c.name = $1 and c.deleted_at is null and c.delete_after > '0'`
 
-// Touch notes a use that lasts for a while.
+// Touch marks a channel as in use for the given duration.
 func (w *Tracker) Touch(ctx context.Context, ch core.Channel, lasts time.Duration) error {
 	if !ch.Expires {
 		return nil
@@ -64,6 +65,6 @@ func (w *Tracker) Touch(ctx context.Context, ch core.Channel, lasts time.Duratio
 	return stmt.Run(ctx, w.env.Pool, stmt.NoRow(AsyncSQL), stmt.NoRow(TouchSQL, ch.Name, lasts))
 }
 
-// AsyncSQL is for transactions that a crash may undo. They do not wait long for a lock.
+// AsyncSQL sets asynchronous commit and a short lock timeout, for transactions that may safely be lost in a crash.
 const AsyncSQL = `-- commands.async
 select set_config('synchronous_commit', 'off', true), set_config('lock_timeout', '2s', true)`

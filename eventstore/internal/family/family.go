@@ -1,5 +1,5 @@
-// Package family decides from events alone which messages are related to one: its origin, their copies and corrections,
-// and theirs. The broker uses it to make a proof, and an auditor to verify one.
+// Package family determines from events alone which messages are related to a given message: its origin, and all copies
+// and corrections, transitively. The broker uses it to build a proof, and an auditor to verify one.
 package family
 
 import (
@@ -10,7 +10,7 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Family is the messages that some events tie to one message.
+// Family is the set of messages related to one message as its origin, copies or corrections.
 type Family struct {
 	members  map[domain.MessageID]bool
 	channels map[string][]domain.MessageID // the members that events show in each channel
@@ -80,7 +80,7 @@ func (f *Family) Concerns(e *wire.Event) bool {
 		return len(here) > 0
 	}
 	return slices.ContainsFunc(named(e), func(id domain.MessageID) bool { return f.members[id] }) ||
-		slices.ContainsFunc(e.Ranges, func(r [2]domain.MessageID) bool { // a range says nothing about other channels
+		slices.ContainsFunc(e.Ranges, func(r [2]domain.MessageID) bool { // an ID range covers only messages of the event's own channel
 			return slices.ContainsFunc(here, func(id domain.MessageID) bool { return r[0] <= id && id <= r[1] })
 		})
 }

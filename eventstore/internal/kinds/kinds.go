@@ -18,17 +18,17 @@ type Row struct {
 	Kind domain.Kind
 	Is   Role
 
-	State    State  // of its messages afterwards, as in leat.effects
-	Attempts int    // what it adds to their attempts, or Restart
+	State    State  // the messages' state after the event, as in leat.effects
+	Attempts int    // change of the messages' attempt count, or Restart
 	Counter  string // the column of leat.channel_minutes that counts them
 
-	// Personal data: what the event repeats of a message, and an erasure has to remove.
-	Columns []string // of leat.events
+	// Personal data: the parts of the event that hold message data, which an erasure must remove.
+	Columns []string // columns of leat.events
 	Texts   []string // members of data that may quote a message, and become "erased"
 	Members []string // other members of data, each with an edit of its own in package erasure
 }
 
-// Role is a set of the following.
+// Role is a bit set of the roles that an event kind can have.
 type Role uint8
 
 // The roles of a kind.

@@ -284,7 +284,8 @@ func isProperty(kinds []string) bool {
 	return false
 }
 
-// ofOneSubject reports whether sorted kinds are all about one thing, such as points. Messages are everybody's business.
+// ofOneSubject reports whether sorted kinds all concern one subject, such as points. Messages do not count as a
+// subject, because every package deals with them.
 func ofOneSubject(kinds []string) bool {
 	subject, _, _ := strings.Cut(kinds[0], ".")
 	return subject != "message" && strings.HasPrefix(kinds[len(kinds)-1], subject+".")

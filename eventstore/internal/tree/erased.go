@@ -32,7 +32,7 @@ func markerOf(e *wire.Event) domain.Position {
 func looksErased(e *wire.Event, field int) bool {
 	value := ValuesOf(e)[field]
 	switch {
-	case e.Kind == published && markerOf(e) == 0: // a message is erased as a whole
+	case e.Kind == published && markerOf(e) == 0: // a published message is only ever erased completely
 		return false
 	case field == RoutingKey:
 		return len(value) == 0
@@ -73,7 +73,7 @@ func dataLooksErased(e *wire.Event, data map[string]any) bool {
 		return strings.HasPrefix(producer, "leat-erased:") || data["seq"] == ""
 	case "schedule.declared":
 		return data["payload"] == "" && data["routing_key"] == "" && reflect.DeepEqual(data["headers"], map[string]any{"leat-erased": true})
-	case "catalog.snapshot", "config.applied", "log.dropped": // they lose whole entries
+	case "catalog.snapshot", "config.applied", "log.dropped": // an erasure removes whole entries from these
 		return true
 	default:
 		return blanked(e, data)

@@ -27,8 +27,7 @@ type leaf struct {
 	hash  tlog.Hash
 }
 
-// subtrees yields the level and number of the largest subtrees, up to a level, that make up the
-// leaves from low on, below high.
+// subtrees yields the level and index of the largest subtrees, up to level top, that cover the leaves in [low, high).
 func subtrees(low, high int64, top int) iter.Seq2[int, int64] {
 	return func(yield func(int, int64) bool) {
 		for at := low; at < high; {
@@ -65,7 +64,7 @@ func (s *Segment) node(level int, n int64, leaves []leaf) (tlog.Hash, error) {
 	}
 	right, err := s.node(level-1, 2*n+1, leaves)
 	hash := tlog.NodeHash(left, right)
-	if err == nil && len(leaves) == 0 && level > 2*groupLevel { // proofs of one family share these
+	if err == nil && len(leaves) == 0 && level > 2*groupLevel { // cached, because the proofs of one family share these hashes
 		s.nodes[tlog.StoredHashIndex(level, n)] = hash
 	}
 	return hash, err
@@ -74,7 +73,7 @@ func (s *Segment) node(level int, n int64, leaves []leaf) (tlog.Hash, error) {
 // summarize stores the hashes of the segment's largest subtrees. With them, proofs of other segments' events
 // need not hash all of its groups.
 func (s *Segment) summarize() error {
-	stored := maps.Clone(s.nodes) // without those that node caches
+	stored := maps.Clone(s.nodes) // cloned before the method node adds its cached hashes
 	for level, n := range subtrees(s.First, s.Size, maxLevel) {
 		hash, err := s.node(level, n, nil)
 		if err != nil {
@@ -116,7 +115,7 @@ func (s *Segment) RootAt(size int64) (domain.Digest, error) {
 	return domain.Digest(root), err
 }
 
-// Continues reports whether the segment begins at the end of a tree.
+// Continues reports whether the segment directly follows the tree with this size and root.
 func (s *Segment) Continues(size int64, root domain.Digest) bool {
 	before, err := s.RootAt(s.First)
 	return s.First == size && err == nil && (size == 0 || before == root)
@@ -137,7 +136,7 @@ func (s *Segment) Check() error {
 	if err := s.checkStored(); err != nil || s.Events() < s.Size-s.First {
 		return err
 	}
-	for level, n := range subtrees(s.First, s.Size, maxLevel) { // a summary hides the hashes of its groups
+	for level, n := range subtrees(s.First, s.Size, maxLevel) { // a stored subtree hash would mask wrong hashes below it
 		if level > groupLevel {
 			delete(s.nodes, tlog.StoredHashIndex(level, n))
 		}
@@ -196,7 +195,8 @@ func (s *Segment) decodeNodes() error {
 		if index += int64(step); step > 1<<62 || index > 1<<62 {
 			return ErrDamaged
 		}
-		// Such a hash would stand in for the tree before the segment, which the root then need not cover.
+		// A stored hash that straddles the segment's start would let the root verify without covering the preceding
+		// tree.
 		if level, n := tlog.SplitStoredHashIndex(index); n<<level < s.First && (n+1)<<level > s.First {
 			return ErrDamaged
 		}

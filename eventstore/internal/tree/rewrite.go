@@ -12,7 +12,7 @@ import (
 type Rewrite struct {
 	Position domain.Position `json:"position"`
 	Field    string          `json:"field"`
-	Sealed   domain.Digest   `json:"sealed,omitzero"` // what the leaf has
+	Sealed   domain.Digest   `json:"sealed,omitzero"` // the original commitment, which the leaf contains
 	Now      domain.Digest   `json:"now,omitzero"`
 
 	Event domain.Position `json:"-"` // the log.resealed event that has it, if known
@@ -43,7 +43,7 @@ func (s *Segment) index(r Rewrite) {
 	}
 }
 
-// unwind replaces current commitments by the sealed ones.
+// unwind replaces the commitments of rewritten fields with the originally sealed ones.
 func (s *Segment) unwind(position domain.Position, c *Commitments) {
 	if s.rewrites == nil {
 		return
@@ -90,10 +90,11 @@ func (s *Segment) Redact(before Commitments, e *wire.Event) error {
 	return nil
 }
 
-// nextSalt returns the salt for the new value of a field. The log and its archives erase a message each by itself. They take the
-// same spare salt of its leaf, so the log's record of the rewrite proves it in all of them. A spare salt is used only once.
+// nextSalt returns the salt for a field's new value. The log and its archives erase a message independently, but pick
+// the same spare salt of its leaf, so the log's record of the rewrite is valid for all of them. A spare salt is used
+// only once.
 func (s *Segment) nextSalt(offset int64, field int, e *wire.Event) Salt {
-	if e.Kind == published && field >= RoutingKey && field <= Data { // the others have no value afterwards
+	if e.Kind == published && field >= RoutingKey && field <= Data { // the other fields are absent after an erasure
 		spare := saltNode(offset, FieldCount+field-RoutingKey)
 		if salt, unused := s.salts.seed(spare); unused {
 			s.salts.destroy(spare)

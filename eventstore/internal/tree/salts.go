@@ -12,14 +12,14 @@ import (
 // Salt hides a value in its commitment.
 type Salt [16]byte
 
-// MaxLeaves is the most events of a segment.
+// MaxLeaves is the maximum number of events in a segment.
 const MaxLeaves = 1 << leafBits
 
 const (
 	leafBits  = 16
 	fieldBits = 3
 	saltDepth = leafBits + fieldBits
-	seedSize  = 4 + len(Salt{}) // when stored: the node and its seed
+	seedSize  = 4 + len(Salt{}) // stored size of a node number and its seed
 )
 
 // salts is a puncturable pseudorandom function (a GGM tree). The halves of the SHA-256 of a seed are
@@ -27,7 +27,7 @@ const (
 // children 2n and 2n+1. To destroy a salt, its stored ancestor gives way to the siblings of its path.
 type salts struct {
 	seeds map[uint32]Salt
-	// The children that were derived last on each level, because events come in order.
+	// Caches the most recently derived children on each level, because events are processed in order.
 	recent [saltDepth + 1]struct {
 		parent   uint32
 		children [2 * len(Salt{})]byte

@@ -20,8 +20,8 @@ type Stored struct {
 	From       domain.Position             `json:"from"`
 	To         domain.Position             `json:"to"`
 	First      int64                       `json:"first"` // index of its first leaf
-	Size       int64                       `json:"size"`  // of the tree at its end
-	Root       domain.Digest               `json:"root"`  // of that tree
+	Size       int64                       `json:"size"`  // tree size at the end of the segment
+	Root       domain.Digest               `json:"root"`  // root hash at that size
 	Members    []byte                      `json:"members"`
 	Hashes     []byte                      `json:"hashes"`
 	Salts      []byte                      `json:"salts"`
@@ -37,21 +37,21 @@ type Segment struct {
 
 	runs     []run // the events that are still in the log
 	salts    salts
-	nodes    map[int64]tlog.Hash // by tlog.StoredHashIndex; nil until they are needed
+	nodes    map[int64]tlog.Hash // subtree hashes by tlog.StoredHashIndex; loaded lazily
 	rewrites map[rewriteKey]Claim
 	recorded map[place]domain.Position // the last record of each rewritten field
 	buffer   []byte
 
-	// What Hash has seen.
-	leaves   []leaf // in order
+	// State accumulated by calls of Hash.
+	leaves   []leaf // the hashed leaves, in log order
 	claims   []Claim
-	stranger domain.Position // an event that the segment lacks
+	stranger domain.Position // position of a hashed event that does not belong to the segment
 }
 
 // run is a number of events with consecutive positions and leaves.
 type run struct {
 	position domain.Position
-	offset   int64 // from the segment's first leaf
+	offset   int64 // leaf offset within the segment
 	length   int64
 }
 
@@ -181,7 +181,7 @@ func (s *Segment) Events() (n int64) {
 	return n
 }
 
-// Group returns the positions of the events that the hashes near a leaf are computed from.
+// Group returns the positions of the events in a leaf's group, from which the unstored low-level hashes are computed.
 func (s *Segment) Group(index int64) (positions []domain.Position) {
 	low := index>>groupLevel<<groupLevel - s.First
 	high := low + 1<<groupLevel
@@ -220,7 +220,7 @@ func (s *Segment) Forget() { s.leaves, s.claims, s.stranger = nil, nil, 0 }
 
 // Salt returns the current salt of a field.
 func (s *Segment) Salt(index int64, field int) Salt {
-	salt, _ := s.salts.seed(saltNode(index-s.First, field)) // without it, the commitment is wrong
+	salt, _ := s.salts.seed(saltNode(index-s.First, field)) // a missing salt simply yields a wrong commitment
 	return salt
 }
 
@@ -234,8 +234,8 @@ func (s *Segment) commit(index int64, e *wire.Event) (c Commitments) {
 	return c
 }
 
-// Prune reduces the segment to what proves some of its events, and what later events need of it.
-// Hash must have seen the Group of each of these events.
+// Prune reduces the segment to the data needed to prove the kept events and the events of later segments. Hash must
+// have been called for the Group of each kept event.
 func (s *Segment) Prune(keep []domain.Position) error {
 	var offsets []int64
 	kept := Segment{}

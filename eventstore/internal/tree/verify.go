@@ -9,14 +9,14 @@ import (
 	"leat/eventstore/wire"
 )
 
-// Claim says that an erasure has given a field its current value. The leaf then verifies whatever that value is, so a
-// verifier has to Check the claim, and to find the erasure with Erasures.
+// Claim asserts that an erasure gave a field its current value. The leaf would then verify for any value, so a verifier
+// must also Check the claim, and find the matching erasure with Erasures.
 type Claim struct {
 	Rewrite
-	Index   int             // of the field
+	Index   int             // index of the field in the leaf
 	Marker  domain.Position // the erasure that the headers of a published message name; 0 for other events
 	After   domain.Position // the record of the field's previous rewrite, if known
-	Partial bool            // the value is what remains of the old one, so it does not follow from the erasure alone
+	Partial bool            // only part of the old value was removed, so the erasure alone does not determine the new one
 
 	possible bool
 }
@@ -72,7 +72,7 @@ func (s *Segment) Follows(before *Stored) bool {
 	return s.From > before.To && s.To >= s.From && s.Continues(before.Size, before.Root) && s.checkStored() == nil
 }
 
-// CheckTimes returns an error if an event has a time that is finer than a leaf.
+// CheckTimes returns an error if an event has a timestamp more precise than the microseconds that a leaf covers.
 func CheckTimes(e *wire.Event) error {
 	for _, t := range []*time.Time{&e.At, e.DueAt, e.ExpiresAt} {
 		if t != nil && t.Nanosecond()%int(time.Microsecond) != 0 {
@@ -82,7 +82,7 @@ func CheckTimes(e *wire.Event) error {
 	return nil
 }
 
-// Erasures is what some message.erased events say that they have changed. The zero value has none.
+// Erasures collects the changes recorded by message.erased events. The zero value is empty.
 type Erasures struct {
 	messages map[[2]domain.Position]bool // a message and its erasure
 	edits    map[place][]domain.Position
@@ -140,8 +140,8 @@ func fieldsOf(op string) []int {
 	}
 }
 
-// Account returns the erasure that accounts for a claim, or 0. A message names its erasure, which has to name it in
-// turn. For another event, an erasure has to list an edit of the field, and no earlier rewrite must have used that up.
+// Account returns the erasure that explains a claim, or 0. A published message and its erasure must refer to each
+// other. For other events, an erasure must list an edit of the field that no earlier rewrite has already used.
 func (x *Erasures) Account(c *Claim) domain.Position {
 	if c.Marker > c.Position && x.messages[[2]domain.Position{c.Position, c.Marker}] {
 		return c.Marker

@@ -35,7 +35,7 @@ var everything = codec.Table{
 	{"F", codec.Table{{"S", ""}}},
 }
 
-// Each method comes back as it was written, also if the client sends one byte at a time.
+// Each method survives a round trip, even if the client sends one byte at a time.
 func TestMethods(t *testing.T) {
 	t.Parallel()
 	sent := []codec.Method{
@@ -112,7 +112,7 @@ func TestBounds(t *testing.T) {
 	require.Error(t, err)
 }
 
-// Whatever comes, reading it ends, and what can be read can be written again.
+// Decoding terminates on any input, and anything decoded can be encoded again.
 func FuzzRead(f *testing.F) {
 	for _, m := range []codec.Method{
 		&codec.ConnectionStartOK{ClientProperties: everything, Mechanism: "PLAIN"}, &codec.BasicConsume{Queue: "q", Arguments: everything}, &codec.TxSelect{},

@@ -14,7 +14,7 @@ var (
 
 // coder reads or writes fields, one after another. After the first error, it does nothing more.
 type coder struct {
-	data    []byte // reading: what is left; writing: what is there
+	data    []byte // the remaining input when reading, the output so far when writing
 	writing bool
 	bits    int // how many bits of the last octet are used; 0: the last field was not a bit
 	packed  byte
@@ -67,7 +67,7 @@ func (c *coder) longlong(v *uint64) {
 	}
 }
 
-// bit packs up to eight neighbours into an octet.
+// bit packs up to eight consecutive flags into an octet.
 func (c *coder) bit(v *bool) {
 	place := c.bits % 8
 	switch {
@@ -103,7 +103,7 @@ func (c *coder) shortstr(v *string) {
 	}
 	var size uint8
 	c.octet(&size)
-	if b := c.take(int(size)); b != nil && string(b) != *v { // most methods repeat their texts
+	if b := c.take(int(size)); b != nil && string(b) != *v { // strings often repeat, so avoid the allocation
 		*v = string(b)
 	}
 }

@@ -19,7 +19,7 @@ const (
 const (
 	frameEnd    = 0xCE
 	frameHead   = 7
-	frameAround = frameHead + 1 // bytes around the payload
+	frameAround = frameHead + 1 // frame overhead in bytes: header and end marker
 )
 
 // Frame is a frame that was read.
@@ -29,10 +29,10 @@ type Frame struct {
 	Payload []byte // valid until the next frame is read
 }
 
-// Reader reads frames. Its buffer is small while little comes, because thousands of connections may be idle.
+// Reader reads frames. It uses a small buffer while traffic is low, because thousands of connections may be idle.
 type Reader struct {
 	Source   io.Reader
-	FrameMax int // greatest size of a frame
+	FrameMax int // maximum frame size in bytes
 
 	small      [1 << 10]byte
 	buffer     []byte
@@ -99,10 +99,10 @@ func (r *Reader) size() (int, error) {
 	return int(size), nil
 }
 
-// fill reads more bytes. There must be room for a frame of the size.
+// fill reads more bytes, into a buffer with room for a frame of the given size.
 func (r *Reader) fill(size int) error {
 	rest := r.buffer[r.begin:r.end]
-	full := r.end == len(r.buffer) && r.end > 0 // more may be waiting
+	full := r.end == len(r.buffer) && r.end > 0 // the last read filled the buffer, so more data may be waiting
 	switch {
 	case size > largeBuffer && size > len(r.buffer):
 		r.replace(make([]byte, size), rest)
@@ -123,7 +123,7 @@ func (r *Reader) fill(size int) error {
 	return err
 }
 
-// replace goes on with another buffer.
+// replace switches to another buffer, keeping the unread bytes.
 func (r *Reader) replace(buffer, rest []byte) {
 	old := r.buffer
 	r.begin, r.end, r.buffer = 0, copy(buffer, rest), buffer
@@ -132,7 +132,7 @@ func (r *Reader) replace(buffer, rest []byte) {
 	}
 }
 
-// Close gives the buffer back.
+// Close returns the buffer to the pool.
 func (r *Reader) Close() { r.replace(nil, nil) }
 
 func begin(b []byte, kind uint8, channel uint16) []byte {
@@ -140,7 +140,7 @@ func begin(b []byte, kind uint8, channel uint16) []byte {
 	return append(b, 0, 0, 0, 0)
 }
 
-// end completes the frame that begins at a place.
+// end completes the frame that starts at index place.
 func end(b []byte, place int) []byte {
 	binary.BigEndian.PutUint32(b[place+3:], uint32(len(b)-place-frameHead))
 	return append(b, frameEnd)
@@ -179,7 +179,8 @@ func AppendContent(b []byte, channel uint16, properties, body []byte, frameMax i
 	return b
 }
 
-// ReadHeader reads a header frame. list is for ReadProperties.
+// ReadHeader parses a content header frame. It returns the body size, and the encoded properties to pass to
+// ReadProperties.
 func ReadHeader(payload []byte) (size uint64, list []byte, err error) {
 	var class, weight uint16
 	c := coder{data: payload}

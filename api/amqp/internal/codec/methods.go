@@ -9,17 +9,16 @@ import (
 // Method is a pointer to one of the types below.
 type Method any
 
-// Long is a text that may have more than 255 bytes.
+// Long is an AMQP long string, which may exceed 255 bytes.
 type Long string
 
-// ID tells the methods apart.
+// ID identifies a method.
 type ID struct{ Class, Method uint16 }
 
 // IDOf returns the ID of a method.
 func IDOf(m Method) ID { return idOf[reflect.TypeOf(m).Elem()] }
 
-// These are the methods of the specification, with their fields in its order. Fields without a name have no meaning any
-// more.
+// The methods of the specification, with their fields in wire order. Blank fields are reserved.
 type (
 	ConnectionStart struct {
 		VersionMajor, VersionMinor uint8
@@ -321,7 +320,7 @@ func Read(payload []byte, reuse Method) (Method, error) {
 func (c *coder) method(m Method) {
 	v := reflect.ValueOf(m).Elem()
 	for _, f := range v.Fields() {
-		if !f.CanInterface() { // it has no name
+		if !f.CanInterface() { // a reserved field
 			f = reflect.New(f.Type()).Elem()
 		}
 		switch field := f.Addr().Interface().(type) {

@@ -21,8 +21,8 @@ const (
 	allFlags        uint16 = 0xfffc
 )
 
-// fields reads or writes the properties. has tells for each of them, in order, whether the message has it; it may depend on
-// the value when writing.
+// fields reads or writes the properties. It calls has for each in order, to learn whether it is present. When writing,
+// that may depend on the value.
 func (p *Properties) fields(c *coder, has func(set bool) bool) {
 	text := func(v *string) {
 		if has(*v != "") {
@@ -85,7 +85,7 @@ func (p *Properties) Flags() uint16 {
 	return flags
 }
 
-// Append appends what ReadProperties reads.
+// Append encodes the properties. It is the inverse of ReadProperties.
 func (p *Properties) Append(b []byte) ([]byte, error) {
 	flags := p.Flags()
 	c := coder{data: b, writing: true}

@@ -66,7 +66,7 @@ func (c *coder) table(v *Table) {
 	}
 }
 
-// sized writes what write writes, behind its length.
+// sized prefixes the output of write with its length.
 func (c *coder) sized(write func()) {
 	c.long(new(uint32))
 	begin := len(c.data)
@@ -95,7 +95,7 @@ func (c *coder) readField(depth int) (f Field) {
 	return f
 }
 
-// within reads entries until the length in front of them is used up.
+// within reads a length prefix, and calls entry until that many bytes are consumed.
 func (c *coder) within(entry func()) {
 	var size uint32
 	c.long(&size)
@@ -129,7 +129,7 @@ func (c *coder) readArray(depth int) any {
 	return array
 }
 
-// readValue reads a value behind the letter of its type.
+// readValue reads a type tag and the value that follows it.
 func (c *coder) readValue(depth int) any { //nolint:cyclop // one case for each type
 	var (
 		kind uint8

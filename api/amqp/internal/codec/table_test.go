@@ -15,7 +15,7 @@ func FuzzTable(f *testing.F) {
 	for _, table := range []codec.Table{everything, nested} {
 		list, err := (&codec.Properties{Headers: table}).Append(nil)
 		require.NoError(f, err)
-		f.Add(list[6:]) // behind the flags and the length
+		f.Add(list[6:]) // skip the flags and the length
 	}
 	f.Fuzz(fuzztest.Mutating(func(t *testing.T, fields []byte) {
 		table, err := codec.ReadFields(fields)

@@ -14,12 +14,13 @@ import (
 	"leat/commands/rabbitmq"
 )
 
-// propertiesKey tells apart the bindings between two ends: the escaped routing key, and after a tilde a hash of the arguments.
+// propertiesKey identifies a binding among those with the same source and destination: the escaped routing key, a
+// tilde, and a hash of the arguments.
 func propertiesKey(b rabbitmq.Binding) string {
 	if len(b.Arguments) == 0 {
 		return cmp.Or(escapeKey(b.RoutingKey), "~")
 	}
-	text, _ := json.Marshal(with(b.Arguments, object{})) // in one spelling, whether they were stored or not
+	text, _ := json.Marshal(with(b.Arguments, object{})) // canonical form, whether stored or not
 	hash := sha256.Sum256(text)
 	return escapeKey(b.RoutingKey) + "~" + base64.RawURLEncoding.EncodeToString(hash[:9])
 }

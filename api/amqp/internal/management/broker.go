@@ -22,9 +22,9 @@ type Connection struct {
 	Endpoints
 	TLS       bool       `json:"ssl"`
 	State     string     `json:"state"`   // running or blocked
-	Heartbeat int        `json:"timeout"` // seconds
+	Heartbeat int        `json:"timeout"` // heartbeat interval in seconds
 	FrameMax  int        `json:"frame_max"`
-	Since     int64      `json:"connected_at"` // Unix milliseconds
+	Since     int64      `json:"connected_at"` // connection time in Unix milliseconds
 	Consumers []Consumer `json:"-"`
 	Close     func()     `json:"-"`
 }
@@ -51,12 +51,12 @@ type Consumer struct {
 	Prefetch  int    `json:"prefetch_count"`
 	Exclusive bool   `json:"exclusive"`
 	Arguments any    `json:"arguments"`
-	Channel   string `json:"-"` // of its queue
-	VHost     string `json:"-"` // that its queue records
-	Number    uint16 `json:"-"` // of its AMQP channel
+	Channel   string `json:"-"` // Leat's name for the queue
+	VHost     string `json:"-"` // virtual host recorded with the queue
+	Number    uint16 `json:"-"` // AMQP channel number
 }
 
-// visibleConnections returns the user's own connections, or all with the right read on all channels.
+// visibleConnections returns the user's own connections, or all connections if the user may read every channel.
 func (c *call) visibleConnections() []Connection {
 	all := c.Access.Check(c.identity, access.Read, "") == nil
 	return slices.DeleteFunc(c.Connections(), func(k Connection) bool { return !c.selects(k.VHost) || !all && k.User != c.identity.User })

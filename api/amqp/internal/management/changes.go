@@ -33,7 +33,7 @@ func (c *call) read() ([]byte, error) {
 		return nil, err
 	}
 	control := http.NewResponseController(c.w)
-	_ = control.SetReadDeadline(time.Now().Add(readWithin)) // not every writer has deadlines
+	_ = control.SetReadDeadline(time.Now().Add(readWithin)) // not every ResponseWriter supports deadlines
 	body, err := io.ReadAll(io.LimitReader(c.r.Body, maxBody+1))
 	_ = control.SetReadDeadline(time.Time{})
 	if err != nil {
@@ -63,8 +63,8 @@ func (c *call) how() commands.ConfigureRequest {
 	return commands.ConfigureRequest{Reader: c.Queries, Actor: c.actor(), Force: c.r.URL.Query().Get("force") == "true"}
 }
 
-// refresh makes a change of users or virtual hosts count at this broker at once.
-func (c *call) refresh() { _ = c.Access.Refresh(c.r.Context()) } // it logs the error, and retries
+// refresh makes a change to users or virtual hosts take effect on this broker immediately.
+func (c *call) refresh() { _ = c.Access.Refresh(c.r.Context()) } // Refresh logs the error, and is retried
 
 // amend applies what edit derives from the current configuration, in one transaction.
 func (c *call) amend(edit func(current spec.Configuration) (spec.Configuration, error)) error {
@@ -96,7 +96,7 @@ func (c *call) deleteVHost() (any, error) {
 		}
 	}
 	closing.Wait()
-	// A refused deletion must not close the connections, so they have been served meanwhile, and may have declared something.
+	// Connections stay open until the deletion is accepted, so they may have declared something in the meantime.
 	err := c.Commands.DeleteVHost(c.r.Context(), c.how(), c.vhost)
 	if errors.Is(err, &eventstore.Error{Code: eventstore.NotFound}) {
 		err = nil
@@ -153,7 +153,7 @@ func remove[T any](from map[string]T, name string) error {
 	return nil
 }
 
-// importDefinitions responds with its notes, if there are any.
+// importDefinitions imports RabbitMQ definitions, and responds with notes on any differences.
 func (c *call) importDefinitions() (any, error) {
 	body, err := c.read()
 	if err != nil {

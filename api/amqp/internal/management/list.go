@@ -47,7 +47,7 @@ func text(value any) string {
 // page filters by name, ignoring case, and returns one page.
 func (c *call) page(items []object, key string) (any, error) {
 	query, total := c.r.URL.Query(), len(items)
-	page, _ := strconv.Atoi(query.Get("page")) // other text is 0
+	page, _ := strconv.Atoi(query.Get("page")) // an invalid number becomes 0
 	size, _ := strconv.Atoi(cmp.Or(query.Get("page_size"), "100"))
 	if page < 1 || size < 1 || size > maxPageSize {
 		return nil, invalid("page must be at least 1, and page_size from 1 to %d.", maxPageSize)

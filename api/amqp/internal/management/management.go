@@ -58,7 +58,7 @@ import (
 	"leat/queries"
 )
 
-// Config has the parts of the API. Only Readiness is optional.
+// Config holds the dependencies of the API. Only Readiness is optional.
 type Config struct {
 	Commands  *commands.Broker
 	Queries   *queries.Queries
@@ -68,8 +68,8 @@ type Config struct {
 	Readiness interface {
 		Ready(ctx context.Context) []api.Check
 	}
-	Node, Version string // of this broker
-	Compatible    string // version of RabbitMQ
+	Node, Version string // node name and version of this broker
+	Compatible    string // the RabbitMQ version to advertise
 	Connections   func() []Connection
 	Listener      func() string // AMQP address, or ""
 	Direct        func(ctx context.Context, user access.Identity, actor, vhost string) Topology
@@ -84,14 +84,14 @@ type call struct {
 	r           *http.Request
 	identity    access.Identity
 	vhost, name string         // from the path; "" selects all
-	account     budget.Account // of the body
+	account     budget.Account // memory reserved for the request body
 	status      int
 }
 
 type route struct {
 	method, paths string
 	need          access.Right
-	run           func(*call) (any, error) // nil is 204, unless it sets a status
+	run           func(*call) (any, error) // a nil result means 204, unless run sets a status
 }
 
 var routes = []route{
@@ -161,7 +161,7 @@ func New(config Config) http.Handler {
 		}
 		r = r.Clone(r.Context())
 		r.URL.RawPath = strings.Join(segments, "/")
-		r.URL.Path, _ = url.PathUnescape(r.URL.RawPath) // it was escaped above
+		r.URL.Path, _ = url.PathUnescape(r.URL.RawPath) // cannot fail: the path was escaped above
 		mux.ServeHTTP(w, r)
 	})
 }
@@ -185,7 +185,7 @@ func (config *Config) handle(to route) http.HandlerFunc {
 			return
 		}
 		w.WriteHeader(cmp.Or(c.status, http.StatusOK))
-		_ = json.NewEncoder(w).Encode(response) // it fails only if the client has gone
+		_ = json.NewEncoder(w).Encode(response) // fails only if the client has disconnected
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 	"leat/queries"
 )
 
-// counts are the figures of one or more queues.
+// counts holds the statistics of one or more queues.
 type counts struct {
 	ready, unacked, consumers int64
 	publish, deliver, ack     flow
@@ -55,8 +55,8 @@ type queue struct {
 	Limit      any            `json:"delivery_limit,omitempty"`
 }
 
-// deliveryLimit returns how often a message can come back to a queue, whatever has set that. Only quorum queues say that they
-// have no limit.
+// deliveryLimit returns a queue's effective redelivery limit, however it was set. Only quorum queues report the absence
+// of a limit.
 func deliveryLimit(ch *queries.ChannelStatus, queueType string) any {
 	switch {
 	case ch.Kind == commands.Queue && ch.MaxDeliveries > 0:
@@ -100,7 +100,7 @@ func (c *call) readQueues(name string) (list []queue, err error) {
 			spec.AMQPSpec
 			Exclusive bool
 		}
-		_ = json.Unmarshal(ch.AMQP, &a) // it is absent unless an AMQP client declared the channel
+		_ = json.Unmarshal(ch.AMQP, &a) // ch.AMQP is empty unless an AMQP client declared the channel
 		vhost := cmp.Or(a.VHost, c.Access.Home(ch.Name))
 		if ch.Kind == commands.Exchange || !c.Access.Sees(c.identity, vhost, ch.Name) || name == "" && !c.selects(vhost) {
 			continue
@@ -128,7 +128,7 @@ func (c *call) readChannels(name string) (channels []queries.ChannelStatus, only
 	}
 	found, err := c.Commands.Resolve(ctx, rabbitmq.Address{VHost: c.vhost, Name: name})
 	if errors.Is(err, &eventstore.Error{Code: eventstore.ChannelNotFound}) {
-		err = missing(name) // as for a queue that the user does not see
+		err = missing(name) // the same error as for a queue hidden from the user
 	}
 	if err != nil {
 		return nil, "", err

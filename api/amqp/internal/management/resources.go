@@ -21,7 +21,8 @@ type Topology interface {
 	Unbind(b rabbitmq.Binding) error
 }
 
-// change returns the Topology of the request. A change can take several commands, so it goes on if the client disconnects.
+// change returns the Topology for the request. A change can take several commands, so it is not cancelled if the client
+// disconnects.
 func (c *call) change() Topology {
 	return c.Direct(context.WithoutCancel(c.r.Context()), c.identity, c.actor(), c.vhost)
 }
@@ -79,7 +80,7 @@ func (c *call) declare() (any, error) {
 	if err := c.decode(&r); err != nil {
 		return nil, err
 	}
-	text, _ := json.Marshal(r.Arguments) // they were read from JSON
+	text, _ := json.Marshal(r.Arguments) // cannot fail: the arguments came from JSON
 	created, err := c.change().Declare(c.address(), rabbitmq.Resource{
 		Type: cmp.Or(r.Type, "direct"), Durable: new(bool(r.Durable)), AutoDelete: bool(r.AutoDelete), Internal: bool(r.Internal), Arguments: text,
 	})

@@ -89,7 +89,7 @@ func objects[T any](list []T) (items []object) {
 	return items
 }
 
-// allExchanges adds the exchanges that each virtual host has.
+// allExchanges adds the predeclared exchanges of each virtual host.
 func allExchanges(d rabbitmq.Definitions) []rabbitmq.Resource {
 	for _, v := range d.VHosts {
 		for _, name := range []string{"", "amq.direct", "amq.fanout", "amq.headers", "amq.match", "amq.topic"} {

@@ -65,7 +65,7 @@ func (c *call) putUser() (any, error) {
 	return nil, badRequest(c.Commands.AlterUser(ctx, c.actor(), c.name, patch))
 }
 
-// badRequest gives an invalid field RabbitMQ's status.
+// badRequest maps a validation error to status 400, as RabbitMQ does.
 func badRequest(err error) error {
 	if errors.Is(err, &eventstore.Error{Code: eventstore.InvalidField}) {
 		problem, _ := api.ProblemOf(err)

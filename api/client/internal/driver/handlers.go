@@ -58,7 +58,7 @@ func (j *job) subscribe(ctx context.Context) error {
 	})
 }
 
-// order is what the headers of a message ask of its handler.
+// order holds the instructions that a test message's headers give its handler.
 type order struct {
 	Do, Until, Gate string
 	Odd             int
@@ -129,7 +129,7 @@ var odd = []func() error{
 	func() error { return client.RetryAfter(-time.Second, errors.New("yesterday")) },
 }
 
-// once fails in the effect at the first attempt, and after it at the second.
+// once fails inside the inbox transaction on the first attempt, and after its commit on the second.
 func (j *job) once(ctx context.Context, d api.Delivery) error {
 	conn, err := pgx.Connect(ctx, j.Database)
 	if err != nil {

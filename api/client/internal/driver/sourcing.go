@@ -13,7 +13,7 @@ import (
 	"leat/api/client/projection"
 )
 
-// keyCall is a call of the job keys. python/tests/test_event_sourcing.py describes it.
+// keyCall is one call in the "keys" job, as described in python/tests/test_event_sourcing.py.
 type keyCall struct {
 	Method, Key    string
 	Events         []api.Message

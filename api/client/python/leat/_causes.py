@@ -20,7 +20,7 @@ class Handling:
 
     client: Transport
     id: int | None
-    """of its message; None for a batch, and after the call, because tasks that it has started keep its context"""
+    """the handled message's id; None for a batch, and after the call, since tasks that it started keep its context"""
 
 
 current: ContextVar[Handling | None] = ContextVar("leat.handling", default=None)
@@ -53,7 +53,8 @@ def causes_of(client: Transport, given: Causes | None) -> list[int]:
         causes = given if isinstance(given, Iterable) and not isinstance(given, str | bytes | Mapping) else [given]
         return [id_of("caused_by", cause) for cause in causes]
     call = current.get()
-    # An id means something else to another broker, and another user may not be allowed to name it.
+    # Only for the same broker and user: ids are per broker, and another user may lack the right to
+    # name the cause.
     if call and call.id and client._auto_cause and call.client._identity == client._identity:
         return [call.id]
     return []

@@ -79,7 +79,7 @@ class AsyncClient(EventStore):
         await self.close()
 
     async def close(self) -> None:
-        """Ends consume and subscribe as a cancellation does, waits for the answers to publishes, and disconnects."""
+        """Stops consume and subscribe as a cancellation does, waits for pending publishes, and disconnects."""
         mine = [reader for reader in readers if reader.client is self]
         for reader in mine:
             reader.stop()
@@ -96,7 +96,7 @@ class AsyncClient(EventStore):
         type: Literal["direct", "fanout", "topic", "headers"] | None = None,
         policy: PolicyPatch | None = None,
     ) -> Channel:
-        """Declares a channel. Repeating this changes nothing.
+        """Declares a channel. The call is idempotent.
 
         :param mode: of a queue. fifo keeps the order of each routing key.
         :param type: of an exchange.
@@ -125,8 +125,8 @@ class AsyncClient(EventStore):
     ) -> Published:
         """Stores a message, and returns when it is durable.
 
-        Calls at the same time share a request. If the broker cannot be reached or answers nothing, the client tries
-        again for a minute, and the message is still stored only once.
+        Concurrent calls are batched into one request. If the broker is unreachable or does not respond, the
+        client retries for a minute, and the message is still stored only once.
 
         :param payload: a JSON value, or bytes. A str with a content type other than JSON is stored as that text.
             Dataclasses become objects; UUIDs, decimals, datetimes and timedeltas become strings; enums their values.
@@ -190,8 +190,8 @@ class AsyncClient(EventStore):
     ) -> Flow:
         """Returns the messages that led to a message and those that followed from them, by ascending id.
 
-        The scope direct has its ancestors and descendants, and all also has whatever else descends from the ancestors.
-        It reads as many pages as necessary. To read a very large flow page by page, use call.
+        The scope "direct" has the message's ancestors and descendants, and "all" adds the ancestors' other
+        descendants. It reads as many pages as necessary. To read a very large flow page by page, use call.
         """
         return await complete(self, await page_of(self, id_of("flow", message), scope), scope)
 
@@ -248,7 +248,7 @@ class AsyncClient(EventStore):
         except TimeoutError:
             raise Error("timeout", f"no reply came from {channel} within {timeout:g} s", uncertain=True) from None
         except Error:
-            self._reply_queues.discard(queue)  # it may have been deleted
+            self._reply_queues.discard(queue)  # the reply queue may have been deleted
             raise
 
     async def _declare_replies(self, queue: str) -> None:
@@ -256,7 +256,7 @@ class AsyncClient(EventStore):
             try:
                 await persist(lambda: self.declare(queue))
             except Error as error:
-                if error.code != "forbidden":  # such a user may use a queue that exists
+                if error.code != "forbidden":  # the user may still use an existing queue
                     raise
             self._reply_queues.add(queue)
 
@@ -333,7 +333,7 @@ class AsyncClient(EventStore):
     ) -> None:
         """Does the same as consume, but handle gets a list of the available messages, those of a FIFO key in order.
 
-        What it raises holds for all of them, unless it is a BatchError.
+        An exception applies to the whole batch, unless it is a BatchError.
         """
         await self._consume(queue, Work(handle, concurrency, max_batch), **options)
 
@@ -421,7 +421,7 @@ class AsyncClient(EventStore):
         partitions: int | None = None,
         max_batch: int = 100,
     ) -> None:
-        """Applies the messages of a point to a read model in PostgreSQL, each exactly once. It passes erased ones.
+        """Applies a point's messages to a read model in PostgreSQL, each exactly once. It skips erased messages.
 
         A message that fails is tried alone, as the failure policy of the point says. While the database is unavailable,
         the runner waits, which counts no attempts. It ends as subscribe does with report_failures, or with the Error

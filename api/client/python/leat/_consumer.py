@@ -37,15 +37,15 @@ class Consumer(Reader):
         self.working = False
         """whether the broker wants to know which messages are in handlers"""
         self.finished: list[str] = []
-        """receipts whose handlers have returned since it was last told"""
+        """receipts whose handlers have returned since the last working frame"""
         self.spared: list[str] = []
-        """receipts of running handlers that the previous connection has left to this one"""
+        """receipts of running handlers whose leases survived the previous connection"""
         self.expiry: asyncio.TimerHandle | None = None
         self.fifo = False
         self.held: dict[str, Item] = {}
         """by receipt: the messages that this connection has, and has not settled"""
         self.settlements: dict[str, Mapping[str, Any]] = {}
-        """by receipt: frames that the broker has not answered"""
+        """unconfirmed settlement frames, by receipt"""
         self.delivery = ""
         self.failed_keys: set[str] = set()
         """FIFO keys that failed in the latest delivery, more of which may come in later frames"""
@@ -64,7 +64,7 @@ class Consumer(Reader):
         self.flow = False
         """whether the broker can pause deliveries"""
         self.paused: bool | None = None
-        """what this connection was last told"""
+        """the pause state last sent on this connection"""
         self.stall: asyncio.TimerHandle | None = None
         """runs while all handlers are busy"""
         self.stalled = False
@@ -73,7 +73,7 @@ class Consumer(Reader):
 
     def begin(self, frame: ConsumingFrame) -> None:
         self.fifo = frame["mode"] == "fifo"
-        self.extend_every = seconds("lease", frame["lease"]) / 3  # so there are two more chances
+        self.extend_every = seconds("lease", frame["lease"]) / 3  # leaves time for two retries
         self.working, self.finished = frame.get("working", False), []
         self.flow, self.paused, self.returning = frame.get("flow", False), None, False
         self.snooze, self.stacks = frame.get("snooze", False), frame.get("stacks", False)
@@ -91,7 +91,7 @@ class Consumer(Reader):
             keeping.cancel()
 
     async def _keep_leases(self, socket: aiohttp.ClientWebSocketResponse) -> None:
-        """Extends leases beside the settlements, of which a busy consumer always has some."""
+        """Extends leases independently of settlements, which a busy consumer always has pending."""
         with suppress(OSError, aiohttp.ClientError):  # the listener notices a broken connection
             while True:
                 with suppress(TimeoutError):
@@ -120,7 +120,7 @@ class Consumer(Reader):
         self.expiry = self.loop.call_at(self.extend_at + 2 * self.extend_every, self._take_back, self.spared)
 
     def _take_back(self, receipts: list[str]) -> None:
-        """Takes messages from their handlers, because another consumer may have them."""
+        """Cancels the handlers of messages whose leases were lost."""
         lost = {item for receipt in receipts if (item := self.held.pop(receipt, None))}
         self.drop(lambda item: item in lost)
         self.cancel(lost & self.running.keys())
@@ -135,7 +135,7 @@ class Consumer(Reader):
             self._release(self.drop(lambda item: (delivery_of(item), item.lane) in broken))
 
     def _release(self, items: list[Item]) -> None:
-        """Gives back messages that no handler has begun, and with them the rest of their FIFO keys."""
+        """Releases messages that no handler has started, along with the later messages of their FIFO keys."""
         for item in items:
             self.settlements[item.message.fields["receipt"]] = RELEASE
             if self.fifo and delivery_of(item) == self.delivery:
@@ -143,7 +143,7 @@ class Consumer(Reader):
             self.changed.set()
 
     def _return_waiting(self) -> None:
-        """Releases the prefetched messages if one has waited for a lease, so that other consumers can have them.
+        """Releases the prefetched messages to other consumers if one has waited a whole lease period.
 
         It releases all, and pauses until they are back in the queue, so that none overtakes another.
         """
@@ -177,10 +177,11 @@ class Consumer(Reader):
     def _accept(self, frame: DeliveriesFrame) -> None:
         for fields in frame["deliveries"]:
             message, undecodable = read(fields)
-            # After a lost lease, a message may come again while its handler is still running.
+            # After a lost lease, a message may be redelivered while its handler is still running.
             item = Item(message, message.key if self.fifo else str(message.id), undecodable, fields.get("alone", False))
             item.received = self.loop.time()
-            # The frame may have waited in the network, or for a frozen process.
+            # Part of the lease may be used up, if the network or a suspended process delayed the
+            # frame.
             now, lease = time.time(), 3 * self.extend_every
             item.until = min(now + lease, datetime.fromisoformat(fields["leaseUntil"]).timestamp())
             if item.until < now + lease / 2:
@@ -200,7 +201,7 @@ class Consumer(Reader):
         return await super().handle(batch)
 
     async def _tell_working(self, started: list[str]) -> None:
-        """Lets the broker count an attempt for these messages only, should the process die."""
+        """Reports the messages in handlers, so that a crash counts an attempt only for them."""
         if self.working and self.socket:
             frame, self.finished = {"type": "working", "started": started, "finished": self.finished}, []
             with suppress(OSError, aiohttp.ClientError):  # the listener notices a broken connection
@@ -246,7 +247,7 @@ class Consumer(Reader):
         self.returning = self.returning and RELEASE in self.settlements.values()
         if self.flow and self.paused != (paused := self.stalled or self.returning):
             if self.paused is None:
-                await self._tell_working([])  # so the processing timeout begins with the handlers
+                await self._tell_working([])  # tells the broker to start the processing timeout only when a handler starts
             self.paused = paused
             await socket.send_str(dumps({"type": "flow", "paused": paused}))
         elif spared := [receipt for receipt in self.spared if receipt in self.held and receipt not in self.settlements]:
@@ -271,7 +272,7 @@ class Consumer(Reader):
             if error.retryable or error.uncertain:
                 await asyncio.sleep(0.25)
                 return
-            if how.get("action", "retry") != "retry" or "delay" in how:  # the Nack is invalid, but it is a failure
+            if how.get("action", "retry") != "retry" or "delay" in how:  # an invalid Nack still counts as a failure
                 invalid = failure(f"{how.get('reason', 'snoozed')} ({error})", "Nack")
                 self.settlements.update(dict.fromkeys(receipts, invalid))
                 return

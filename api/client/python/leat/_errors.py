@@ -17,10 +17,11 @@ class Error(Exception):
     """The broker refused a call, or could not be reached."""
 
     code: str
-    """for programs. The client itself adds unreachable, connection_lost, unexpected_answer, timeout, history_trimmed,
-    flow_failed and offset_mismatch"""
+    """machine-readable. The client itself adds unreachable, connection_lost, unexpected_answer, timeout,
+    history_trimmed, flow_failed and offset_mismatch
+    """
     detail: str
-    """for people"""
+    """a human-readable description"""
     field: str | None = None
     """the wrong field of the request"""
     index: int | None = None
@@ -34,14 +35,14 @@ class Error(Exception):
     status: int = 0
     """the status in HTTP, or 0"""
     problem: Problem | None = None
-    """all that the broker said"""
+    """the broker's full error response"""
 
     def __str__(self) -> str:
         return f"{self.code}: {self.detail}"
 
 
 def refusal(problem: Problem, retry_after: float = 0) -> Error:
-    """Returns the error for a refusal of the broker."""
+    """Converts the broker's error response to an Error."""
     status = problem["status"]
     wrong = next(iter(problem.get("errors", [])), None)
     return Error(
@@ -59,7 +60,7 @@ def refusal(problem: Problem, retry_after: float = 0) -> Error:
 
 @contextmanager
 def network_errors() -> Iterator[None]:
-    """Raises an Error instead of the errors of the network."""
+    """Converts network errors to Error."""
     try:
         yield
     except aiohttp.ClientConnectorError as error:
@@ -136,7 +137,7 @@ def stack(error: BaseException) -> str:
     """Returns the traceback of any exception and of its causes. A long one loses its middle."""
     frames = error.__traceback__
     while frames and frames.tb_next and frames.tb_frame.f_globals.get("__package__") == __package__:
-        frames = frames.tb_next  # the client's call of the handler
+        frames = frames.tb_next  # skip the client's own frame
     try:
         text = "".join(traceback.format_exception(type(error), error, frames))
     except Exception:

@@ -103,7 +103,7 @@ async def load_pages(
         page: KeyPage = parse(response.decode(), "messages")
         if start == version:
             first, basis, valid = page["first"], page.get("basis"), snapshot if page.get("snapshotValid") else None
-        elif not page["first"] <= start <= page["version"]:  # retention or an erasure has overtaken the earlier pages
+        elif not page["first"] <= start <= page["version"]:  # retention or erasure invalidated the earlier pages
             start, messages, gaps = version, [], []
             continue
         gaps += page.get("gaps") or ([] if snapshot else infer_gaps(page, max(start, 1)))
@@ -137,7 +137,7 @@ async def load_from_older_broker(client: Transport, stream: str, key: str, snaps
     if snapshot is None:
         return await load_from(client, stream, key, 1)
     last = snapshot.version
-    found = await load_from(client, stream, key, last)  # a restore may have undone that very version
+    found = await load_from(client, stream, key, last)  # include the snapshot's version: a restore may have undone it
     if found.version < last or any(gap["cause"] != "retention" for gap in found.gaps):
         return await load_from(client, stream, key, 1)
     gaps: list[KeyGap] = [{**gap, "from": max(gap["from"], last + 1)} for gap in found.gaps if gap["to"] > last]

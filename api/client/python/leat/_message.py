@@ -23,11 +23,11 @@ class Message:
     attempt: int
     """in a queue: 1 for the first delivery"""
     offset: int
-    """in a stream: the place of the message"""
+    """in a stream: the message's index, from 0"""
     epoch: int
     """in a stream: the offset is valid as long as the stream has this epoch"""
     fields: Any
-    """all that the broker says: a types.Delivery or a types.StreamMessage"""
+    """the raw fields from the broker: a types.Delivery or a types.StreamMessage"""
     raw: bytes = field(default=b"", repr=False, compare=False)
     """the payload, byte for byte"""
     generation: int = 0
@@ -47,7 +47,7 @@ class Message:
 
     @staticmethod
     def of(fields: Any, epoch: int = 0) -> Message:
-        """Makes a message of what the broker says. Raises PayloadError."""
+        """Builds a message from the broker's JSON. Raises PayloadError."""
         message, error = read(fields, epoch)
         if error:
             raise error
@@ -80,7 +80,7 @@ BatchHandler = Callable[[list[Message]], Awaitable[None] | None]
 
 
 def pauses(first: float = 0.05, longest: float = 10) -> Iterator[float]:
-    """Yields pauses that get longer. They are random, so that clients do not all come back together."""
+    """Yields exponential backoff delays with jitter, so that clients do not all reconnect together."""
     pause = first
     while True:
         yield random.uniform(pause / 2, pause)

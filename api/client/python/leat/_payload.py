@@ -1,4 +1,4 @@
-"""Payloads on their way to the broker and back."""
+"""Encoding and decoding of payloads."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def dumps(value: Any) -> str:
     """Returns the JSON of a value."""
     try:
         return _encode(value)
-    except TypeError:  # the encoder does not ask jsonable about keys
+    except TypeError:  # the JSON encoder does not call jsonable for dict keys
         pass
     return _encode(with_json_keys(value))
 

@@ -29,7 +29,7 @@ LOCK_NOT_AVAILABLE = "55P03"
 
 
 class Fatal(Exception):
-    """Its argument ends the runner, and is no failure of a message."""
+    """Wraps an error that stops the runner and does not count as a message failure."""
 
 
 class Interrupted(Exception):
@@ -48,7 +48,7 @@ class Projection(Subscription):
         table: str,
         max_batch: int,
     ) -> None:
-        Work(cast(Any, handle), 1)  # checks the handler
+        Work(cast(Any, handle), 1)  # raises if the handler is invalid
         if not callable(connect):
             raise TypeError("connect must be a function that returns a new connection")
         if not parameters["point"]:
@@ -127,7 +127,7 @@ class Projection(Subscription):
         except Interrupted:
             raise
         except Exception as error:
-            self.fail(error)  # a subscription that is ending reports no failures
+            self.fail(error)  # end it first, so that no message is blamed
             raise
 
     async def check(self, firsts: Mapping[int, Message], locked: list[int]) -> tuple[Rows, Alignment]:
@@ -182,7 +182,7 @@ class Projection(Subscription):
         for message in batch:
             offset, id = held.rows[partition_of(message)]
             if message.offset <= offset:
-                if message.id > id:  # ids rise with the offsets
+                if message.id > id:  # a newer id at an applied offset: the stream was replaced
                     detail = "the stream has other messages than those that were applied: rebuild the read model"
                     raise Fatal(Error("offset_mismatch", detail))
                 passed += 1
@@ -193,7 +193,7 @@ class Projection(Subscription):
                     raise Fatal(TypeError("the handler must be async if the connection is, and only then"))
                 await settled(result)
             except Stop:
-                self.stopping = True  # the whole batch counts as handled, so the rest follows first
+                self.stopping = True  # the whole batch counts as handled, so finish it before stopping
             held.rows[partition_of(message)] = message.offset, message.id
             if not self.database.in_transaction():  # this fails after a rollback, and records what a commit has applied
                 await self.offsets.save(held)

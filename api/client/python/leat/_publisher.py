@@ -16,26 +16,26 @@ log = logging.getLogger("leat")
 MOST_MESSAGES = 1000
 MOST_BYTES = 1 << 20
 RETRY_FOR = 60.0
-"""how long a message is repeated, in seconds"""
+"""how long a publish is retried, in seconds"""
 BLOCKING = ("queue_full", "busy")
-"""refusals that may spare messages with other keys"""
+"""error codes that may affect only some routing keys"""
 TEMPORARY = (*BLOCKING, "views_rebuilding", "database_unavailable", "shutting_down", "overloaded", "disk_low")
 
 
 @dataclasses.dataclass(eq=False, slots=True)
 class Publication:
-    """A message that has no answer yet."""
+    """A message whose publish is not confirmed yet."""
 
     message: bytes
     key: str
     repeatable: bool
-    """whether it has a dedupId, so that repeating it never doubles it"""
+    """whether it has a dedupId, which makes retries idempotent"""
     until: float
     answer: asyncio.Future[Published]
     uncertain: bool = False
     """whether an earlier attempt may have stored it"""
     paused: bool = False
-    """whether its key had to pause for it"""
+    """whether it made its routing key back off"""
 
 
 class Publisher:
@@ -80,7 +80,7 @@ class Publisher:
                 elif self.postponed:
                     self.more.clear()
                     await self.more.wait()
-        except Exception as error:  # such as that of a token function
+        except Exception as error:  # for example from a token callback
             failure = error
         finally:
             self.on_idle(self.channel)
@@ -120,7 +120,7 @@ class Publisher:
         self.postponed, self.paused, self.due = [], set(), False
 
     async def _deliver(self, batch: list[Publication]) -> None:
-        """Sends messages until each has an answer, or is postponed."""
+        """Sends messages until each has a result or is postponed."""
         self.postponed += (publication for publication in batch if publication.key in self.paused)
         batch = [publication for publication in batch if publication.key not in self.paused]
         for pause in pauses():
@@ -131,7 +131,7 @@ class Publisher:
                 answers = await self._post(batch)
             except Error as error:
                 if len(batch) > 1 and error.status in (400, 409, 413, 422):
-                    # One of the messages may be the reason.
+                    # A single message may have caused the rejection, so split the batch.
                     await self._deliver(batch[: len(batch) // 2])
                     await self._deliver(batch[len(batch) // 2 :])
                     return
@@ -160,7 +160,7 @@ class Publisher:
         ]
 
     def _settle(self, publication: Publication, answer: Published | Error) -> Error | None:
-        """Gives the answer to the caller. It returns an error after which the message has to be repeated."""
+        """Passes the result to the caller, or returns the error if the message has to be retried."""
         if publication.answer.done():  # the caller has given up
             return None
         if not isinstance(answer, Error):

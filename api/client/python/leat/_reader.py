@@ -78,8 +78,8 @@ class Work:
 class Reader(ABC):
     """Gives the messages of a WebSocket to a handler, and reports to the broker what was handled.
 
-    _read connects again and again. _listen hears the frames of a connection, and _report writes to it. Messages go from
-    ready to running; behind has those that wait for another one of their lane.
+    _read is the reconnect loop, _listen reads the frames of a connection, and _report writes to it. Messages
+    move from self.ready to self.running; self.behind holds those blocked by an earlier message of their lane.
     """
 
     listed: str
@@ -113,19 +113,19 @@ class Reader(ABC):
         plain = not inspect.iscoroutinefunction(handle) and not inspect.iscoroutinefunction(call)
         self.threads = ThreadPoolExecutor(work.concurrency, "leat") if plain else None
 
-    # What consumers and subscriptions do in their own ways.
+    # Hooks that consumers and subscriptions override.
 
     @abstractmethod
     def begin(self, frame: Any) -> None:
-        """Takes the first frame of a connection."""
+        """Handles the first frame of a connection."""
 
     @abstractmethod
     def hear(self, frame: Any) -> None:
-        """Takes any later frame."""
+        """Handles any later frame."""
 
     @abstractmethod
     def finish(self, batch: list[Item], error: BaseException | None) -> None:
-        """Takes the result of a handler."""
+        """Processes the result of a handler."""
 
     @abstractmethod
     async def report(self, socket: aiohttp.ClientWebSocketResponse) -> bool:
@@ -133,13 +133,13 @@ class Reader(ABC):
 
     @abstractmethod
     def lose(self, error: Error) -> None:
-        """Takes the end of a connection."""
+        """Handles the loss of a connection."""
 
     async def is_final(self, error: Error) -> bool:
         """Returns whether connecting again cannot help."""
         return not error.retryable and not error.uncertain
 
-    # The connection.
+    # Connection management.
 
     async def run(self) -> None:
         """Reads until stop, an error or a cancellation. Then running handlers may finish."""
@@ -150,7 +150,7 @@ class Reader(ABC):
             await asyncio.shield(reading)
         except asyncio.CancelledError:
             self.stop()
-            await reading  # a second cancellation cuts it short
+            await reading  # a second cancellation aborts this wait
             raise
         finally:
             readers.discard(self)
@@ -174,7 +174,7 @@ class Reader(ABC):
         if self.running:
             self.loop.call_later(1, self._hurry)
         elif self.listening:
-            self.loop.call_later(5, self.listening.cancel)  # time for the last reports
+            self.loop.call_later(5, self.listening.cancel)  # time for the last acks and commits
 
     def fail(self, error: BaseException) -> None:
         self.failure = error if self.failure is None else self.failure
@@ -192,7 +192,7 @@ class Reader(ABC):
                     raise
                 self.lose(error)
                 if self.loop.time() - began > HANDSHAKE:
-                    pause = pauses()  # the connection was stable
+                    pause = pauses()  # the connection was stable, so reset the backoff
                 if not self.stopped.done():
                     wait = max(next(pause), error.retry_after)
                     log.warning("%s: %s; connecting again in %.2f s", self.name(), error, wait)
@@ -212,7 +212,7 @@ class Reader(ABC):
         try:
             await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            opening.cancel()  # if it is not done
+            opening.cancel()  # a no-op if it has finished
         if not opening.done():
             return
         socket, frame = opening.result()
@@ -262,7 +262,7 @@ class Reader(ABC):
             await self.changed.wait()
 
     async def ask(self, socket: aiohttp.ClientWebSocketResponse, key: Any, frame: Mapping[str, Any]) -> Any:
-        """Sends a frame, and returns the frame that answers it."""
+        """Sends a frame, and returns the response frame."""
         answer = self.loop.create_future()
         self.question = key, answer
         await socket.send_str(dumps(frame))
@@ -272,7 +272,7 @@ class Reader(ABC):
         if self.question and self.question[0] == key and not self.question[1].done():
             self.question[1].set_result(frame)
 
-    # The handlers.
+    # Running handlers.
 
     def push(self, item: Item) -> None:
         """Adds a message. Call start after the last one."""
@@ -397,7 +397,7 @@ async def receive(socket: aiohttp.ClientWebSocketResponse, listed: str) -> Any:
 
 
 def ended(code: int, error: Error) -> Error:
-    """Notes whether connecting again may help. From 4500 on, the answer would be the same."""
+    """Records whether reconnecting may help. Close codes from 4500 on are permanent."""
     error.retryable, error.uncertain = code < 4500, False
     return error
 
@@ -420,7 +420,7 @@ def stop_at_sigterm() -> None:
 
 
 def _terminate(*_: object) -> None:
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a second one ends the program at once
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a second SIGTERM kills the process
     if not readers:
         signal.raise_signal(signal.SIGTERM)
     for reader in tuple(readers):

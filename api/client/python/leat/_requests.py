@@ -38,6 +38,6 @@ async def await_reply(client: Transport, queue: str, correlation: str) -> Messag
     while True:
         response = await persist(lambda: client._fetch("POST", "/v1/queues/{name}/poll", {"name": queue}, poll, 45))
         for fields in parse(response.decode(), "deliveries")["deliveries"]:
-            with suppress(Error):  # then the reply expires
+            with suppress(Error):  # an unacked reply expires anyway
                 await client.call("POST", "/v1/queues/{name}/ack", {"receipts": [fields["receipt"]]}, name=queue)
             return Message.of(fields)

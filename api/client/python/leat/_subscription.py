@@ -17,13 +17,13 @@ from leat._versions import EventStore
 from leat.types import StreamMessage, SubscribedFrame
 
 WINDOW = 1000
-"""how many messages the client may have in hand"""
+"""the maximum number of received but unhandled messages"""
 ACK_GAP = 0.005
 """the least time between acks that count as commits, so that a busy subscription sends one for many messages"""
 
 
 def tenure(item: Item) -> tuple[str | None, int]:
-    """Names the time for which the reader had the point, or the partition, when it got a message."""
+    """Identifies the assignment of the point or partition under which a message was received."""
     return item.message.fields.get("lease"), item.message.generation
 
 
@@ -59,20 +59,20 @@ class Subscription(Reader):
         self.withdrawn: asyncio.Future[None] = self.loop.create_future()
         """done when the messages received so far no longer count"""
         self.revoked: set[tuple[str | None, int]] = set()
-        """tenures that the broker has refused. More of their messages may wait, and must not overtake a failed one"""
+        """assignments that the broker has rejected. Their buffered messages must not overtake a failed one"""
         self.group = False
         self.progress: dict[str, deque[Item | int]] = {}
-        """by lease: received messages, and offsets that have none before them"""
+        """by lease: received messages, and offsets that mark progress past filtered-out messages"""
         self.handled: dict[str, int] = {}
         """by lease: the offset before which everything was handled"""
         self.told: dict[str, int] = {}
-        """by lease: how much of it the broker knows on this connection"""
+        """by lease: the offset last reported on this connection"""
         self.began: dict[str, int] = {}
-        """told at the beginning of this connection"""
+        """the value of self.told when this connection began"""
         self.auto = False
         """whether the broker commits what is acked on this connection"""
         self.offered = False
-        """whether the broker can do that, and was not asked yet"""
+        """whether the broker offers auto-commit, which is not enabled yet"""
         self.received = 0
         """the offset after the last received message"""
         self.seen = 0
@@ -90,7 +90,7 @@ class Subscription(Reader):
         self.epoch = self.parameters["epoch"] = frame["epoch"]
         generation = frame.get("generation", 0)
         if frame["resumed"] and self.generation not in (0, generation):
-            self.moved = True  # while this client was not connected
+            self.moved = True  # the point was reset while this client was disconnected
         self.generation = generation
         self.parameters["reader"] = frame.get("reader")
         self._note_pause(frame.get("paused", ""))
@@ -100,7 +100,8 @@ class Subscription(Reader):
         self.told = {} if self.group else {"": self.seen}
         self.began, self.auto, self.offered = dict(self.told), False, self.commits and frame.get("autoCommit", False)
         if first or self.group or self.moved or self.seen < self.committed:
-            # Other members have the received messages now, or the reset skips them, or they come again.
+            # The buffered messages are obsolete: reassigned, skipped by the reset, or about to be
+            # redelivered.
             self.drop()
             self.withdrawn.set_result(None)
             self.withdrawn = self.loop.create_future()
@@ -118,7 +119,7 @@ class Subscription(Reader):
 
     def lose(self, error: Error) -> None:
         self.moved = self.moved or error.code == "point_moved"
-        if self.epoch:  # a point keeps its place, but the broker checks that no restore has lost this offset
+        if self.epoch:  # with a point, this only lets the broker check that no restore lost the offset
             self.parameters["from"] = self.received
 
     async def is_final(self, error: Error) -> bool:
@@ -126,7 +127,8 @@ class Subscription(Reader):
             return False  # the broker is of an earlier release
         if error.code != "point_taken" or self.named:
             return await super().is_final(error)
-        # A connection that was cut may have reached the broker late, and have taken the point from its successor.
+        # An earlier, dropped connection may have reached the broker late and taken the point from
+        # this one.
         try:
             point = await self.client.call(
                 "GET", "/v1/streams/{name}/points/{point}", name=self.parameters["name"], point=self.point
@@ -148,7 +150,7 @@ class Subscription(Reader):
     def _accept(self, messages: list[StreamMessage], next: int) -> None:
         for fields in messages:
             if not self.group and fields["offset"] < self.received:
-                continue  # it is here already, or was handled
+                continue  # already buffered or handled
             self.received = max(self.received, fields["offset"] + 1)
             message, undecodable = read(fields, self.epoch, self.generation, self.parameters["reader"] or "")
             item = Item(message, message.key if self.work.concurrency > 1 else None, undecodable)
@@ -160,12 +162,12 @@ class Subscription(Reader):
             self._pass(next)
         elif self.group and self.parameters["key"] and self.loop.time() > self.marked + 1:
             self.marked = self.loop.time()
-            self._pass(next)  # only the client can commit offsets that its pattern omits
+            self._pass(next)  # the client must commit past filtered-out messages
         self.changed.set()
         self.start()
 
     def _pass(self, next: int) -> None:
-        """Notes an offset that has no more messages before it."""
+        """Records progress past filtered-out messages."""
         for lease in self.progress.keys() - self.leaving:
             self.progress[lease].append(next)
             self._advance(lease)
@@ -191,7 +193,7 @@ class Subscription(Reader):
         if not self.report_failures:
             return await handle(batch)
         withdrawn = self.withdrawn
-        self.revoked.discard((None, 0))  # an older broker does not tell the next tenure from this one
+        self.revoked.discard((None, 0))  # an older broker does not distinguish assignments
         batch = [item for item in batch if tenure(item) not in self.revoked]
         if len(batch) > 1:
             result = await handle(batch)
@@ -245,7 +247,7 @@ class Subscription(Reader):
         if self.offered:
             self.auto, self.offered = True, False
             await socket.send_str(dumps({"type": "autoCommit"}))
-        if self.auto and self.stopped.done():  # the last commit is confirmed
+        if self.auto and self.stopped.done():  # make the last commit explicit, to get it confirmed
             self.auto, self.told = False, self.began
         acked = False
         for lease, next in list(self.handled.items()):
@@ -257,7 +259,7 @@ class Subscription(Reader):
             if self.commits and not self.auto:
                 await self._commit(socket, lease, next)
                 return True
-            if self.auto or news >= WINDOW // 4 // len(self.handled):  # the latter makes room for more messages
+            if self.auto or news >= WINDOW // 4 // len(self.handled):  # an ack also grants credit
                 self.told[lease], acked = next, True
                 frame = {"type": "ack", "offset": next - 1}
                 await socket.send_str(dumps(frame | {"lease": lease} if lease else frame))

@@ -26,12 +26,12 @@ CALL = "leat call"
 def waiting(
     method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, R]], reads: bool = False
 ) -> Callable[Concatenate[Client, P], R]:
-    """Makes a method that waits for the result of one of AsyncClient."""
+    """Wraps a method of AsyncClient as a blocking method."""
 
     @functools.wraps(method)
     def wait(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
         if reads:
-            stop_at_sigterm()  # here, because only the main thread can
+            stop_at_sigterm()  # only the main thread can install signal handlers
         return self._run(lambda client: method(client, *args, **kwargs))
 
     return wait
@@ -66,7 +66,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Ends consume and subscribe in other threads, waits for the answers to publishes, and disconnects."""
+        """Stops consume and subscribe in other threads, waits for pending publishes, and disconnects."""
         with self._lock:
             self._process = 0
             self._end()

@@ -28,7 +28,7 @@ class Transport:
         auto_cause: bool = True,
     ) -> None:
         if not re.match(r"https?://[^/]|unix:/", url):
-            raise ValueError("the URL must be like http://127.0.0.1:8080")  # it may have a password
+            raise ValueError("the URL must be like http://127.0.0.1:8080")  # omit the URL: it may contain a password
         self._url = url.rstrip("/")
         self._token = token
         self._name = name
@@ -44,7 +44,7 @@ class Transport:
             self._session = None
 
     async def call(self, method: str, path: str, body: Any = None, /, **parameters: Any) -> Any:
-        """Calls any route of the HTTP API, once, and returns the JSON of the answer.
+        """Calls any route of the HTTP API, without retries, and returns the JSON response.
 
         The parameters fill the path, as in `call("GET", "/v1/channels/{name}", name="orders")`. Others are the query.
         """
@@ -131,7 +131,7 @@ def _query_value(value: Any) -> str:
 
 
 async def _check(response: aiohttp.ClientResponse) -> None:
-    """Raises an Error if the answer is a refusal."""
+    """Raises an Error for an error response."""
     if response.status < 400:
         return
     data = await response.read()
@@ -139,7 +139,7 @@ async def _check(response: aiohttp.ClientResponse) -> None:
     retry_after = float(after) if after.isdecimal() else 0
     if response.content_type == "application/problem+json":
         raise refusal(json.loads(data), retry_after)
-    raise Error(  # something between the client and the broker has answered
+    raise Error(  # the response came from a proxy, not the broker
         "unexpected_answer",
         f"{response.url.host} responded with {response.status} {response.reason}",
         retryable=response.status in (408, 429) or response.status >= 500,

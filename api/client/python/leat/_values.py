@@ -79,7 +79,7 @@ def moment(name: str, value: datetime | None) -> str | None:
 
 
 def jsonable(value: Any) -> Any:
-    """Returns what stands in JSON for a value that the module json does not know."""
+    """Converts a value that the json module cannot serialize."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         items = ((field, getattr(value, field.name)) for field in dataclasses.fields(value))
         return {field.name: item for field, item in items if item is not None or OMIT_NONE not in field.metadata}

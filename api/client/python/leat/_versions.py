@@ -52,7 +52,7 @@ def event_of(payload: Any) -> EventData:
 
 
 def delivery_of(message: Message) -> dict[str, Any]:
-    """Returns the fields by which the broker knows whether a message of a subscription still counts."""
+    """Returns the fields with which the broker detects a stale delivery of a subscription."""
     fields = {"lease": message.fields.get("lease"), "generation": message.generation, "reader": message.reader}
     return {name: value for name, value in fields.items() if value}
 
@@ -182,8 +182,9 @@ class EventStore(Transport):
                 )
             except Error as error:
                 if error.uncertain and not dedup_id:
-                    error.retryable = False  # the caller would decide twice
-                # A conflict at an unchanged version would repeat for ever: only some of the payloads were duplicates.
+                    error.retryable = False  # a retry could apply the update twice
+                # A conflict at an unchanged version would repeat forever: only some of the payloads
+                # were duplicates.
                 current = error.problem and error.problem.get("current")
                 if not current or current["version"] == history.version:
                     raise
@@ -234,7 +235,7 @@ class EventStore(Transport):
         return await self._send_failure(stream, point, message, {"reason": reason})
 
     async def _send_failure(self, stream: str, point: str, message: Message, report: Mapping[str, Any]) -> PointOutcome:
-        if message.offset > 0:  # only the next message of a point can fail
+        if message.offset > 0:  # commit earlier messages first: only the point's next message can fail
             await self._commit(stream, point, message, message.offset - 1, ("commit_behind",))
         path = "/v1/streams/{name}/points/{point}/fail"
         body = {"offset": message.offset, **report, **delivery_of(message)}

@@ -74,7 +74,7 @@ class Broker:
         """Stops the workers, and deletes the broker. Raises what a worker has raised."""
         self._closing.set()
         with self._loan:
-            for _ in range(150):  # a worker may begin to consume only after a close; handlers have 10 s to finish
+            for _ in range(150):  # repeated, as a worker may start after a close; handlers get 10 s to finish
                 for client in self.client, *self._clients:
                     client.close()
                 if not (running := [worker for worker in self._workers if worker.is_alive()]):
@@ -159,7 +159,7 @@ class Broker:
         try:
             self._call("wait", messageId=id_of("wait", message))
         finally:
-            self._check_workers()  # a worker that has ended explains a timeout
+            self._check_workers()  # report a dead worker rather than the timeout
 
     def skip_delays(self) -> int:
         """Makes the delayed messages of all queues due now, and returns their number."""
@@ -198,7 +198,7 @@ class Broker:
                 raise AssertionError(error.detail) from None
 
 
-_ids = itertools.count(1)  # an inbox would take equal ids for redeliveries
+_ids = itertools.count(1)  # distinct ids, or an inbox would drop the messages as redeliveries
 
 
 def message(

@@ -112,7 +112,7 @@ async def cause(message: leat.Message) -> None:
 
 
 def once(message: leat.Message) -> bool:
-    import psycopg  # most jobs start faster without it
+    import psycopg  # imported lazily, so that other jobs start faster
 
     def effect(cursor: Any) -> None:
         cursor.execute(INSERT, (channel, message.attempt))
@@ -201,7 +201,7 @@ async def publish(n: int, given: dict[str, str]) -> None:
         "json": lambda: json.loads(given["value"]),
         "unsendable": lambda: {1, 2},
     }
-    while SYNC and queued < n:  # threads have no other order; an unsendable message has to be the last
+    while SYNC and queued < n:  # keeps the threads in order; an unsendable message must come last
         await asyncio.sleep(0.01)
     try:
         payload = values[given["kind"]]()

@@ -189,7 +189,7 @@ def test_a_subscription_resumes_at_its_point(broker: Broker, name: str) -> None:
             await client.subscribe(name, handle, point="p")
             assert got == list(range(3000))
 
-            # Without a point, and only some keys; from an offset, or a time.
+            # Subscribe without a point: with a key filter, from an offset, and from a time.
             got.clear()
             failed.append(1500)
             await client.subscribe(name, handle, start=0, key="k.2", concurrency=5)
@@ -299,7 +299,7 @@ def test_without_asyncio(broker: Broker, name: str) -> None:
         client.close()  # ends the consumer
         consumer.join()
         assert sorted(got) == list(range(500))
-        counts = client.call("GET", "/v1/channels/{name}", name=name)["counts"]  # it connects again
+        counts = client.call("GET", "/v1/channels/{name}", name=name)["counts"]  # the client reconnects
         assert (counts["ready"], counts["inFlight"]) == (0, 0)
 
 

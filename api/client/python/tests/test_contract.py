@@ -123,7 +123,7 @@ class Stage:
         self.api.declare(self.channel, kind=kind, mode=mode, policy=patch)
 
     def publish(self, *orders: str, key: str = "", **headers: object) -> list[int]:
-        """Publishes a message for each order to its handler."""
+        """Publishes one message for each handler instruction."""
         messages = [
             {"payload": n, "routingKey": key, "headers": {"do": do, "odd": n, **headers}} for n, do in enumerate(orders)
         ]
@@ -289,10 +289,10 @@ def a_thawed_worker_begins_nothing_that_it_has_lost(s: Stage) -> None:
     worker = s.start("consume")
     worker.says(1, "begin", "id")
     worker.process.send_signal(signal.SIGSTOP)
-    thaw_after_the_leases()  # it was prefetched
+    thaw_after_the_leases()  # the message expires in the prefetch buffer
     worker.process.send_signal(signal.SIGSTOP)
     [last] = s.publish("")
-    thaw_after_the_leases()  # it is still in the socket
+    thaw_after_the_leases()  # the message expires in the socket buffer
 
 
 def a_shorter_lease_takes_no_message(s: Stage) -> None:
@@ -325,7 +325,7 @@ def a_timeout_cancels_the_handler(s: Stage) -> None:
     s.declare(mode="fifo", processingTimeout="3s", maxDeliveries=1, circuit={"enabled": False})
     stuck, behind = s.publish("hang", "", gate=str(s.gate))
     worker = s.start("consume")
-    if s.client == "python":  # nothing cancels a thread
+    if s.client == "python":  # a handler in a thread cannot be cancelled
         eventually(lambda: s.call("GET", "channels/{name}")["counts"]["dead"])
         s.heal()
         s.gate.touch()
@@ -439,7 +439,7 @@ def a_batch_decides_for_each_message(s: Stage) -> None:
 
 def only_manual_commits_move_the_point(s: Stage) -> None:
     s.declare("stream")
-    ids = s.publish("", "commit", *[""] * 1500)  # more than a window
+    ids = s.publish("", "commit", *[""] * 1500)  # more than the flow-control window
     reader = s.start("subscribe", manual=True, batch=100)
     assert reader.says(len(ids), "end", "id") == ids and max(reader.said("batch", "size")) == 100
     reader.stop()

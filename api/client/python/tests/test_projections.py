@@ -71,7 +71,7 @@ def a_redelivered_message_is_applied_once(s: Stage) -> None:
     killed.says(len(ids), "end", "id")
     ids += s.publish("", key="a", until=str(s.gate))
     killed.says(len(ids), "begin", "id")
-    killed.process.kill()  # in a transaction
+    killed.process.kill()  # in the middle of a transaction
     killed.process.wait()
     s.gate.touch()
     s.call("POST", "streams/{name}/points/p/reset", {"from": "earliest"})  # as if no commit had reached the broker
@@ -120,7 +120,7 @@ def nothing_overtakes_a_failure_that_a_reset_has_voided(s: Stage) -> None:
     later = s.publish("")
     model.run(batch=1).says(1, "begin", "id")
     model.sql(f"select leat_core.reset_point('{s.channel}', 'p', 'earliest', null, null, null, 'test')")
-    s.gate.touch()  # before the broker tells the reader
+    s.gate.touch()  # let the handler fail before the reader learns of the reset
     assert model.applied() == later and model.parked() == [thrown]
 
 

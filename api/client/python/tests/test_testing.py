@@ -109,7 +109,7 @@ def test_closing_a_client_ends_project_in_another_thread(kit: Broker) -> None:
 
     kit.start(project)
     kit.wait(kit.publish("sales", 30))
-    kit.close()  # fails if the thread goes on
+    kit.close()  # fails if the thread is still running
     assert seen == [30]
 
 

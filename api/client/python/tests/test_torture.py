@@ -47,7 +47,7 @@ class Proxy:
         await asyncio.gather(*copies, return_exceptions=True)
         for end in writer, far_writer:
             if random.random() < 0.5:
-                end.transport.abort()  # a reset
+                end.transport.abort()  # a TCP reset
             end.close()
 
 
@@ -74,10 +74,11 @@ def test_connections_are_cut_at_every_moment(
         pauses = module.pauses
         monkeypatch.setattr(module, "pauses", lambda pauses=pauses, **_: pauses(first=0.001, longest=0.01))
 
-    # A frame may hold a whole window. If that is more than any connection lives for, a reader that lags never catches up.
+    # One frame may hold a whole window. If every connection is cut before that many bytes, a
+    # lagging reader never catches up.
     monkeypatch.setattr(_subscription, "WINDOW", 100)
 
-    # An ack that the broker has confirmed must hold.
+    # A message whose ack the broker confirmed must never be redelivered.
     acked: set[str] = set()
     ask = _consumer.Consumer._ask
 

@@ -10,7 +10,10 @@ export interface CauseOptions {
 /** A call of a handler. */
 interface Handling {
   client: Transport
-  /** Of its message. Undefined after the call, because timers and promises that it has started keep its context. */
+  /**
+   * The handled message's id. Undefined after the call, because timers and promises that it started keep its
+   * context.
+   */
   id?: number
 }
 
@@ -23,7 +26,7 @@ interface Runtime {
   process?: { getBuiltinModule?(name: string): { AsyncLocalStorage: new () => Storage } }
 }
 
-// An import would break bundles for browsers, which have no such storage and thus no automatic causes.
+// A static import would break browser bundles. Browsers have no AsyncLocalStorage, and thus no automatic causes.
 const hooks = (globalThis as unknown as Runtime).process?.getBuiltinModule?.('node:async_hooks')
 const storage = hooks && new hooks.AsyncLocalStorage()
 
@@ -51,6 +54,6 @@ export function causesOf(client: Transport, given?: number[] | null): number[] |
     return given.length === 0 ? undefined : given
   }
   const call = storage?.getStore()
-  // An id means something else to another broker, and another user may not be allowed to name it.
+  // Only for the same broker and user: ids are per broker, and another user may lack the right to name the cause.
   return call?.id && client.options.autoCause !== false && client.sameAs(call.client) ? [call.id] : undefined
 }

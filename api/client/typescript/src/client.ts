@@ -19,8 +19,8 @@ export interface PublishOptions extends Omit<Schemas['Message'], 'payload' | 'pa
   key?: string
   headers?: Record<string, unknown>
   /**
-   * Names the message, so that publishing it again does not store it again. Default: a new id. Without one ('') publishing is
-   * faster, but a lost answer is an error.
+   * The idempotency key: publishing it again does not store the message again. Default: a new id. Without one ('')
+   * publishing is faster, but a lost response is an error.
    */
   dedupId?: string
   /** The ids of up to 100 earlier messages. Default: in a handler of consume or subscribe, its message. */
@@ -34,7 +34,7 @@ export class Client extends EventStore {
   private published = 0
   private readonly replyQueues = new Set<string>()
 
-  /** Declares a channel: a queue, unless the spec says otherwise. Repeating this changes nothing. */
+  /** Declares a channel: a queue, unless the spec says otherwise. The call is idempotent. */
   declare(channel: string, spec: Schemas['ChannelSpec'] = {}): Promise<Schemas['Channel']> {
     return this.call('put', '/v1/channels/{name}', { path: { name: channel }, body: spec })
   }
@@ -43,8 +43,8 @@ export class Client extends EventStore {
    * Stores a message, and resolves when it is durable. Binary values and Blobs are stored as they are, and so is a string
    * with a content type other than JSON. Anything else is stored as JSON, with bigints, or refused.
    *
-   * Calls at the same time share a request. If the broker cannot be reached or does not answer, the client tries again for a
-   * minute, and the message is still stored only once.
+   * Concurrent calls are batched into one request. If the broker is unreachable or does not respond, the client
+   * retries for a minute, and the message is still stored only once.
    */
   async publish(channel: string, payload: unknown, options: PublishOptions = {}): Promise<Published> {
     return this.submit(channel, payload, options)
@@ -85,7 +85,7 @@ export class Client extends EventStore {
   }
 
   private submit(channel: string, payload: unknown, options: PublishOptions, signal?: AbortSignal): Promise<Published> {
-    // Without a type check, nothing else would stop the HTTP API's name for the key from being ignored.
+    // routingKey is the HTTP API's name for key. In untyped code, it would be silently ignored.
     const { routingKey } = options as { routingKey?: string }
     const { key = routingKey, dedupId = `${this.id}-${++this.published}`, ...others } = options
     const causedBy = causesOf(this, options.causedBy)
@@ -106,7 +106,8 @@ export class Client extends EventStore {
    * Returns the messages that led to a message and those that followed from them, by ascending id. It reads as many pages as
    * necessary. To read a very large flow page by page, use call.
    *
-   * The scope direct has its ancestors and descendants, and all also has whatever else descends from the ancestors.
+   * The scope 'direct' has the message's ancestors and descendants, and 'all' adds the ancestors' other
+   * descendants.
    */
   async flow(id: number, { scope }: { scope?: 'all' | 'direct' | 'ancestors' | 'descendants' } = {}): Promise<Schemas['Flow']> {
     return complete(this, await pageOf(this, id, { scope }), scope)
@@ -143,7 +144,7 @@ export class Client extends EventStore {
         await this.submit(channel, payload, { ...others, headers, ttl: `${timeout}ms` }, signal)
         return await awaitReply<T>(this, replyTo, id, signal)
       } catch (error) {
-        this.replyQueues.delete(replyTo) // it may have been deleted
+        this.replyQueues.delete(replyTo) // the reply queue may have been deleted
         throw error
       }
     })
@@ -151,7 +152,7 @@ export class Client extends EventStore {
 
   private async declareReplies(queue: string, signal: AbortSignal): Promise<void> {
     if (!this.replyQueues.has(queue)) {
-      // A user without this right may use a queue that exists.
+      // A user who may not declare the queue can still use an existing one.
       await persist(signal, () => this.declare(queue)).catch(ignore('forbidden'))
       this.replyQueues.add(queue)
     }
@@ -236,7 +237,7 @@ export class Client extends EventStore {
   }
 
   /**
-   * Applies the messages of a point to a read model in PostgreSQL, each exactly once. It passes erased ones.
+   * Applies a point's messages to a read model in PostgreSQL, each exactly once. It skips erased messages.
    *
    * A message that fails is tried alone, as the failure policy of the point says. While the database is unavailable, the runner
    * waits, which counts no attempts. It ends as subscribe does with reportFailures, or with the error offset_mismatch if the

@@ -17,7 +17,7 @@ export interface ConsumeOptions {
    * another. Default: 1.
    */
   concurrency?: number
-  /** Messages that the consumer may have in hand, up to 1000. Default: 20, or twice the concurrency. */
+  /** The maximum number of unsettled messages, up to 1000. Default: 20, or twice the concurrency. */
   prefetch?: number
   /** Such as 30s. The client extends it while a message is handled. Default: the lease of the queue. */
   lease?: string
@@ -36,7 +36,7 @@ export interface BatchOptions {
   maxBatch?: number
 }
 
-/** Throws unless an option is a whole number from 1 on. */
+/** Throws unless an option is a positive integer. */
 export function atLeastOne(name: string, value: number): void {
   if (!(Number.isInteger(value) || value === Number.POSITIVE_INFINITY) || value < 1) {
     throw new RangeError(`${name} must be a whole number of at least 1, not ${value}.`)
@@ -44,9 +44,9 @@ export function atLeastOne(name: string, value: number): void {
 }
 
 const grace = 10_000
-const stallAfter = 100 // while all handlers are busy, before deliveries pause; faster ones benefit from prefetching
-const mostReceipts = 500 // in a frame
-const settling = 1 // the id of settlements; extensions have greater ones
+const stallAfter = 100 // ms with all handlers busy before deliveries pause; faster ones gain from prefetch
+const mostReceipts = 500 // maximum receipts per frame
+const settling = 1 // frame id of settlements; extensions use higher ids
 
 type Frame = Schemas['DeliveriesFrame'] | Schemas['SettledFrame'] | Schemas['RevokedFrame']
 
@@ -66,7 +66,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private alone = false
   /** Whether the broker wants to know which messages are in handlers. */
   private working = false
-  /** Receipts whose handlers have returned since it was last told. */
+  /** Receipts whose handlers have returned since the last working frame. */
   private finished: string[] = []
   private connected = false
   private lease = 0
@@ -79,7 +79,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private patience?: ReturnType<typeof setTimeout>
   /** Whether the broker can pause deliveries. */
   private flow = false
-  /** What this connection was last told. */
+  /** The pause state last sent on this connection. */
   private paused?: boolean
   /** Runs while all handlers are busy. */
   private stall?: ReturnType<typeof setTimeout>
@@ -143,10 +143,10 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     this.extensions.clear()
     this.reported = []
     this.lease = milliseconds(frame.lease)
-    this.extending = setInterval(() => this.extend(), this.lease / 3) // so there are two more chances
+    this.extending = setInterval(() => this.extend(), this.lease / 3) // a third of the lease leaves time for two retries
     clearTimeout(this.expiry)
     if (this.held.size > 0 || this.flow) {
-      // Even an empty report says that the processing timeout begins with the handlers.
+      // Even an empty report tells the broker to start the processing timeout only when a handler starts.
       this.tellWorking([...this.held.values()].filter((held) => this.running.has(held)))
       this.extend()
     }
@@ -212,7 +212,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private delivered({ deliveries }: Schemas['DeliveriesFrame']): void {
     const now = Date.now()
     const all = deliveries.map((delivery) => ({
-      // The frame may have waited in the network, or for a frozen process.
+      // Part of the lease may be used up, if the network or a suspended process delayed the frame.
       until: Math.min(now + this.lease, Date.parse(delivery.leaseUntil)),
       message: received<T, Schemas['Delivery']>(delivery, this.client.options.bigints),
       received: performance.now(),
@@ -238,13 +238,13 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     }
   }
 
-  /** Gives back a message that no handler has begun. */
+  /** Releases a message that no handler has started. */
   private release(held: Held<T>): void {
     this.settlements.set(held.message.receipt, release)
     this.blockKey(held)
   }
 
-  /** Gives back the waiting messages that match. */
+  /** Releases the waiting messages that match. */
   private releaseWaiting(match: (message: Delivery<T>) => boolean): void {
     const { waiting } = this
     this.waiting = []
@@ -260,7 +260,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     }
   }
 
-  /** Gives waiting messages to the handler, as many as it takes at the same time. */
+  /** Dispatches waiting messages to the handler, up to the concurrency limit. */
   private start(): void {
     while (!this.stopped && !this.full()) {
       const batch = this.nextBatch()
@@ -287,7 +287,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
 
   /** Removes the next batch from the waiting messages. */
   private nextBatch(): Held<T>[] {
-    // After a lost lease, a message may come again while its handler is still running.
+    // After a lost lease, a message may be redelivered while its handler is still running.
     const lane = ({ message }: Held<T>) => (this.fifo ? message.key : message.messageId)
     const busy = new Set(Array.from(this.running.keys(), lane))
     const batch: Held<T>[] = []
@@ -316,7 +316,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     }
     let outcomes: Settlement[] = []
     try {
-      await undefined // start comes first
+      await undefined // yield, so that start finishes first
       this.tellWorking(batch)
       await this.handler(
         batch.map(({ message }) => message),
@@ -343,7 +343,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     this.start()
   }
 
-  /** Lets the broker count an attempt for these messages only, should the process die. */
+  /** Reports the messages in handlers, so that a crash counts an attempt only for them. */
   private tellWorking(batch: Held<T>[]): void {
     if (this.working) {
       this.write({ type: 'working', started: batch.map(({ message }) => message.receipt), finished: this.finished })
@@ -367,7 +367,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       }
       return settlementOf(error)
     } catch (error) {
-      return settlementOf(error) // even instanceof throws for a revoked Proxy
+      return settlementOf(error) // inspecting the error can throw, as for a revoked Proxy
     }
   }
 
@@ -418,7 +418,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     }
     const how = this.settlements.get(this.reported[0] ?? '')
     if (how?.action || how?.delay) {
-      // The Nack is invalid, but it is a failure.
+      // The Nack is invalid, but still counts as a failure.
       const failure: Settlement = { type: 'nack', reason: `${how.reason ?? 'snoozed'} (${error.message})`, errorClass: 'Nack' }
       for (const receipt of this.reported) {
         this.settlements.set(receipt, failure)
@@ -439,13 +439,14 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   }
 
   private extend(): void {
-    // Other consumers get what has waited for a lease. All goes back while deliveries pause, so that nothing overtakes.
+    // If a message has waited a whole lease period, release it to other consumers. Release all waiting messages, with
+    // deliveries paused, to preserve their order.
     if (this.flow && this.waiting.some(({ received }) => performance.now() - received >= this.lease)) {
       this.releaseWaiting(() => true)
       this.returning = true
       this.tell()
     }
-    // A settlement that waits for its turn needs its lease too.
+    // Messages whose settlements are still queued need their leases extended too.
     const sent = new Set(this.reported)
     const needed = (receipt: string) => !sent.has(receipt) && this.settlements.get(receipt) !== release
     this.renew([...this.held.values()].filter(({ message }) => needed(message.receipt)))

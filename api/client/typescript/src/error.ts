@@ -4,11 +4,11 @@ import type { Schemas } from './types.js'
 export class LeatError extends Error {
   override readonly name = 'LeatError'
   /**
-   * For programs. The client adds unreachable, connection_lost, unexpected_answer, timeout, history_trimmed, flow_failed and
-   * offset_mismatch to the codes of the broker.
+   * Machine-readable. The client adds unreachable, connection_lost, unexpected_answer, timeout, history_trimmed,
+   * flow_failed and offset_mismatch to the codes of the broker.
    */
   readonly code: string
-  /** For people. */
+  /** A human-readable description. */
   readonly detail: string
   /** The wrong field of the request. */
   readonly field?: string
@@ -22,7 +22,7 @@ export class LeatError extends Error {
   readonly retryAfter: number
   /** The HTTP status, or 0. */
   readonly status: number
-  /** All that the broker said. */
+  /** The broker's full error response. */
   readonly problem?: Schemas['Problem']
 
   constructor(code: string, detail: string, more: Partial<LeatError> = {}) {
@@ -39,7 +39,7 @@ export class LeatError extends Error {
   }
 }
 
-/** Returns the error for a refusal of the broker. */
+/** Converts the broker's error response to a LeatError. */
 export function refusal(problem: Schemas['Problem'], more: Partial<LeatError> = {}): LeatError {
   const { status, errors: [wrong] = [] } = problem
   return new LeatError(problem.code, problem.detail, {
@@ -53,14 +53,14 @@ export function refusal(problem: Schemas['Problem'], more: Partial<LeatError> = 
   })
 }
 
-/** Returns the error for an answer that is not a success. */
+/** Returns the error for an unsuccessful response. */
 export function refused(answer: Response, text: string): LeatError {
   const { status } = answer
   const retryAfter = 1000 * (Number(answer.headers.get('Retry-After')) || 0)
   if (answer.headers.get('Content-Type')?.startsWith('application/problem+json')) {
     return refusal(JSON.parse(text), { retryAfter })
   }
-  // Something between the client and the broker has answered.
+  // The response came from a proxy, not the broker.
   return new LeatError('unexpected_answer', `${new URL(answer.url).host} responded with ${status} ${answer.statusText}`, {
     retryable: temporary(status),
     uncertain: status >= 500,
@@ -75,7 +75,7 @@ function temporary(status: number): boolean {
 
 const neverConnected = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|UND_ERR_CONNECT_TIMEOUT)$/
 
-/** Returns the error for a request without an answer. Node.js says why; browsers do not. */
+/** Returns the error for a request that got no response. Node.js says why; browsers do not. */
 export function unanswered(error: unknown): LeatError {
   const { cause = error, message } = error as Error
   const { code = '', message: reason } = cause as Error & { code?: string }

@@ -61,7 +61,7 @@ export function settlementOf(error: unknown): Settlement {
   }
   const { reason } = describe(error)
   if (delay !== undefined && !(typeof delay === 'string' && duration.test(delay))) {
-    // The broker would close the connection.
+    // Omit the invalid delay, which would make the broker close the connection.
     return { type: 'nack', reason: `${reason} (the delay of the Nack is not a duration such as 5s)`, errorClass: 'Nack' }
   }
   if (action === 'release') {
@@ -79,7 +79,7 @@ export function accepted(how: Settlement, broker: { snooze: boolean; stacks: boo
   return broker.stacks ? how : { ...how, stack: undefined }
 }
 
-const mostStack = 8192 // bytes that the broker keeps
+const mostStack = 8192 // maximum size of a stack trace that the broker stores, in bytes
 const mostCauses = 20
 
 /** Returns the stacks of an error and of its causes. A long text loses its middle. */
@@ -98,11 +98,11 @@ function stackOf(error: unknown): string | undefined {
       todo.unshift(...(next instanceof AggregateError ? next.errors : []), ...(next.cause === undefined ? [] : [next.cause]))
     }
   } catch {
-    // A value may throw when it is looked at.
+    // Inspecting a thrown value may itself throw.
   }
   const bytes = new TextEncoder().encode(parts.join('\ncaused by '))
   const text = (from: number, to?: number) => new TextDecoder().decode(bytes.subarray(from, to))
-  const half = mostStack / 2 - 16 // leaves room for the gap, and for characters that are cut
+  const half = mostStack / 2 - 16 // leaves room for the truncation marker and for split characters
   return (bytes.length <= mostStack ? text(0) : `${text(0, half)}\n…\n${text(-half)}`) || undefined
 }
 
@@ -122,7 +122,7 @@ export function describe(error: unknown): { reason: string; errorClass?: string 
   }
 }
 
-/** Cuts what the log would not keep. The broker takes no half of a surrogate pair. */
+/** Truncates text to the length that the log stores, without lone surrogates, which the broker rejects. */
 function storable(text: unknown): string {
   return String(text).slice(0, 4096).toWellFormed()
 }

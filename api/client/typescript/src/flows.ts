@@ -6,7 +6,7 @@ import type { Schemas } from './types.js'
 
 type Flow = Schemas['Flow']
 
-const longestPoll = 20_000 // below the timeouts of proxies
+const longestPoll = 20_000 // long-poll timeout in ms, below the timeouts of proxies
 
 export interface WaitForFlowOptions {
   /** Milliseconds until the call fails with the code timeout. Default: 30,000. */
@@ -33,7 +33,7 @@ export async function complete(client: Transport, first: Flow, scope?: string, s
     flow.truncated ||= page.truncated
     cursor = page.nextCursor
   }
-  flow.messages.sort((a, b) => a.messageId - b.messageId) // pages go outward from the message
+  flow.messages.sort((a, b) => a.messageId - b.messageId) // pages are ordered by distance, not by id
   return flow
 }
 

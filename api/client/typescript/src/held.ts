@@ -1,4 +1,4 @@
-// A delivery in the hands of a consumer.
+// A delivery that a consumer has received and not yet settled.
 
 import type { Delivery } from './consumer.js'
 
@@ -11,7 +11,7 @@ export interface Held<T> {
    * the broker confirms an extension. So a wrong clock costs only that round trip.
    */
   until: number
-  /** Of the handler that has it. */
+  /** Aborts the message's handler when the lease is lost. */
   lost?: AbortController
 }
 

@@ -101,7 +101,7 @@ export async function loadFrom<T, S = unknown>(
     if (from === version) {
       history = { version: 0, first, messages: [], ...(basis && { basis }), ...(snapshotValid && { snapshot }) }
     } else if (page.first > from || page.version < from) {
-      from = version // retention or an erasure has overtaken the earlier pages
+      from = version // retention or erasure invalidated the earlier pages
       continue
     }
     history.version = page.version
@@ -145,7 +145,7 @@ async function loadFromOlderBroker<T, S>(
   snapshot: Snapshot<S>,
 ): Promise<HistoryAfter<T, S>> {
   const last = snapshot.version
-  // A restore may have undone that very version.
+  // Include the snapshot's own version, to detect whether a restore has undone it.
   const { gaps: all = [], messages, version, first } = await loadFrom<T>(client, stream, key, last)
   if (version < last || all.some(({ cause }) => cause !== 'retention')) {
     return loadFrom(client, stream, key, 1)

@@ -58,7 +58,7 @@ export class Inbox {
 
   /** Creates the table if it does not exist. */
   async create(database: Database): Promise<void> {
-    // Workers start together, and "if not exists" alone lets one of them fail.
+    // Take a lock, because "create table if not exists" can fail when workers run it concurrently.
     await guard(database).query(`select pg_advisory_xact_lock(hashtext('leat_inbox'));
       create table if not exists ${this.table} (
         consumer text not null,

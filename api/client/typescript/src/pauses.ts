@@ -1,4 +1,4 @@
-/** Returns pauses that get longer. They are random, so that clients do not all come back together. */
+/** Returns exponential backoff delays with jitter, so that clients do not all reconnect together. */
 export function pauses(): () => number {
   let longest = 25
   return () => {

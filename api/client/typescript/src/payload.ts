@@ -1,4 +1,4 @@
-// Payloads on their way to the broker and back.
+// Encoding and decoding of payloads.
 
 import { parse, unsendable } from './json.js'
 import type { Schemas } from './types.js'
@@ -65,7 +65,7 @@ export function received<T, Wire extends Schemas['Delivery' | 'StreamMessage' | 
   const bytes = payloadBase64 === undefined ? undefined : fromBase64(payloadBase64)
   const payload = bytes ? decode(bytes, wire.contentType, headers, bigints) : parse(text as string, bigints)
   const message = { ...others, payload, key: routingKey, headers }
-  // It is not enumerable, so that a logged message does not have its payload twice.
+  // raw is not enumerable, so that logging a message does not print its payload twice.
   return Object.defineProperty(message, 'raw', { get: () => bytes ?? new TextEncoder().encode(text as string) }) as Received<
     Wire,
     T
@@ -81,7 +81,7 @@ function decode(bytes: Uint8Array, contentType: string | undefined, headers: obj
     const text = new TextDecoder('utf-8', { fatal: true, ignoreBOM: !json }).decode(bytes)
     return json ? parse(text, bigints) : text
   } catch {
-    return bytes // they are not what their content type says
+    return bytes // the payload does not match its content type
   }
 }
 

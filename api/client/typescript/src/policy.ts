@@ -11,7 +11,7 @@ type Handler<T> = (messages: StreamMessage<T>[]) => unknown
 
 export const needs = 'reportFailures needs a handler, a point, and autoCommit.'
 
-/** Names the time for which the reader had the point, or the partition, when it got a message. */
+/** Identifies the assignment of the point or partition under which a message was received. */
 function tenure({ lease = '', generation = 0 }: { lease?: string; generation?: number }): string {
   return `${lease}/${generation}`
 }
@@ -21,7 +21,7 @@ export class FailurePolicy<T> {
   private readonly point: string
   private readonly signal?: AbortSignal
   private current = new AbortController()
-  /** Tenures that the broker has refused. More of their messages may wait, and must not overtake a failed one. */
+  /** Assignments that the broker has rejected. Their buffered messages must not overtake a failed one. */
   private readonly revoked = new Set<string>()
 
   constructor(
@@ -45,7 +45,7 @@ export class FailurePolicy<T> {
 
   async handle(batch: StreamMessage<T>[]): Promise<void> {
     const withdrawn = this.current.signal
-    this.revoked.delete(tenure({})) // an older broker does not tell the next tenure from this one
+    this.revoked.delete(tenure({})) // an older broker does not distinguish successive assignments
     const messages = batch.filter((message) => !this.revoked.has(tenure(message)))
     try {
       if (messages.length > 1) {
@@ -53,7 +53,7 @@ export class FailurePolicy<T> {
         return
       }
     } catch {
-      // one by one, to find the message that fails
+      // Retry the messages one by one, to find the one that fails.
     }
     for (const message of messages) {
       if (!this.revoked.has(tenure(message)) && !(await this.one(message, withdrawn)) && !withdrawn.aborted) {

@@ -157,7 +157,7 @@ export class Projection<T> {
       const connected = await connection.query('rollback').catch(() => false)
       throw connected && !temporary.test(stateOf(error)) ? error : new Outage(error)
     } finally {
-      connection.release(failed) // closing it rolls back
+      connection.release(failed) // after a failure, destroy the connection, which rolls back
       connection.off('error', ignore)
     }
   }
@@ -248,7 +248,7 @@ export class Projection<T> {
           await this.offsets.save(tx, held) // this fails after a rollback, and records what a commit has applied
         }
       } else if (messageId <= stored.messageId) {
-        passed++ // ids rise with the offsets
+        passed++ // already applied: neither the offset nor the id is newer
       } else {
         const detail = 'The stream has other messages than those that were applied: rebuild the read model.'
         throw this.fail(new LeatError('offset_mismatch', detail))

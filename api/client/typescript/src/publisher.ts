@@ -5,32 +5,32 @@ import type { Published, Schemas } from './types.js'
 
 type PublishResult = Schemas['PublishResult']
 
-const mostMessages = 1000 // in a request
+const mostMessages = 1000 // maximum messages per request
 const mostCharacters = 1 << 20
 export const retryFor = 60_000
-export const answerWithin = 45_000 // a broker of an earlier release waits for a busy stream for 30 s
-const longestPause = 1000 // of a key
+export const answerWithin = 45_000 // in ms; older brokers wait up to 30 s for a locked stream
+const longestPause = 1000 // maximum backoff of a routing key, in ms
 
 /** crypto.randomUUID is missing on pages without TLS. */
 export function randomId(): string {
   return Array.from(crypto.getRandomValues(new Uint32Array(4)), (n) => n.toString(36)).join('')
 }
 
-/** Refusals that may spare messages with other keys. */
+/** Error codes that may affect only some routing keys. */
 const blocking = ['queue_full', 'busy']
 const temporary = [...blocking, 'views_rebuilding', 'database_unavailable', 'shutting_down', 'overloaded', 'disk_low']
 
-/** A message that has no answer yet. */
+/** A message whose publish is not confirmed yet. */
 interface Publication {
   /** A promise while a Blob is being read. It has its place in the order already. */
   json: string | Promise<string>
   key: string
-  /** Whether it has a dedupId, so that repeating it never doubles it. */
+  /** Whether it has a dedupId, which makes retries idempotent. */
   repeatable: boolean
   until: number
   /** Whether an earlier attempt may have stored it. */
   uncertain: boolean
-  /** Whether its key had to pause for it. */
+  /** Whether it made its routing key back off. */
   paused?: boolean
   /** Withdraws it before the next attempt. */
   signal?: AbortSignal
@@ -68,7 +68,7 @@ export class Publisher {
 
   /** Sends until nothing waits. Then it calls idle, and takes no more messages. */
   async run(idle: () => void): Promise<void> {
-    await undefined // calls of the same moment go together
+    await undefined // batch the calls of the same tick
     while (this.waiting.length + this.postponed.length > 0) {
       if (this.due) {
         // Only between batches, or the rest of a batch could overtake the postponed messages.
@@ -94,7 +94,7 @@ export class Publisher {
     let taken = 0
     for (const next of this.waiting) {
       if (typeof next.json !== 'string') {
-        next.json = await next.json.catch(() => '') // its caller has the error
+        next.json = await next.json.catch(() => '') // the caller already got the error
       }
       size += this.paused.has(next.key) ? 0 : next.json.length
       if (batch.length === mostMessages || (batch.length > 0 && size > mostCharacters)) {
@@ -109,7 +109,7 @@ export class Publisher {
     return batch
   }
 
-  /** Sends messages until each has an answer, or is postponed. */
+  /** Sends messages until each has a result or is postponed. */
   private async deliver(all: Publication[]): Promise<void> {
     this.postponed.push(...all.filter(({ key }) => this.paused.has(key)))
     let batch = all.filter(({ key }) => !this.paused.has(key))
@@ -123,7 +123,7 @@ export class Publisher {
         return this.answer(batch, answers)
       }
       if (batch.length > 1 && [400, 409, 413, 422].includes(answers.status)) {
-        // One of the messages may be the reason.
+        // A single message may have caused the rejection, so split the batch.
         const half = batch.length >> 1
         await this.deliver(batch.slice(0, half))
         return this.deliver(batch.slice(half))
@@ -186,7 +186,7 @@ export class Publisher {
   }
 }
 
-/** Gives the answer to the caller. It returns an error after which the message has to be repeated. */
+/** Passes the result to the caller, or returns the error if the message has to be retried. */
 function settle(publication: Publication, answer: Published | LeatError | undefined): LeatError | undefined {
   if (!(answer instanceof LeatError)) {
     publication.resolve(answer as Published)

@@ -5,18 +5,18 @@ import type { Address, Transport } from './transport.js'
 import type { Schemas } from './types.js'
 
 const handshakeWithin = 10_000
-const silence = 45_000 // the broker sends something every 15 s
+const silence = 45_000 // read timeout in ms; the broker sends a heartbeat every 15 s
 const lastAnswersWithin = 5_000
-const again = 250 // pause before a report is repeated
+const again = 250 // ms before a failed settlement or commit is retried
 
 type ErrorFrame = Schemas['ErrorFrame']
 
 /**
- * Reads messages over a WebSocket, and reports to the broker what was handled. It connects again after each loss. While a
- * report waits for its answer, the next ones gather.
+ * Reads messages over a WebSocket, reconnecting as needed, and reports to the broker what was handled. While a
+ * report awaits its response, later reports are batched.
  */
 export abstract class Reader<First extends { type: string }, Frame extends { type: string }> {
-  /** Whether a report waits for its answer. */
+  /** Whether a report awaits its response. */
   private asked = false
   private ending = false
   private readonly closed = new AbortController()
@@ -37,13 +37,13 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
 
   /** Returns the parameters of the next connection. */
   protected abstract query(): Address['query']
-  /** Takes the first frame of a connection. */
+  /** Handles the first frame of a connection. */
   protected abstract begin(frame: First): void
-  /** Takes any other frame. */
+  /** Handles any other frame. */
   protected abstract hear(frame: Frame | ErrorFrame): void
-  /** Takes the end of a connection. */
+  /** Handles the loss of a connection. */
   protected abstract lose(error: LeatError): void
-  /** Returns the next frame that reports what was handled, and whether the broker answers it. */
+  /** Returns the next frame that reports what was handled, and whether the broker responds to it. */
   protected abstract report(): { frame: object; answered: boolean } | undefined
 
   /** Changes the query after a refusal, and returns whether this may help. */
@@ -59,7 +59,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
       const since = Date.now()
       const error = await this.session(signal).catch((error) => error)
       if (this.send && Date.now() - since > wait) {
-        pause = pauses() // the connection was stable
+        pause = pauses() // the connection was stable, so reset the backoff
       }
       this.send = undefined
       this.asked = false
@@ -79,7 +79,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
     }
   }
 
-  /** Reports what there is, unless an earlier report waits for its answer. */
+  /** Sends pending reports, unless an earlier one awaits its response. */
   protected tell(): void {
     while (this.send && !this.asked) {
       const next = this.report()
@@ -94,7 +94,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
     }
   }
 
-  /** Takes the answer to a report. After a temporary refusal, the report is repeated. */
+  /** Handles the response to a report. After a temporary error, the report is retried. */
   protected answered(refused?: LeatError): void {
     const { send } = this
     const done = () => {
@@ -167,7 +167,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
     }
   }
 
-  /** Finds out why no WebSocket opens, because it does not tell. */
+  /** Finds out why a WebSocket failed to open, which the WebSocket API does not reveal. */
   private async unopened(signal: AbortSignal): Promise<LeatError> {
     await this.client.call('get', '/livez', {}, { signal: soon(signal) })
     return ended(1006, 'The broker answers, but no WebSocket opens.')
@@ -178,7 +178,7 @@ function soon(signal: AbortSignal): AbortSignal {
   return AbortSignal.any([signal, AbortSignal.timeout(handshakeWithin)])
 }
 
-/** From 4500 on, the answer would be the same. */
+/** Close codes from 4500 on are permanent. */
 function reconnect(code: number): boolean {
   return code < 4500
 }

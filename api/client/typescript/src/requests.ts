@@ -61,7 +61,7 @@ export async function awaitReply<T>(client: Transport, queue: string, id: string
       client.send<Schemas['PollResult']>('post', '/v1/queues/{name}/poll', { path }, poll),
     )
     for (const reply of deliveries) {
-      // Without the ack, the reply expires.
+      // If the ack fails, the reply expires anyway.
       await client
         .call('post', '/v1/queues/{name}/ack', { path, body: { receipts: [reply.receipt] } }, { signal })
         .catch(() => {})

@@ -10,7 +10,7 @@ const advice =
   'Install leat (docs/operations/install.md in its repository) into the PATH, set LEAT_PROGRAM to its path, ' +
   'or set LEAT_SANDBOX_URL to the URL that a running leat sandbox has printed.'
 
-/** Says where the broker of a test is. */
+/** The URLs of a test's broker. */
 export interface Loan {
   url: string
   databaseUrl: string

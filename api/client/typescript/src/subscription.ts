@@ -17,7 +17,7 @@ export type StreamMessage<T = unknown> = Received<Schemas['StreamMessage'], T> &
 export interface SubscribeOptions {
   /** Ends the subscription after the message that is being handled. */
   signal?: AbortSignal
-  /** The replication point that keeps the place of this program. After a crash, messages come again that were not committed. */
+  /** The replication point that stores this consumer's offset. After a crash, uncommitted messages are redelivered. */
   point?: string
   /** Where to begin: earliest, latest, an offset or a time. An existing point takes precedence. Default: latest. */
   from?: string | number
@@ -29,7 +29,7 @@ export interface SubscribeOptions {
   partitions?: number
   /** The name of this subscription at the point. Default: a random one. */
   member?: string
-  /** false leaves it to commit to move the point. Default: true. */
+  /** If false, only explicit calls of commit move the point. Default: true. */
   autoCommit?: boolean
   /**
    * Applies the failure policy of the point to exceptions: the handler gets the message again after a backoff, until the point
@@ -38,17 +38,17 @@ export interface SubscribeOptions {
   reportFailures?: boolean
 }
 
-const window = 1000 // messages that the client may have in hand
+const window = 1000 // maximum of received but unhandled messages
 const ackGap = 5 // milliseconds between acks that count as commits, so that a busy subscription sends one for many messages
 
-/** A received message, or only an offset that has no more messages before it. */
+/** A received message, or an offset that marks progress past filtered-out messages. */
 interface Item<T> {
   message?: StreamMessage<T>
   /** Of a partition, in a group. Without a group, it is ''. */
   lease: string
   /** The offset after it. */
   next: number
-  /** It counts only until the point is moved, or another connection of a group begins. */
+  /** Marks the item as obsolete once the point is reset or a group member reconnects. */
   era: number
 }
 
@@ -62,7 +62,7 @@ export async function* subscribe<T>(
 ): AsyncGenerator<StreamMessage<T>[], void, void> {
   const subscription = new Subscription<T>(client, stream, options, withdraw)
   const ended = subscription.run()
-  ended.catch(() => {}) // the end of the loop throws it
+  ended.catch(() => {}) // rethrown when the loop ends
   try {
     for (let batch = await subscription.next(maxBatch); batch.length > 0; batch = await subscription.next(maxBatch)) {
       yield batch.flatMap(({ message }) => message ?? [])
@@ -96,11 +96,11 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   private leases?: string[]
   /** By lease: the offset before which everything was handled. */
   private readonly done = new Map<string, number>()
-  /** By lease: how much of it the broker knows on this connection. */
+  /** By lease: the offset last reported on this connection. */
   private told = new Map<string, number>()
-  /** While the broker commits what is acked: told at the beginning of this connection. */
+  /** Set while auto-commit is on: the value of this.told when the connection began. */
   private auto?: Map<string, number>
-  /** Runs while no further ack is due. */
+  /** The timer that throttles acks. */
   private resting?: ReturnType<typeof setTimeout>
   private reported = { lease: '', next: 0 }
   /** The offset after the last received message, without a group. */
@@ -169,7 +169,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
 
   leave(): void {
     clearTimeout(this.resting)
-    this.told = this.auto ?? this.told // the last commit is confirmed
+    this.told = this.auto ?? this.told // make the last commit explicit, to get it confirmed
     this.auto = undefined
     this.left = true
     this.end()
@@ -177,7 +177,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
 
   protected override query() {
     const { point, from, key, partitions, epoch } = this.options
-    // A point keeps its place, but the broker checks that no restore has lost the received offset.
+    // With a point, the offset only lets the broker check that no restore has lost it.
     const place = this.epoch ? { epoch: this.epoch, from: this.received, reader: this.reader } : { epoch, from }
     return { point, key, partitions, member: this.member, window, handover: this.handover || undefined, ...place }
   }
@@ -190,7 +190,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       throw new LeatError('point_not_found', `The point ${point} was deleted.`)
     }
     if (resumed && this.generation && generation !== this.generation) {
-      this.moved = true // while this client was not connected
+      this.moved = true // the point was reset while this client was disconnected
     }
     this.generation = generation
     this.reader = frame.reader
@@ -202,7 +202,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     this.told.clear()
     this.leaving = []
     if (first || this.leases || this.moved || next < this.committed) {
-      // Other members have the received messages now, or the reset of the point skips them, or they come again.
+      // The buffered messages are obsolete: reassigned, skipped by the reset, or about to be redelivered.
       this.era++
       this.withdraw()
       this.items = []
@@ -271,7 +271,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     for (const wire of messages) {
       const { offset, lease = '' } = wire
       if (!this.leases && offset < this.received) {
-        continue // it is here already, or was handled
+        continue // already buffered or handled
       }
       this.received = Math.max(this.received, offset + 1)
       const message = Object.assign(received<T, Schemas['StreamMessage']>(wire, this.client.options.bigints), place)
@@ -282,7 +282,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       this.received = next
       this.items.push({ lease: '', next, era })
     } else if (this.leases && this.options.key && Date.now() > this.marked + 1000) {
-      // Only the client can commit offsets that its pattern omits.
+      // The client must commit past the messages that its key pattern filters out.
       this.marked = Date.now()
       this.items.push(...this.leases.map((lease) => ({ lease, next, era })))
     }
@@ -333,7 +333,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
       }
       if (!this.commits && news >= window / 4 / this.done.size) {
         this.told.set(lease, next)
-        return { frame: { type: 'ack', ...place }, answered: false } // it makes room for more messages
+        return { frame: { type: 'ack', ...place }, answered: false } // reopens the flow-control window
       }
     }
     if (acked) {

@@ -109,7 +109,7 @@ export class TestBroker {
    * or a stopped replication point in the flow is a failure.
    */
   async wait(messageId: number): Promise<void> {
-    await this.call('wait', { messageId }).finally(() => this.checkWorkers()) // a worker that has ended explains a timeout
+    await this.call('wait', { messageId }).finally(() => this.checkWorkers()) // report a dead worker, not the timeout
   }
 
   /** Makes the delayed messages of all queues due now, and resolves to their number. */
@@ -153,7 +153,7 @@ export interface MessageOptions extends ContentOptions {
   attempt?: number
 }
 
-let lastId = 0 // an inbox would take equal ids for redeliveries
+let lastId = 0 // distinct ids, or an inbox would drop the messages as redeliveries
 
 /** Returns the message that a handler of a queue or stream would get for this payload, for calling it without a broker. */
 export function message<T>(payload: T, options: MessageOptions = {}): Delivery<T> & StreamMessage<T> {

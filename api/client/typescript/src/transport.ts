@@ -9,7 +9,7 @@ export interface ClientOptions {
   ticket?: () => string | Promise<string>
   /** The name of this program in the log. Default: its network address. */
   name?: string
-  /** Gets told what the client survives, such as lost connections and handlers that fail. Default: console.warn. */
+  /** Receives non-fatal errors, such as lost connections and handler failures. Default: console.warn. */
   warn?: (text: string, cause?: unknown) => void
   /**
    * Which integers of a payload arrive as bigints. Default: those whose digits a number would change. true: all beyond
@@ -24,7 +24,7 @@ interface Sending {
   body?: string
   signal?: AbortSignal
   headers?: Record<string, string>
-  /** Whether the response has messages for received. */
+  /** Whether the response contains messages, whose payloads must keep their exact JSON text. */
   messages?: boolean
 }
 
@@ -132,7 +132,7 @@ export class Transport {
   }
 }
 
-/** What fills an address: the names in the path, and the query. */
+/** The path and query parameters of a URL. */
 export interface Address {
   path?: Record<string, unknown>
   query?: Record<string, unknown>

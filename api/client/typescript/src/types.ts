@@ -4,7 +4,7 @@ import type { components, paths } from './openapi.js'
 
 export type Schemas = components['schemas']
 
-/** The answer to a publish. */
+/** The response to a publish. */
 export type Published = Schemas['Published']
 
 export type Method = 'get' | 'put' | 'post' | 'patch' | 'delete'
@@ -25,7 +25,7 @@ export type Input<P extends PathOf<M>, M extends Method> = paths[P][M] extends i
           : { body?: undefined })
   : never
 
-/** What an operation answers. */
+/** The response type of an operation. */
 export type Output<P extends PathOf<M>, M extends Method> = paths[P][M] extends { responses: infer R }
   ? R extends { 200: infer A }
     ? Json<A>

@@ -96,7 +96,7 @@ export class EventStore extends Transport {
     const { expectedVersion, expectedVersions, dedupId = randomId() } = options
     checkKey(key)
     if (!Number.isInteger(expectedVersion)) {
-      throw new TypeError('expectedVersion must be an integer') // NaN would become null, which checks nothing
+      throw new TypeError('expectedVersion must be an integer') // JSON turns NaN into null, which disables the check
     }
     const causedBy = causesOf(this, options.causedBy)
     const contents = await Promise.all(
@@ -174,7 +174,7 @@ export class EventStore extends Transport {
         return payloads.length === 0 ? [] : await this.append(stream, key, payloads, { expectedVersion, dedupId, causedBy })
       } catch (error) {
         if (error instanceof LeatError && error.uncertain && !dedupId) {
-          throw Object.assign(error, { retryable: false }) // the caller would decide twice
+          throw Object.assign(error, { retryable: false }) // a retry could apply the update twice
         }
         // A conflict at an unchanged version would repeat for ever: only some of the payloads were duplicates.
         // So would one of another key than the loaded one, as with an object whose JSON differs from its text.
@@ -183,7 +183,7 @@ export class EventStore extends Transport {
           throw error
         }
       }
-      await sleep(pause() / 50) // a conflict is over much sooner than an outage
+      await sleep(pause() / 50) // a short backoff, since conflicts clear much sooner than outages
     }
   }
 

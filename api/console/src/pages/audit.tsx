@@ -8,7 +8,7 @@ import { Answer, Note, Page, Refused, Section } from '../ui/page'
 import { Facts, Table } from '../ui/table'
 import { Ago } from '../ui/value'
 
-/** What keeps a part of the log, by the word of the API. */
+/** Labels for what holds back log retention, keyed by the API's name. */
 const keepers: Record<string, string> = {
   messages: 'messages in queues',
   unplaced: 'messages in queues',

@@ -35,12 +35,12 @@ export default function ChannelPage({ params }: { params: { name: string } }) {
   return <Channel key={params.name} name={decodeURIComponent(params.name)} />
 }
 
-/** One channel. What it shows depends on the kind; the tab and the time are in the address. */
+/** One channel. What it shows depends on the kind; the tab and the time are kept in the URL. */
 function Channel({ name }: { name: string }) {
   const [query] = useSearchParams()
   const { asOf, span } = useTime()
   const channel = useGet('/v1/channels/{name}', { path: { name }, query: { asOf } }, { every: asOf ? 0 : 5 })
-  // Once they are shown, the controls stay: the slider also passes through now.
+  // Once shown, the point-in-time controls stay, even when the slider is moved back to now.
   const [travels, setTravels] = useState(false)
   useEffect(() => setTravels((shown) => shown || asOf !== undefined), [asOf])
   const hasPast = channel.error?.status === 404 || channel.data?.kind === 'queue'

@@ -27,7 +27,7 @@ const keyOf = ({ channel, routingKey }: Circuit) => JSON.stringify([channel, rou
 
 export const deadLettersOf = (circuits: Circuit[]) => circuits.reduce((sum, circuit) => sum + (circuit.deadLetters ?? 0), 0)
 
-/** The routing keys whose messages wait because one has died. */
+/** The routing keys that a circuit breaker blocks after a dead letter. */
 export function Circuits({ channel, routingKey }: { channel?: string; routingKey?: string }) {
   const { asOf } = useTime()
   const circuits = useCircuits(channel, routingKey, asOf)

@@ -14,7 +14,7 @@ import { closeCircuit, deadLettersOf, useCircuits } from './circuits'
 /** Dead letters that match all of these. An empty text selects those without a key, a text or an error class. */
 export type Chosen = { channel?: string } & Pick<Schemas['DeadLettersFilter'], 'reason' | 'detail' | 'errorClass' | 'routingKey'>
 
-export const most = 100 // groups on the page
+export const most = 100 // maximum number of groups shown
 
 /** How many dead letters were counted. */
 export function Total({ of }: { of: Schemas['DeadLetterGroups'] }) {
@@ -26,7 +26,7 @@ type DeadLetter = Schemas['StoredMessage']
 interface Selection {
   queue: string
   chosen: Chosen
-  /** What the query of the groups takes, to count the chosen dead letters. */
+  /** The input of the group query that counts the selected dead letters. */
   counted: Input<'/v1/dead-letters', 'get'>
 }
 
@@ -44,7 +44,7 @@ export function Messages({ queue, chosen, counted }: Selection) {
     { every: asOf ? 0 : 10 },
   )
   const { selected, box, clear } = useSelection((letter: DeadLetter) => letter.messageId)
-  const why = !chosen.reason || chosen.detail === undefined || chosen.detail.includes('*') // the reasons differ
+  const why = !chosen.reason || chosen.detail === undefined || chosen.detail.includes('*') // whether the listed messages can have different reasons
   const selection = { queue, chosen, counted, picked: selected, done: clear }
   return (
     <Section
@@ -133,7 +133,7 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
   const { data } = useGet('/v1/dead-letters', counted)
   const stopped = useStopped(queue, chosen, picked)
   const circuits = stopped.length === 1 ? 'the circuit of their routing key' : `the circuits of ${stopped.length} routing keys`
-  // Picked messages may leave for another channel while their circuits are open.
+  // Selected messages can be redriven to another channel without closing their circuits.
   const toClose = to ? picked.length === 0 : close
   return (
     <Command
@@ -143,7 +143,7 @@ export function Recover({ queue, chosen, counted, picked, done, label, over }: P
       disabled={data?.messages === 0}
       stoppable
       run={async (progress, signal) => {
-        let recovered = 0 // by closing circuits
+        let recovered = 0 // messages recovered by closing circuits
         let more = 0
         try {
           for (const circuit of toClose ? stopped : []) {
@@ -250,7 +250,7 @@ function Progress({ done, all }: { done: number; all?: number }) {
   )
 }
 
-/** The error of a command that ended before its end. It says how far the command came. */
+/** The error of an interrupted command, with its progress so far. */
 function early(fault: Refusal, signal: AbortSignal, done: string): Refusal {
   if (!signal.aborted && fault.status !== 0) {
     return fault
@@ -280,7 +280,7 @@ function useStopped(queue: string, chosen: Chosen, picked: DeadLetter[]): Schema
   return circuits.filter((circuit) => keys.has(circuit.routingKey))
 }
 
-/** The selection of a command: the picked messages, or else all that match. With the groups, only those that they count. */
+/** A command's target: the selected messages, or else all that match. Given groups, only the messages they counted. */
 function selectionOf({ channel: _, ...filter }: Chosen, picked: DeadLetter[], groups?: Schemas['DeadLetterGroups']) {
   if (picked.length > 0) {
     return { ids: picked.map((letter) => letter.messageId) }

@@ -13,7 +13,7 @@ const names = ['channel', 'reason', 'detail', 'errorClass', 'routingKey'] as con
 
 const pathOf = (chosen: Chosen, by?: string) => address('/dead-letters', { query: { ...chosen, by } })
 
-/** Dead letters of all queues in groups. What the address selects of a queue is there message by message. */
+/** Dead letters of all queues, in groups. If the URL selects a queue, its messages are listed too. */
 export default function DeadLetters() {
   const [query] = useSearchParams()
   const chosen: Chosen = Object.fromEntries(names.filter((name) => query.has(name)).map((name) => [name, query.get(name)]))
@@ -49,7 +49,7 @@ export default function DeadLetters() {
   )
 }
 
-/** What the address selects. Each part can be taken away. */
+/** The active filters from the URL. Each can be removed. */
 function Filters({ chosen, by }: { chosen: Chosen; by?: string }) {
   const { channel, routingKey, ...why } = chosen
   const filters = [
@@ -87,7 +87,7 @@ function Groups({ of, chosen, byClass }: { of: Schemas['DeadLetterGroups']; chos
     return <OneGroup of={only} />
   }
   if (!only && chosen.channel) {
-    return null // the list of messages says so
+    return null // the message list shows the empty state
   }
   const keys = only?.routingKey !== undefined
   return (
@@ -134,7 +134,7 @@ function Groups({ of, chosen, byClass }: { of: Schemas['DeadLetterGroups']; chos
   )
 }
 
-/** When the messages of a group died, and the whole text of the consumer if the filter cuts it. */
+/** When a group's messages were dead-lettered, and the full error text if the filter truncates it. */
 function OneGroup({ of: { firstAt, lastAt, detail } }: { of: Schemas['DeadLetterGroup'] }) {
   return (
     <>

@@ -14,11 +14,11 @@ type Message = Schemas['StoredMessage']
 
 const exact = ['channels', 'routingKey', 'dedupId', 'header', 'payload', 'since', 'until']
 
-/** Finds messages by whatever somebody knows of them. */
+/** The message search page. */
 export default function Find() {
   const [query] = useSearchParams()
   const request = requestOf(query)
-  const [times, setTimes] = useState(0) // the same search may find more later
+  const [times, setTimes] = useState(0) // incremented to rerun the same search
   return (
     <Page
       title="Messages"
@@ -39,7 +39,7 @@ export default function Find() {
   )
 }
 
-/** Fields for those who know where the text is. */
+/** Advanced search in specific fields. */
 function Exact({ open }: { open: boolean }) {
   return (
     <details open={open}>
@@ -57,7 +57,7 @@ function Exact({ open }: { open: boolean }) {
   )
 }
 
-/** What the address searches, or undefined if it has only a channel or a time. */
+/** The search request in the URL, or undefined if it has only a channel or a time. */
 function requestOf(query: URLSearchParams): Request | undefined {
   const { text, routingKey, dedupId, header, payload, ...range } = Object.fromEntries(query)
   const pair = (text = '') => {
@@ -96,7 +96,7 @@ function Results({ of: request }: { of: Request }) {
     return () => control.abort()
   }, [part])
 
-  // A number may also be the id of a message of long ago.
+  // A number may also be the id of a message older than the search range.
   const id = Number(/^\d+$/.exec(request.text ?? '')?.[0])
   const byId = useGet('/v1/messages/{id}', { path: { id }, query: { payload: false } }, { enabled: id > 0 }).data
   const rows = byId && !messages.some((m) => m.messageId === id) ? [byId, ...messages] : messages
@@ -149,7 +149,7 @@ function Results({ of: request }: { of: Request }) {
   )
 }
 
-/** Goes on where the search has ended. */
+/** Continues the search in older parts of the log. */
 function Older({ of, part, onSearch }: { of: Schemas['Found']; part: Request; onSearch: (part: Request) => void }) {
   const { complete, searched, beforeId, from, since } = of
   if (!complete && searched > from) {
@@ -176,7 +176,7 @@ function Older({ of, part, onSearch }: { of: Schemas['Found']; part: Request; on
   )
 }
 
-/** A text in which the words stand out. */
+/** Text with the search terms highlighted. */
 function Marked({ text, words }: { text: string; words: string }) {
   const list = words
     .split(/\s+/)

@@ -1,4 +1,4 @@
-// The calls of the page Try it, as lines for curl, leat, SQL and the three clients that do the same with the same values.
+// Snippets for the "Try it" page: the same call with the same values for curl, leat, SQL and the three clients.
 
 import { address } from '../api'
 import { type Draft, python, typescript } from './lines_scripts'
@@ -47,9 +47,9 @@ export function publishLines(channel: string, draft: Draft, secured: boolean): L
     ttl && `TTL = ${duration(ttl)}`,
     dedupId && `DedupID = ${go(dedupId)}`,
   ]
-  // leat takes a text that begins with - for a flag, and a command line cannot be very long.
+  // Use stdin if the payload would be parsed as a flag, or is too long for a command line.
   const piped = payload.startsWith('-') || payload.length > 30_000
-  // A text that looks like the hexadecimal form of bytes has to say that it is text.
+  // Text that looks like a bytea hex literal needs an explicit conversion.
   const text = /^\\x[\da-f\s]*$/i.test(payload) ? `convert_to(${sql(payload)}, 'UTF8')` : sql(payload)
   return {
     curl: curl(

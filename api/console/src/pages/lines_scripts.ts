@@ -1,4 +1,4 @@
-// The calls of the page Try it, as programs for the Python and the TypeScript client.
+// Python and TypeScript snippets for the "Try it" page.
 
 /** A message as somebody wrote it. An empty text leaves the field out. */
 export interface Draft {

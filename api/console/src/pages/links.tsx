@@ -128,7 +128,7 @@ function Delete({ of: { id, source, target } }: { of: Schemas['Link'] }) {
   )
 }
 
-/** The match that the type of an exchange fixes for its links. Only unmatched goes with all types. */
+/** The match type that each exchange type requires of its links. Only unmatched is allowed with all types. */
 const fixed = { direct: 'exact', fanout: 'all', topic: 'topic', headers: 'headers' } as const
 
 const matches = {

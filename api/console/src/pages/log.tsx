@@ -17,17 +17,17 @@ declare const KINDS: string[]
 const topics = [...new Set(KINDS.map((kind) => kind.replace(/\..*/, '')))]
 const failures = KINDS.filter((kind) => /retried|expired|dead_lettered|discarded|circuit.opened|failed|denied/.test(kind))
 
-const most = 100 // events on the page
+const most = 100 // maximum number of events shown
 
 interface Shown {
   events: Event[]
   /** Newer events come after this position. */
   settled: number
-  /** What leads to older events, in the address. */
+  /** The query parameters of the link to older events. */
   older?: Record<string, string>
 }
 
-/** Looks for the newest events, or for those that came since the last look. There may be too many to show all. */
+/** Fetches the newest events, or those since the last poll. There may be too many to show all. */
 async function look(query: Record<string, string>, signal: AbortSignal, before?: Shown): Promise<Shown> {
   const events: Event[] = []
   const from = before && before.settled + 1
@@ -51,7 +51,7 @@ async function look(query: Record<string, string>, signal: AbortSignal, before?:
   return { events: events.slice(0, most), settled, older: last && events.length > most ? { to: `${last.position - 1}` } : older }
 }
 
-/** The log, newest events first. It follows new events, unless the address has an end. */
+/** The log, newest events first. It follows new events, unless the URL sets an end. */
 export default function Log() {
   const [search, setSearch] = useSearchParams()
   const { event, ...query } = Object.fromEntries(search)
@@ -147,7 +147,7 @@ export default function Log() {
   )
 }
 
-/** An event with all that the log has of it. */
+/** The full details of an event. */
 function Whole({ position, close }: { position: number; close: () => void }) {
   const page = useGet('/v1/events', { query: { from: position, to: position } })
   const dialog = useRef<HTMLDialogElement>(null)

@@ -18,9 +18,9 @@ import { ProofFile } from './message_proof'
 type Message = Schemas['StoredMessage']
 type Member = Schemas['LineageMessage']
 
-/** The life of a message, with its family, and what can be done with it now. */
+/** A message's history, lineage and available actions. */
 export default function MessagePage() {
-  const path = useParams() as unknown as { id: number } // the broker says what is wrong with other texts
+  const path = useParams() as unknown as { id: number } // the broker rejects ids that are not numbers
   const message = useGet('/v1/messages/{id}', { path, query: { payload: false } }, { every: 5 })
   if (!message.data) {
     return (
@@ -40,7 +40,7 @@ function Story({ of: message }: { of: Message }) {
   useEffect(() => {
     family.refetch({ cancelRefetch: false })
   }, [write(message)])
-  // Who may not read all channels of the family can still read the message.
+  // A user who may not read every channel of the lineage can still read the message itself.
   const alone = family.error?.status === 403
   const members = alone ? [] : (family.data?.messages ?? [])
   const own = members.find((m) => m.messageId === id)
@@ -287,7 +287,7 @@ function Family({ of: members, here }: { of: Member[]; here: number }) {
   )
 }
 
-/** The payload and all that its publisher said of it. */
+/** The payload and metadata, as published. */
 function Stored({ of, published }: { of: Message; published?: Event }) {
   const whole = useGet('/v1/messages/{id}', { path: { id: of.messageId } })
   return (

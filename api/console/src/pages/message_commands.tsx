@@ -10,7 +10,7 @@ type Message = Schemas['StoredMessage']
 
 /** What can be done with a message in its present state. */
 export function Commands({ of }: { of: Message }) {
-  // A command changes the state, and then its dialog has to tell the result.
+  // Remember earlier states, so that a command's dialog stays mounted to show the result after the state changes.
   const states = useRef(new Set<string>()).current.add(of.state)
   const { channel, routingKey } = of
   const waits = of.state === 'delayed' || of.state === 'ready'

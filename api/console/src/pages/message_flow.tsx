@@ -14,7 +14,7 @@ const FlowGraph = lazy(() => import('./message_flow_graph'))
 type Flow = Schemas['Flow']
 type Scope = 'all' | 'direct' | 'ancestors' | 'descendants'
 
-const most = 200 // messages in a picture
+const most = 200 // maximum number of messages in the graph
 
 async function readFlow(id: number, scope: Scope, signal: AbortSignal): Promise<Flow> {
   const flow: Flow = { messageId: id, messages: [], truncated: false }
@@ -25,7 +25,7 @@ async function readFlow(id: number, scope: Scope, signal: AbortSignal): Promise<
     flow.truncated ||= page.truncated
     flow.nextCursor = page.nextCursor
   } while (flow.nextCursor && flow.messages.length < most)
-  flow.messages.sort((a, b) => a.messageId - b.messageId) // pages go outward from the message
+  flow.messages.sort((a, b) => a.messageId - b.messageId) // pages are ordered by distance, not by id
   return flow
 }
 

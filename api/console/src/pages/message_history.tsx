@@ -47,7 +47,7 @@ export function useHistory(message: Schemas['StoredMessage'], member: Schemas['L
       rest.refetch({ cancelRefetch: false })
     }
   }, [write(message)])
-  // Only the lineage has the pauses of the queue, and these may be later than its other events.
+  // Only the lineage includes the queue's pause events, which may be newer than its other events.
   const events = [...(member?.events ?? []), ...(rest.data?.read ?? []), ...(rest.data?.last ?? [])]
   return {
     events: events.sort((a, b) => a.position - b.position),
@@ -70,7 +70,7 @@ function stepsOf(events: Event[]): Step[] {
       last.event = event
       last.times++
     } else if (dataOf(event).cause !== 'redrive') {
-      steps.push({ event, times: 1 }) // of a redrive, the next event says all
+      steps.push({ event, times: 1 }) // a redrive's copy is skipped: the next event describes it
     }
   }
   return steps
@@ -84,7 +84,7 @@ function secondsHeld(steps: Step[], index: number): number | undefined {
   return end && (Date.parse(end.event.at) - Date.parse(at)) / 1000
 }
 
-const edge = 25 // steps at the beginning and at the end of a long history
+const edge = 25 // number of steps shown at each end of a long history
 
 /** What happened to the message, in order. A long history leaves out its middle, until somebody asks for it. */
 export function Life({ of, parent }: { of: Event[]; parent?: number }) {

@@ -10,12 +10,12 @@ import { Ago, Card, ChannelLink } from '../ui/value'
 import { Verdict } from './overview_alerts'
 import { Backlogs, Lags } from './overview_tables'
 
-/** One look says whether anything is stuck, and if so, what to do. */
+/** The dashboard, which shows at a glance whether anything is stuck and what to do. */
 export default function Overview() {
   const overview = useGet('/v1/overview', {}, { every: 5 })
   const status = useGet('/v1/status', {}, { every: 15 })
   const limited = status.error?.status === 403
-  const enabled = status.data !== undefined // otherwise the user may not read these either
+  const enabled = status.data !== undefined // a user who may not read the status may not run these queries either
   const examination = useGet('/v1/doctor', {}, { every: 60, enabled })
   return (
     <Page title="Overview" about={limited && 'These are the channels on which you have a permission.'}>
@@ -61,7 +61,7 @@ function Numbers({ of: { ready, delayed, retrying, inFlight, dead, backlogs } }:
 
 function Throughput() {
   const { text, seconds, step } = useTime()
-  // The hour is the default of the broker. A longer time begins at a whole step, so that consoles can share the response.
+  // One hour is the broker's default. Longer ranges are aligned to the step, so that consoles share a cached response.
   const from = seconds > 3600 ? new Date((Math.ceil(Date.now() / 1000 / step) * step - seconds) * 1000).toISOString() : undefined
   const stats = useGet('/v1/stats', { query: { total: true, from, step: `${step / 60}m` } }, { every: 15 })
   return (
@@ -69,7 +69,7 @@ function Throughput() {
       <Answer of={stats}>
         {(stats) => {
           const [first] = stats.statistics
-          const size = first ? (Date.parse(first.to) - Date.parse(first.from)) / 1000 : step // the response may be of another span
+          const size = first ? (Date.parse(first.to) - Date.parse(first.from)) / 1000 : step // the previous range may still be shown
           const { times, values } = overTime(stats, size)
           const rate = (pick: (s: Schemas['Statistics']) => number) =>
             values((s) => (pick(s) * 60_000) / (Date.parse(s.to) - Date.parse(s.from)))

@@ -4,7 +4,7 @@ import { count } from '../format'
 import { Note } from '../ui/page'
 import { ofChannel, Trouble } from './overview_trouble'
 
-const shown = 3 // findings of an alert, until somebody asks for the others
+const shown = 3 // findings shown per alert until the user expands it
 
 interface VerdictProps {
   of: Schemas['Overview']
@@ -19,7 +19,7 @@ export function Verdict({ of, examination, paused: all }: VerdictProps) {
   const paused = all.filter((name) => !alertLags.some(({ stream, point, failed }) => failed && name === `${stream}/${point}`))
   const faults = examination?.data?.checks.filter((check) => !check.ok && !check.alert) ?? []
   const findings = faults.map(({ detail = '', mend }) => ({ detail, fix: mend }))
-  // What concerns a channel is in its row of the table.
+  // Findings about a channel appear in its table row instead.
   const others = [{ name: 'doctor', title: 'Database', count: faults.length, findings }, ...alerts].filter(
     ({ findings }: Schemas['Alert']) => !findings.every(ofChannel),
   )

@@ -41,7 +41,7 @@ export function Backlogs({ of: { backlogs, queues } }: { of: Schemas['Overview']
   )
 }
 
-/** Consumers that poll are not connected: only their messages show them. */
+/** Polling consumers have no connection, so they are inferred from their messages. */
 function consumersOf({ consumers, inFlight, idleSeconds, ready }: Schemas['Backlog']): string {
   if (consumers > 0) {
     return `${brief(consumers)} connected`

@@ -7,7 +7,7 @@ import { ChannelLink, channelPath, pointPath } from '../ui/value'
 
 type Labels = Record<string, string | undefined>
 
-/** How a row words an alert, given what its rule measures, and where one deals with it. */
+/** The text of an alert's row, given the measured value, and the page on which to fix it. */
 interface Wording {
   problem: (value: number, labels: Labels, detail: string) => string
   action: string

@@ -11,13 +11,13 @@ import { Ago, KeyName, MessageLink, State, Why } from '../ui/value'
 
 const states = { ready: 'Ready', delayed: 'Delayed', inFlight: 'In flight', dead: 'Dead letters' } as const
 
-/** The messages of a queue in pages. To look at them takes none of them. */
+/** A paginated list of a queue's messages. Browsing does not consume them. */
 export default function QueueMessages({ channel: { name, counts } }: { channel: Schemas['Channel'] }) {
   const [query] = useSearchParams()
   const { asOf } = useTime()
   const state = (Object.keys(states) as (keyof typeof states)[]).find((s) => s === query.get('state'))
   const cursor = query.get('cursor') ?? undefined
-  // The empty text is a routing key, too.
+  // Omit an empty key, because the API would filter on the empty routing key.
   const filter = { asOf, state, routingKey: query.get('key') || undefined, cursor, limit: 50, payloadLimit: 300 }
   const page = useGet('/v1/queues/{name}/messages', { path: { name }, query: filter }, { every: asOf || cursor ? 0 : 5 })
   return (
@@ -100,7 +100,7 @@ function Details({ of }: { of: Schemas['StoredMessage'] }) {
   )
 }
 
-/** What has become of a message since. */
+/** The current state of a message that is shown as of an earlier time. */
 function Now({ id }: { id: number }) {
   const message = useGet('/v1/messages/{id}', { path: { id } })
   return message.data ? <State of={message.data.state} /> : null

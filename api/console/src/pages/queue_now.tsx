@@ -13,7 +13,7 @@ import { Ago, Card, channelPath, KeyName, MessageLink, Why } from '../ui/value'
 import { Circuits } from './circuits'
 import { Consumers } from './queue_consumers'
 
-/** What a queue holds and how it goes, now or at a moment of the past. */
+/** A queue's depth and activity, now or at a past point in time. */
 export default function QueueNow({ channel }: { channel: Schemas['Channel'] }) {
   const { asOf } = useTime()
   const { name, mode, policy } = channel

@@ -9,7 +9,7 @@ import { Answer, Note, Page, Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink } from '../ui/value'
 
-/** Publishes again what a channel held in the past: first it counts, then it runs. */
+/** Republishes a channel's past messages, after a dry run that counts them. */
 export default function Republish() {
   const [query] = useSearchParams()
   const { source, target, since, until, key, rate } = Object.fromEntries(query)

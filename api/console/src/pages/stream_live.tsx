@@ -25,33 +25,33 @@ type Frame =
 /** A message, or a sentence about messages that are missing between two others. */
 type Line = { n: number } & ({ message: Message } | { gap: string })
 
-const page = 50 // old messages that the page takes at a time
-const kept = 300 // lines that stay on the page while it follows the end
-const drawn = 100 // new lines that the browser draws at a time: of a fast stream, these are the last ones
+const page = 50 // old messages loaded at a time
+const kept = 300 // maximum lines kept while following the end of the stream
+const drawn = 100 // maximum of new lines per render; a fast stream shows only the newest
 
 /**
- * Reads a stream over a WebSocket, and no faster than the reader wants. Until the page takes a message, the
- * broker sends no more than some messages after it. So a pause loses nothing, and costs nothing.
+ * Reads a stream over a WebSocket with flow control: the broker sends only a limited window beyond what the page
+ * has taken. So pausing loses nothing and costs nothing.
  */
 class Tail {
   lines: Line[] = []
   epoch = 0
   next = 0 // offset of the first message that the page has not taken
   end = 0
-  follows: boolean // the reader sees the end of the stream
-  atEnd = true // the reader sees the last line
-  waits = false // the reader wants no more messages for now
+  follows: boolean // the view auto-scrolls with new messages
+  atEnd = true // the user has scrolled to the last line
+  waits = false // the user has paused the feed
   fault = ''
-  over = false // another try would be refused, too
+  over = false // failed permanently, so do not reconnect
 
   private socket?: WebSocket
-  private frames: (Frame | Message)[] = [] // not taken yet
-  private window = 0 // messages that the broker sends before the page has taken them
+  private frames: (Frame | Message)[] = [] // received but not yet processed
+  private window = 0 // flow-control window, in messages
   private count = 0
-  private fresh = 0 // messages since the page was drawn
-  private spent = 0 // milliseconds since the page was drawn
+  private fresh = 0 // messages received since the last render
+  private spent = 0 // milliseconds spent on frames since the last render
   private unanswered = 0
-  private pause = 500 // milliseconds before the next try to connect
+  private pause = 500 // reconnect backoff in milliseconds
   private drawing?: ReturnType<typeof setTimeout>
   private trying?: ReturnType<typeof setTimeout>
 
@@ -63,12 +63,15 @@ class Tail {
     this.follows = filter.from === ''
   }
 
-  /** Connects, and goes on where the page is. The first time it begins with the last messages, or where the reader said. */
+  /**
+   * Connects and resumes at the current offset. The first connection starts at the newest messages or the chosen
+   * start.
+   */
   connect() {
     this.close()
     this.over = false
     const { first = 0, end = 0, messages = 0, bytes = 0 } = this.channel.stream ?? {}
-    this.window = Math.ceil(Math.min(1000, (16e6 * (messages + 1)) / (bytes + 1))) // about 16 MB
+    this.window = Math.ceil(Math.min(1000, (16e6 * (messages + 1)) / (bytes + 1))) // limit the window to about 16 MB
     const place =
       this.epoch > 0 ? { from: this.next, epoch: this.epoch } : { from: this.filter.from || Math.max(first, end - page) }
     const url = address('/v1/streams/{name}/subscribe', {
@@ -101,7 +104,7 @@ class Tail {
     this.look(atEnd, this.follows || (atEnd && this.epoch > 0 && this.next >= this.end))
   }
 
-  /** Tells that the reader has scrolled. Who looks at earlier lines wants no new ones. */
+  /** Records that the user has scrolled. Scrolling up pauses new messages. */
   scrolled(atEnd: boolean) {
     this.look(atEnd, this.follows && atEnd)
   }
@@ -115,13 +118,13 @@ class Tail {
     this.work()
   }
 
-  /** Goes on after a pause. What came meanwhile is shown at once if it is little, and else page by page. */
+  /** Resumes after a pause. A small backlog is shown at once, a large one page by page. */
   resume() {
     this.follows = this.end - this.next <= kept
     this.changed()
   }
 
-  /** Leaves out everything up to the last messages, and says so. */
+  /** Skips ahead to the newest messages, and shows the gap. */
   skip() {
     const next = Math.max(this.next, this.end - page)
     if (next > this.next) {
@@ -193,7 +196,7 @@ class Tail {
       case 'error':
         this.fault = frame.problem.detail
         if (frame.problem.resume) {
-          // The stream goes on elsewhere: it was trimmed, restored, or deleted and declared again.
+          // The stream resumes at another offset, because it was trimmed, restored or recreated.
           this.add({ gap: `${frame.problem.detail} The list goes on with offset ${frame.problem.resume.offset}.` })
           this.epoch = frame.problem.resume.epoch
           this.next = frame.problem.resume.offset
@@ -266,7 +269,7 @@ function Lines({ channel, filter }: { channel: Channel; filter: { from: string; 
   tail.waits = paused || open !== undefined
   useBusy(tail.epoch === 0 && !tail.fault && !tail.over && !tail.waits)
 
-  // A page that nobody sees reads nothing.
+  // Stop reading while the tab is hidden.
   useEffect(() => {
     const turn = () => (document.hidden ? tail.close() : tail.connect())
     turn()

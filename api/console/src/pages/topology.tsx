@@ -8,14 +8,14 @@ import { Answer, Note } from '../ui/page'
 import { ChannelLink, channelPath } from '../ui/value'
 import { type Observed, ObservedFlows, selectFlows } from './topology_flows'
 
-const most = 300 // channels in a picture
-const mostLookups = 40 // of channels that only observed flows bring into it
+const most = 300 // maximum number of channels in the graph
+const mostLookups = 40 // limit for channels that appear only through observed flows
 
 interface Edge {
   from: string
   to: string
   text: string
-  dead?: boolean // takes the dead letters
+  dead?: boolean // the edge carries dead letters
   off?: boolean
   observed?: Observed
 }
@@ -103,13 +103,13 @@ function Picture({ of: graph, flows, wanted, around }: PictureProps) {
     opened,
     wanted,
   )
-  // The places change only with the shape of the graph, not with the numbers of messages.
+  // Recompute the layout only when the graph's shape changes, not its message counts.
   const shape = JSON.stringify([[...nodes.keys()], edges.map((e) => [e.from, e.to])])
   const places = useMemo(() => arrange(JSON.parse(shape), 110), [shape])
   const hidden = new Map(Object.entries(graph.hidden))
   const box = useRef<HTMLElement>(null)
   useEffect(() => {
-    // What somebody looks for may be anywhere in a large picture.
+    // The search match may be off screen in a large graph.
     const [name] = [...nodes.keys()].filter(wanted)
     const { x, y } = name ? places.at(name) : { x: 0, y: 0 }
     box.current?.scrollTo(x * zoom - box.current.clientWidth / 2, y * zoom - box.current.clientHeight / 2)
@@ -197,7 +197,8 @@ interface NodeProps {
   hidden?: number
 }
 
-// Its own component: Preact would give the SVG namespace to new elements of one that updates directly in a foreignObject.
+// A separate component, because Preact gives the SVG namespace to new elements of a component that updates directly
+// inside a foreignObject.
 function NodeLink({ name, channel, lookUp }: Pick<NodeProps, 'name' | 'channel' | 'lookUp'>) {
   const found = useGet('/v1/channels/{name}', { path: { name } }, { every: 10, enabled: lookUp && !channel })
   const { counts, kind = 'channel', type } = channel ?? found.data ?? {}

@@ -17,7 +17,7 @@ import type { Draft } from './lines_scripts'
 
 type Channel = Schemas['Channel']
 
-/** Publishes a message by hand, and takes one from a queue, beside the lines that do the same. */
+/** Forms to publish and receive a message by hand, next to equivalent code snippets. */
 export default function Try({ channel }: { channel: Channel }) {
   const session = useGet('/v1/session', {})
   const secured = !!session.data?.user
@@ -29,7 +29,7 @@ export default function Try({ channel }: { channel: Channel }) {
   )
 }
 
-/** A form that runs a call, with the result below it, and lines for the same call beside it. */
+/** A form that runs a call, with the result below it and equivalent code snippets beside it. */
 function Action({
   label,
   lines,
@@ -81,7 +81,7 @@ function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
   const [written, setWritten] = useState(empty)
   const json = isJSON(written.contentType)
   const draft = json ? { ...written, payload: written.payload.trim() } : written
-  // The line and column of a fault count the whitespace that the draft leaves out.
+  // Take an error's line and column from the text as typed, because the draft omits whitespace.
   const noPayload = json && faultOf(draft.payload) ? faultOf(written.payload, 'For a text, change the content type.') : ''
   const noHeaders = draft.headers ? faultOf(draft.headers) : ''
   const field = (name: keyof Draft) => ({
@@ -244,7 +244,7 @@ const settlements: Record<Settlement, [string, string]> = {
   extend: ['Extend the lease', ''],
 }
 
-/** A message that the reader has taken, until he settles it. */
+/** A message that the user has received and not yet settled. */
 function Taken({
   delivery,
   lease,

@@ -11,7 +11,7 @@ export interface Series {
   values: (number | null)[]
 }
 
-/** Draws values over time. times are in seconds; write writes the values. */
+/** A time series chart. times are in seconds, and write formats the values. */
 export function Chart({
   label,
   times,
@@ -65,7 +65,7 @@ export function Chart({
         scales: { y: { range: (_, __, most) => [0, (most || 1) * 1.1] } },
         cursor: { drag: { x: false, y: false } },
         hooks: {
-          // Without a mouse, the legend has the last interval that is over.
+          // While the mouse is outside the chart, the legend shows the last complete interval.
           setLegend: [(u) => u.cursor.idx == null && u.setLegend({ idx: Math.max(0, u.data[0].length - 2) }, false)],
         },
       },

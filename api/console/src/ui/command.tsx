@@ -12,15 +12,15 @@ interface CommandProps {
   disabled?: boolean
   /** Whether the command is not possible any more. Its open dialog stays, and tells the result. */
   over?: boolean
-  /** Whether people can stop run: then its signal is aborted. */
+  /** Whether the user can cancel the command, which aborts the signal passed to run. */
   stoppable?: boolean
   /** What the command will do, and the fields that it needs. */
   children: ComponentChildren
-  /** Runs the command, and returns what happened. If not all is well, that is a Note. progress shows how far it is. */
+  /** Runs the command and returns its result, as a Note if there were problems. progress reports its progress. */
   run: (progress: (text: ComponentChildren) => void, signal: AbortSignal) => Promise<ComponentChildren>
 }
 
-/** A button that first shows what its command will do, then runs it, and tells the result. The past has no commands. */
+/** A button that previews its command, runs it and shows the result. It is unavailable in point-in-time views. */
 export function Command({ label, title = label, danger, disabled, over, stoppable, children, run }: CommandProps) {
   const [query] = useSearchParams()
   const dialog = useRef<HTMLDialogElement>(null)
@@ -30,7 +30,7 @@ export function Command({ label, title = label, danger, disabled, over, stoppabl
   const [result, setResult] = useState<ComponentChildren>()
   const [error, setError] = useState<Refusal>()
 
-  // What the command has done may change what its title would say now.
+  // Keep the original title, because running the command may change it.
   const heading = useRef(title)
   if (!running && result === undefined) {
     heading.current = title

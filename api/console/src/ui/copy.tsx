@@ -9,7 +9,7 @@ export function Copy({ text, label = 'Copy' }: { text: string | (() => string); 
       await navigator.clipboard.writeText(typeof text === 'string' ? text : text())
       setSaid('Copied')
     } catch {
-      setSaid('The browser does not allow it') // without HTTPS, except on this machine
+      setSaid('The browser does not allow it') // the clipboard needs HTTPS or localhost
     }
     setTimeout(() => setSaid(''), 2000)
   }
@@ -20,7 +20,7 @@ export function Copy({ text, label = 'Copy' }: { text: string | (() => string); 
   )
 }
 
-/** The same call in several languages, to copy. The choice is in the address, and stays on all pages. */
+/** Copyable snippets of one call in several languages. The choice is kept in the URL across pages. */
 export function Snippets({ of }: { of: Record<string, string> }) {
   const [query, setQuery] = useSearchParams()
   const names = Object.keys(of)

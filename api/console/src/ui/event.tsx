@@ -23,7 +23,7 @@ interface Data {
 
 export const dataOf = (event?: Event) => (event?.data ?? {}) as Data
 
-/** What happened to messages, the word before the name of who did it, and the colour. Other kinds are words already. */
+/** By kind of message event: its label, the preposition before the actor, and its colour. Other kinds need no label. */
 const kinds: Record<string, [what: string, by: string, colour: string]> = {
   'message.published': ['published', 'by', 'ready'],
   'message.copied': ['copied here', '', 'ready'],
@@ -41,7 +41,7 @@ const kinds: Record<string, [what: string, by: string, colour: string]> = {
   'message.recovered': ['recovered', 'by', 'ready'],
   'message.redriven': ['redriven', 'by', 'done'],
   'message.erased': ['erased', 'by', 'gone'],
-  // Copies were made, for one of these causes.
+  // Copy events, keyed by their cause.
   link: ['copied along links', '', 'done'],
   dead_letter: ['copied to the dead-letter channel', '', 'done'],
   redrive: ['copied to another channel', 'by', 'done'],
@@ -51,7 +51,7 @@ const kinds: Record<string, [what: string, by: string, colour: string]> = {
 function kindOf(event: Event): (typeof kinds)[string] {
   const data = dataOf(event)
   if (event.kind === 'channel.altered' && Object.keys(data).join() === 'paused') {
-    return [data.paused ? 'queue paused' : 'queue resumed', 'by', 'delayed'] // so it is in the history of a message
+    return [data.paused ? 'queue paused' : 'queue resumed', 'by', 'delayed'] // as shown in a message's history
   }
   if (data.snoozed) {
     return ['snoozed', 'by', 'delayed']

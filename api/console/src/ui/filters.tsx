@@ -8,12 +8,12 @@ interface FiltersProps {
   /** The text of the button. Without a button, changes take effect at once. */
   label?: string
   children: ComponentChildren
-  /** What stands behind the button. */
+  /** Content shown after the button. */
   more?: ComponentChildren
   onSubmit?: () => void
 }
 
-/** A form that puts its fields into the address, so that a link shows the same. */
+/** A form that stores its fields in the URL, so that links reproduce the view. */
 export function Filters({ label, children, more, onSubmit }: FiltersProps) {
   const [, setQuery] = useSearchParams()
   return (
@@ -49,7 +49,7 @@ export function Filters({ label, children, more, onSubmit }: FiltersProps) {
 }
 
 interface FilterProps {
-  /** The name in the address. */
+  /** The name of the query parameter. */
   name: string
   label: string
   hint?: string
@@ -67,7 +67,7 @@ export function Filter({ name, label, hint, type = 'text', children, ...more }: 
   const kept = query.get(name) ?? ''
   const shown = kept && type === 'datetime-local' ? timeField.write(kept) : kept
   const [text, setText] = useState(shown)
-  useLayoutEffect(() => setText(shown), [shown]) // a later effect would undo what was typed meanwhile
+  useLayoutEffect(() => setText(shown), [shown]) // useEffect runs later, and would overwrite what was typed meanwhile
   if (children) {
     return (
       <Field name={label} hint={hint}>

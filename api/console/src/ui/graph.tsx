@@ -2,7 +2,7 @@
 
 import { Graph, layout } from '@dagrejs/dagre'
 
-export const width = 190 // of a node
+export const width = 190 // node width in pixels
 export const height = 46
 
 interface Place {
@@ -39,7 +39,7 @@ function curve(from: Place, lanes: Place[], to: Place, wide: number): string {
     return `M${from.x + wide / 2} ${from.y - 12}c36 -14 36 38 0 24`
   }
   const back = to.x < from.x
-  const [half, below] = back ? [-wide / 2, 14] : [wide / 2, 0] // an arrow back does not cover the one forward
+  const [half, below] = back ? [-wide / 2, 14] : [wide / 2, 0] // keep opposite arrows from overlapping
   let [x, y] = [from.x + half, from.y + below]
   let path = `M${x} ${y}`
   for (const next of [...lanes, { x: to.x, y: to.y + below }]) {

@@ -54,7 +54,7 @@ export function Tabs({ label, of }: { label: string; of: { text: string; to: str
   )
 }
 
-/** A sentence that stands out: how things are, or what went wrong. */
+/** A callout for a status or an error. */
 export function Note({ kind = 'plain', children }: { kind?: 'plain' | 'good' | 'warn' | 'bad'; children: ComponentChildren }) {
   return (
     <div class={`note ${kind}`} role={kind === 'bad' ? 'alert' : undefined}>
@@ -63,7 +63,7 @@ export function Note({ kind = 'plain', children }: { kind?: 'plain' | 'good' | '
   )
 }
 
-/** What the broker said when it refused a call, which may be a command. */
+/** Shows the broker's error for a failed query or command. */
 export function Refused({ error, command }: { error: Refusal; command?: boolean }) {
   return (
     <Note kind="bad">
@@ -80,13 +80,16 @@ export function Refused({ error, command }: { error: Refusal; command?: boolean 
   )
 }
 
-/** Stands for a part of the page that has not arrived yet. If that replaces what follows, the old content is dimmed. */
+/** A loading placeholder. With replaces, the stale content after it is dimmed. */
 export function Loading({ replaces }: { replaces?: boolean }) {
   useBusy(true)
   return <p class={replaces ? 'loading old' : 'loading'}>Loading…</p>
 }
 
-/** Shows the answer of a query. If the broker is away, the last answer stays, with its time. The page says so once. */
+/**
+ * Shows the result of a query. While the broker is unreachable, it keeps the last result with its time, and the
+ * page shows a single notice.
+ */
 export function Answer<T>({ of, children }: { of: UseQueryResult<T, Refusal>; children: (data: T) => ComponentChildren }) {
   const fault = of.error ?? of.failureReason
   const note =

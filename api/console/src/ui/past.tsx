@@ -17,7 +17,7 @@ const spans = {
   month: { text: 'Last 31 days', seconds: 31 * 86400, step: 8 * 3600 },
 }
 
-/** The time that a page shows. It is in the address: asOf, which is absent for now, and how far back to look. */
+/** The time range of a page, kept in the URL: asOf (absent for the present) and the span. */
 export function useTime() {
   const [query, setQuery] = useSearchParams()
   const asOf = query.get('asOf') || undefined
@@ -52,7 +52,7 @@ function after(at: string): string {
   return second.replace('000Z', `${String(micros % 1e6).padStart(6, '0')}Z`)
 }
 
-/** What changes a queue besides the usual way of messages. */
+/** The kinds of events outside a queue's normal message flow. */
 const notable = [
   ...['dead_lettered', 'lease_expired', 'expired', 'discarded', 'purged', 'altered', 'recovered', 'redriven'].map(
     (k) => `message.${k}`,
@@ -73,7 +73,7 @@ async function find(query: { channel: string; since?: string; until?: string; or
 
 type Direction = 'before' | 'after'
 
-/** Leads to the past of a queue, and says so while the page shows it. */
+/** The point-in-time controls of a queue, with a notice while a past state is shown. */
 export function Past({ of: channel }: { of: string }) {
   const { asOf, seconds, set } = useTime()
   const [query] = useSearchParams()
@@ -89,7 +89,7 @@ export function Past({ of: channel }: { of: string }) {
         ? find({ channel, kind, until: asOf ?? new Date(now).toISOString(), order: 'desc' })
         : find({ channel, kind, since: after(asOf as string), order: 'asc' }),
   })
-  // This callback is not called once the user has left the page. After the last event comes the present.
+  // This callback does not run once the user has left the page. Stepping past the last event returns to the present.
   const go = (where: Direction) =>
     step.mutate(where, { onSuccess: (event) => (event || where === 'after') && set('asOf', event?.at) })
   const atFirst = step.isSuccess && step.variables === 'before' && !step.data
@@ -121,7 +121,7 @@ export function Past({ of: channel }: { of: string }) {
               step="any"
               value={drag ?? -ago}
               onInput={(e) => setDrag(Number(e.currentTarget.value))}
-              // onChange would come at every move: preact/compat makes it an onInput.
+              // Not onChange, which preact/compat turns into onInput, so it would fire on every move.
               onChangeCapture={(e) => {
                 const seconds = Number(e.currentTarget.value)
                 setDrag(undefined)

@@ -7,11 +7,11 @@ interface Stored {
   payload?: unknown
   payloadBase64?: string
   contentType?: string
-  /** If a list has only the beginning. */
+  /** The full size, if the payload is truncated. */
   payloadSize?: number
 }
 
-const shown = 20_000 // characters of a text, until the reader asks for all
+const shown = 20_000 // characters shown until the user expands the text
 
 /** Shows a payload as what it is: JSON that folds, text, or bytes. */
 export function Payload({ of, name = 'Payload' }: { of: Stored; name?: string }) {

@@ -3,7 +3,7 @@ import { Field } from './command'
 
 const kinds = { latest: 'the end', earliest: 'the beginning', offset: 'an offset', time: 'a time' }
 
-/** Asks for a place in a stream, in the form that the API takes as from. */
+/** An input for a start position in a stream, as the API's from parameter takes it. */
 export function Place({ name, value, onChange }: { name: string; value: string; onChange: (value: string) => void }) {
   const kind = value in kinds ? value : /^\d*$/.test(value) || Number.isNaN(Date.parse(value)) ? 'offset' : 'time'
   return (

@@ -78,7 +78,7 @@ export function SettingChange({ of: { setting, from, to } }: { of: Schemas['Sett
   )
 }
 
-/** The settings of a channel in words. now has those that hold now, if the others are from the past. */
+/** A channel's settings in words. In a point-in-time view, now holds the current settings. */
 export function Policy({ of, now }: { of: Schemas['Channel']; now?: Schemas['Channel'] }) {
   const value = (path: string) => {
     const then = settingOf(of.policy, path)
@@ -160,7 +160,7 @@ export function PolicyFields({
 
 const write = (value: unknown) => (value === undefined ? '' : Array.isArray(value) ? value.join(', ') : String(value))
 
-/** Makes what the API takes of the changes. Text that is no number goes as it is, so that the broker says what is wrong. */
+/** Converts the form's changes to a patch. Invalid numbers are sent as text, so that the broker reports the error. */
 export function patchOf(changes: Changes): Schemas['PolicyPatch'] {
   const patch: Record<string, unknown> = {}
   for (const [path, text] of Object.entries(changes)) {
@@ -202,7 +202,7 @@ const planOf = (of: Schemas['Configuration']) =>
   queryOptions<Schemas['Plan'], Refusal>({
     queryKey: ['/v1/config/plan', of],
     queryFn: async ({ signal }) => {
-      await new Promise((resolve) => setTimeout(resolve, 250)) // somebody may still write
+      await new Promise((resolve) => setTimeout(resolve, 250)) // debounce typing
       signal.throwIfAborted()
       return call('post', '/v1/config/plan', { body: of }, { signal })
     },
@@ -216,7 +216,7 @@ export async function awaitPlan(of: Schemas['Configuration']): Promise<void> {
   }
   const plan = await queries.fetchQuery(query).catch(({ status }: Refusal) => {
     if (status >= 400 && status < 500 && status !== 429) {
-      return undefined // the command says itself what is wrong
+      return undefined // the command itself reports the error
     }
     throw new Refusal(0, 'unconfirmed', 'Nothing has changed yet, because the preview could not be loaded.')
   })

@@ -49,7 +49,7 @@ export function Table({
   )
 }
 
-/** Leads to the other pages of a list. The address has the cursor. */
+/** Pagination links. The cursor is kept in the URL. */
 export function Pages({ next, children }: { next?: string; children?: ComponentChildren }) {
   const [query] = useSearchParams()
   const to = (cursor?: string) => {

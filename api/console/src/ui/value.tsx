@@ -88,7 +88,7 @@ const states: Record<string, [string, string]> = {
   streamed: ['in the stream', 'ready'],
   routed: ['routed', 'done'],
   redriven: ['redriven', 'done'],
-  // Of a circuit.
+  // Circuit states.
   open: ['open', 'dead'],
   halfOpen: ['half-open', 'flight'],
   closing: ['closing', 'done'],
@@ -121,7 +121,7 @@ export function Level({ of, full }: { of: Schemas['Counts']; full: number }) {
   )
 }
 
-/** The whole text of a consumer, where a sentence has only its beginning. */
+/** A consumer's full error text, if the summary truncates it. */
 export function Trace({ of = '' }: { of?: string }) {
   return of.length <= 100 && gist(of) === of ? null : (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard can scroll only what has the focus

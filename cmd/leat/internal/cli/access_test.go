@@ -51,7 +51,7 @@ func TestFirstAdministrator(t *testing.T) {
 	require.Len(t, left, 1)
 }
 
-// The way of a team from an open broker to users with rights, on the command line.
+// A team moves from an open broker to users with permissions, using the CLI.
 func TestUsersOnTheCommandLine(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.NewURL(t)
@@ -91,7 +91,7 @@ func TestUsersOnTheCommandLine(t *testing.T) {
 	require.Equal(t, exitNothing, broker.Exits(exitNothing, "", as(admin, "user", "show", "shop")...).Code)
 }
 
-// Tokens and passwords come out nowhere: not in the broker's log, not in events, answers or the status.
+// Tokens and passwords never leak into the broker's log, events, responses or the status.
 func TestSecretsStaySecret(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.NewURL(t)

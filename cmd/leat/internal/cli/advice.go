@@ -20,7 +20,7 @@ import (
 	"leat/eventstore/spec"
 )
 
-// fieldFlags are the flags of the API's fields whose names differ by more than spelling, apart from those of policies.
+// fieldFlags maps API fields to flags whose names differ by more than spelling. It does not cover policy fields.
 var fieldFlags = map[string]string{
 	"routingKey": "key", "routingKeys": "key", "channel": "to", "target": "to", "rights": "allow", "channels": "allow", "claims": "claim",
 	"match.type": "match", "match.pattern": "pattern", "match.headers": "headers", "match.mode": "headers-mode",
@@ -30,7 +30,7 @@ var fieldFlags = map[string]string{
 // flagFor returns the flag of cmd that sets a field of the API, or nil.
 func flagFor(cmd *cobra.Command, field string) (found *pflag.Flag) {
 	for _, f := range spec.PolicyFields() {
-		if field == "policy."+f.Path || field == f.Path && strings.HasPrefix(field, "retry.") { // a point has a backoff, too
+		if field == "policy."+f.Path || field == f.Path && strings.HasPrefix(field, "retry.") { // points use the retry fields without the prefix
 			return cmd.Flags().Lookup(f.Flag)
 		}
 	}
@@ -132,7 +132,7 @@ func hasPath(broker string) bool {
 	return err == nil && address.Scheme != "unix" && strings.Trim(address.Path, "/") != ""
 }
 
-// asGiven returns the words that give a flag its value again.
+// asGiven returns the command-line arguments that reproduce a flag's value.
 func asGiven(flag *pflag.Flag) (words []string) {
 	value := flag.Value
 	if wrapped, ok := value.(*spelled); ok {
@@ -181,7 +181,7 @@ func databaseFault(err error) (fault, next string) {
 		return "", ""
 	}
 	doing, _, _ := strings.Cut(err.Error(), failed.Error())
-	// Classes 28 and 3D: the login, and the database's name.
+	// SQLSTATE classes 28 and 3D: authentication failed, or the database does not exist.
 	if refusal, ok := errors.AsType[*pgconn.PgError](failed); ok {
 		if !strings.HasPrefix(refusal.Code, "28") && !strings.HasPrefix(refusal.Code, "3D") {
 			return "", ""

@@ -16,8 +16,8 @@ import (
 	"leat/eventstore/archive"
 )
 
-// remoteOrArchive is remote for a command that also takes --archive. Then its broker is the API's own handlers over that
-// archive, in this process, so the command cannot tell the difference.
+// remoteOrArchive is like remote, for commands that also accept --archive. With that flag, the API's handlers serve the
+// archive in this process, so the command cannot tell it from a broker.
 func (c *cli) remoteOrArchive(cmd *cobra.Command, do func(c *call) error) func(*cobra.Command, []string) error {
 	location := cmd.Flags().String("archive", "", "read this archive, a directory or s3://bucket/prefix, without a broker")
 	return func(cmd *cobra.Command, args []string) error {
@@ -30,7 +30,7 @@ func (c *cli) remoteOrArchive(cmd *cobra.Command, do func(c *call) error) func(*
 		}
 		pipes := &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 		server := &http.Server{Handler: httpapi.OfArchive(reader, slog.New(slog.DiscardHandler)), ReadHeaderTimeout: time.Minute}
-		go func() { _ = server.Serve(pipes) }() // it ends with Close
+		go func() { _ = server.Serve(pipes) }() // server.Close stops it
 		defer server.Close()
 		transport := &http.Transport{DialContext: pipes.dial, DisableCompression: true}
 		defer transport.CloseIdleConnections()

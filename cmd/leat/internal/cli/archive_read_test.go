@@ -80,7 +80,8 @@ var searches = [][]string{
 	{"--text", "secret"},
 }
 
-// answers runs the commands that read the past, with further arguments. A search ends at the position to.
+// answers runs the commands that query history, with extra arguments, and returns their output. Searches end at the
+// position to.
 func answers(p *clitest.Process, ids []string, to string, more ...string) map[string]string {
 	p.T.Helper()
 	all := map[string]string{}
@@ -95,11 +96,11 @@ func answers(p *clitest.Process, ids []string, to string, more ...string) map[st
 		run("trace", id, "--flow", "-o", "json")
 	}
 	run("trace", ids[0], "-n", "1")
-	run("trace", "1") // no message
+	run("trace", "1") // not a message id
 	for _, search := range searches {
 		run(append([]string{"find", "-o", "json", "--since", "2000-01-01T00:00:00Z", "--to", to}, search...)...)
 	}
-	// The time and the position as of which a reconciliation judges move on with the log.
+	// A reconciliation's as-of time and position advance with the log.
 	for _, question := range [][]string{{"shop", "graves"}, {"orders", "graves", "--pattern", "bob@example.org"}, {"news", "keyed", "--headers", `{"n":1}`}, {"keyed", "graves"}} {
 		args := slices.Concat([]string{"reconcile", "-o", "json", "--to", to}, question)
 		got := command(p.T.Context(), "", p.Args(append(args, more...)...)...)
@@ -119,7 +120,7 @@ func requireAnswers(t *testing.T, want, got map[string]string) {
 	}
 }
 
-// An archive of either format gives the answers of the log, also without its indexes, and with wrong ones.
+// An archive of either format returns the same results as the log, even with missing or wrong indexes.
 func TestArchiveAnswersAsTheLog(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
@@ -151,7 +152,8 @@ func TestArchiveAnswersAsTheLog(t *testing.T) {
 	require.Contains(t, a.Exits(exitFailed, "", "trace", "1", "--archive", a.dir).Errs, "there is no archive in")
 }
 
-// A broker with an archive gives the same answers after retention, also about messages with events on both sides of the border.
+// A broker with an archive returns the same results after retention, even for messages whose events span the archive
+// and the log.
 func TestBrokerContinuesIntoItsArchive(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")
@@ -185,7 +187,7 @@ func TestBrokerContinuesIntoItsArchive(t *testing.T) {
 	both := clitest.Serve(t, "--database-url", a.pool.Config().ConnString(), "--signing-key", filepath.Join(a.dir, "signing.key"), "--projections=false", "--archive", dir)
 	requireAnswers(t, want, overHTTP(both))
 
-	// The permissions are those of the log.
+	// The same permissions apply to archived messages as to those in the log.
 	root := a.file(t, "root", both.Leat("user", "create", "root", "--role", "admin", "--token"))
 	clerk := a.file(t, "clerk", both.Leat("user", "create", "clerk", "--allow", "read:orders", "--token", "--token-file", root))
 	require.Contains(t, both.Exits(exitFailed, "", "trace", a.eve, "--token-file", clerk).Errs, "needs the right read")
@@ -246,7 +248,8 @@ func TestArchiveBesideTheLog(t *testing.T) {
 	require.Contains(t, a.verify(0, proof, "--proof", "-"), "is valid")
 }
 
-// A broker must not answer as if nothing were missing when its archive is gone, and must not show another log's messages as its own.
+// A broker whose archive is gone must not respond as if nothing were missing, and must not show another log's messages
+// as its own.
 func TestBrokerWithTheWrongArchive(t *testing.T) {
 	t.Parallel()
 	a, other := newAudited(t, ""), newAudited(t, "")
@@ -314,7 +317,8 @@ func TestSearchInAGrowingArchive(t *testing.T) {
 	require.Contains(t, a.Exits(exitFailed, "", "find", "--text", "DE03", "--archive", dir).Errs, last)
 }
 
-// The causes of a message are sealed together with its dedupId. The log's record of their rewrite has to fit the archive's too.
+// A message's causes are sealed together with its dedupId. When an erasure rewrites them, the log's record must also
+// match the archive.
 func TestFlowProofOfAnErasedArchive(t *testing.T) {
 	t.Parallel()
 	a := newAudited(t, "")

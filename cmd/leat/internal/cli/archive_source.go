@@ -17,10 +17,10 @@ import (
 // archiveSource is an archive.Source that asks a broker over HTTP.
 type archiveSource struct{ broker *client.Client }
 
-// MayWrite keeps a command that is given a restored copy away from the continuous archive of its original.
+// MayWrite prevents a restored copy of a database from being archived into the original's continuous archive.
 func (s archiveSource) MayWrite(ctx context.Context, location string) error {
 	status, err := s.broker.Status(ctx)
-	if _, refused := errors.AsType[*api.Problem](err); refused { // archiving needs neither the right to read it, nor the views
+	if _, refused := errors.AsType[*api.Problem](err); refused { // archiving must work even if the status is forbidden or unavailable
 		return nil
 	}
 	if a := status.Archive; a != nil && a.NeedsTakeover && a.Location == location {
@@ -68,7 +68,7 @@ func (s archiveSource) Copy(ctx context.Context, w io.Writer, from, to eventstor
 
 func (s archiveSource) Transactions(ctx context.Context, from, to eventstore.Position) ([][2]eventstore.Position, error) {
 	got, err := s.broker.LogTransactions(ctx, from, to)
-	if p, ok := errors.AsType[*api.Problem](err); ok && (p.Status == http.StatusNotFound || p.Code == eventstore.UnknownField) { // an earlier release
+	if p, ok := errors.AsType[*api.Problem](err); ok && (p.Status == http.StatusNotFound || p.Code == eventstore.UnknownField) { // an older broker lacks this route
 		return nil, nil
 	}
 	return got.Spans, err
@@ -76,7 +76,7 @@ func (s archiveSource) Transactions(ctx context.Context, from, to eventstore.Pos
 
 func (s archiveSource) Segments(ctx context.Context, after, to eventstore.Position) ([]json.RawMessage, error) {
 	got, err := s.broker.LogSegments(ctx, after+1, to)
-	if p, ok := errors.AsType[*api.Problem](err); ok && (p.Status == http.StatusNotFound || p.Code == eventstore.UnknownField) { // an earlier release
+	if p, ok := errors.AsType[*api.Problem](err); ok && (p.Status == http.StatusNotFound || p.Code == eventstore.UnknownField) { // an older broker lacks this route
 		return nil, nil
 	}
 	return got.Segments, err

@@ -24,24 +24,24 @@ const (
 type benchConfig struct {
 	work        string        // name of the subcommand
 	workers     int           // number of publishers, of consumers, or of each
-	batch       int           // messages in a request
-	size        int           // bytes of a payload
+	batch       int           // messages per request
+	size        int           // payload size in bytes
 	count       int           // messages to publish; 0 is no limit
-	duration    time.Duration // 0 is no limit
+	duration    time.Duration // time limit of the run; 0 is no limit
 	rate        int           // messages published per second; 0 is no limit
 	push        bool          // consume by WebSocket
 	bare        bool          // messages have only a payload
-	subscribers int           // of a stream
+	subscribers int           // number of stream subscribers
 	mode        string        // of a queue; "" is standard
-	keys        int           // routing keys to use in turn; 0 is none
-	prefetch    int           // of a push consumer; 0 follows batch
+	keys        int           // number of routing keys, used round-robin; 0 is none
+	prefetch    int           // prefetch limit of a push consumer; 0 derives it from batch
 	points      bool          // each subscriber commits to a replication point
 }
 
 const (
-	benchMinSize      = 32 // has room for the time of the publish
+	benchMinSize      = 32 // large enough for the publish timestamp
 	benchMaxSize      = 1 << 20
-	benchMaxWorkers   = 256 // as many connections as the client keeps
+	benchMaxWorkers   = 256 // the size of the client's connection pool
 	benchMaxBatch     = 1000
 	benchMaxRequest   = 16 << 20
 	benchMaxListeners = 1000
@@ -165,7 +165,7 @@ func (c *cli) bench(cmd *cobra.Command, config benchConfig) (err error) {
 		return err
 	}
 	if ctx.Err() != nil {
-		return context.Cause(ctx) // the figures are complete up to the interruption
+		return context.Cause(ctx) // the results up to the interruption are still valid
 	}
 	return l.failure()
 }
@@ -181,14 +181,14 @@ type benchReport struct {
 	Sides   []benchFigure `json:"sides"`
 }
 
-// benchFigure has the figures of all publishers, or of all consumers.
+// benchFigure holds the combined results of all publishers, or of all consumers.
 type benchFigure struct {
 	Side               string        `json:"side"` // publish or consume
 	Messages           int64         `json:"messages"`
 	Seconds            api.Seconds   `json:"seconds"`
 	PerSecond          float64       `json:"perSecond"`
 	MegabytesPerSecond float64       `json:"megabytesPerSecond"`
-	LatencyFrom        string        `json:"latencyFrom,omitempty"` // names the begin and the end of the measured time
+	LatencyFrom        string        `json:"latencyFrom,omitempty"` // describes the interval that the latency covers
 	Latency            api.Latencies `json:"latency"`
 	Errors             int           `json:"errors"`
 }

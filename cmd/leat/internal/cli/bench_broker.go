@@ -13,8 +13,8 @@ import (
 	"leat/api/server"
 )
 
-// brokerToBench finds a broker at c.url. If no URL was given and no broker answers, it
-// starts a broker and changes c.url. stop ends this broker.
+// brokerToBench finds a broker at c.url. If no URL was given and no broker responds, it starts one and changes c.url.
+// stop shuts that broker down.
 func (c *cli) brokerToBench(cmd *cobra.Command) (started bool, stop func() error, err error) {
 	err = c.live(cmd.Context())
 	_, absent := unanswered(err)
@@ -27,7 +27,7 @@ func (c *cli) brokerToBench(cmd *cobra.Command) (started bool, stop func() error
 	return true, stop, err
 }
 
-// live waits until the broker answers.
+// live waits until the broker responds.
 func (c *cli) live(ctx context.Context) error {
 	broker, err := c.connect()
 	if err != nil {
@@ -57,11 +57,11 @@ func (c *cli) startBroker(ctx context.Context, tempDir string) (stop func() erro
 		end()
 		return errors.Join(<-ended, os.RemoveAll(dir))
 	}
-	c.url, c.saved = "http://"+listener.Addr().String(), &savedContext{} // no context may lead the load elsewhere
-	// The listener keeps the request until the broker serves.
+	c.url, c.saved = "http://"+listener.Addr().String(), &savedContext{} // a saved context must not redirect the load
+	// The request waits in the listen backlog until the broker serves.
 	if err := c.live(ctx); err != nil {
 		if failed := stop(); failed != nil && ctx.Err() == nil {
-			return nil, failed // it says why the broker does not answer
+			return nil, failed // the broker's own error says why it does not respond
 		}
 		return nil, err
 	}

@@ -20,25 +20,25 @@ import (
 )
 
 const (
-	benchPrefix     = "leat-bench-"          // begins the names of the channels
-	benchAhead      = 1000                   // messages that may be published before they are consumed, at least
+	benchPrefix     = "leat-bench-"          // name prefix of benchmark channels
+	benchAhead      = 1000                   // lowest cap on how far publishers may run ahead of consumers
 	benchIdle       = 10 * time.Second       // after this time without a message, the other messages count as lost
-	benchPause      = 100 * time.Millisecond // after an error
-	benchAckWait    = 10 * time.Millisecond  // of a poll with acks, which count only once it has its response
-	benchDeleteTime = 30 * time.Second       // bounds the deletion of the channel
+	benchPause      = 100 * time.Millisecond // backoff after an error
+	benchAckWait    = 10 * time.Millisecond  // short long-poll timeout for polls with acks, which are only counted on return
+	benchDeleteTime = 30 * time.Second       // timeout for deleting the channel
 )
 
-// load is one measurement.
+// load is one benchmark run.
 type load struct {
 	benchConfig
 	broker   *client.Client
 	channel  string
 	began    time.Time
 	next     atomic.Int64  // number of the next message
-	ahead    chan struct{} // has an element for each message that is not consumed yet; nil: no limit
+	ahead    chan struct{} // semaphore that limits the unconsumed messages; nil: no limit
 	publish  *side
 	consume  *side
-	expected int64 // number of deliveries
+	expected int64 // number of deliveries to wait for
 
 	// make compare replaces these, to put the same load on other protocols and servers.
 	send     sender
@@ -286,7 +286,7 @@ func (l *load) poll(ctx context.Context, connected func()) {
 			request.Wait = api.Duration(benchAckWait)
 		}
 		result, err := l.broker.AckAndPoll(ctx, l.channel, request)
-		acked := 0 // without receipts whose lease was lost: these messages are delivered again
+		acked := 0 // excludes receipts whose lease was lost, since those messages are redelivered
 		if result.Acked != nil {
 			acked = len(receipts) - len(result.Acked.Failed)
 			if receipts = nil; l.work == benchConsume {
@@ -370,7 +370,7 @@ func wait(ctx context.Context, long time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// progress returns the function that tells the progress bar how far a side is.
+// progress returns the progress bar's callback for the publishers or the consumers.
 func (l *load) progress(s *side) func(context.Context) (done, total int64, err error) {
 	return func(context.Context) (done, total int64, err error) {
 		if l.count > 0 {

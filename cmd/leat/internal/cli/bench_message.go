@@ -9,7 +9,7 @@ import (
 
 const benchKeys = 10_000
 
-// everydayMessage returns what applications send beside a payload.
+// everydayMessage returns a message with typical application metadata.
 func everydayMessage() api.Message {
 	id := fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
 	return api.Message{

@@ -13,7 +13,7 @@ import (
 	"leat/api"
 )
 
-// figures returns the figures of the sides that had work.
+// figures returns the results of the publishers and of the consumers, omitting an idle side.
 func (l *load) figures() []benchFigure {
 	figures := []benchFigure{}
 	if l.work != benchConsume {
@@ -42,7 +42,7 @@ type side struct {
 	mu       sync.Mutex
 	messages int64
 	last     time.Time          // time of the last message
-	took     *ddsketch.DDSketch // microseconds
+	took     *ddsketch.DDSketch // latencies in microseconds
 	errors   int
 	first    error
 	failing  time.Time // time of the first error since the last success; zero if the last request succeeded

@@ -91,7 +91,7 @@ func TestBenchStartsABroker(t *testing.T) {
 	t.Setenv("TMPDIR", dir)
 	c := &cli{}
 	cmd := root(c)
-	c.url = "http://127.0.0.1:1" // as if this were the default
+	c.url = "http://127.0.0.1:1" // simulates a default URL at which no broker listens
 	cmd.SetArgs([]string{"bench", "both", "--count", "10", "-o", "json"})
 	var out, errs bytes.Buffer
 	cmd.SetOut(&out)

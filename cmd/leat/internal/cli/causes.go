@@ -11,11 +11,11 @@ import (
 	"leat/eventstore"
 )
 
-// causeVariable tells the command of consume --exec what causes the messages that it publishes. Its value is a message
-// id, an @, and the fingerprint of the broker and the credentials that have received the message.
+// causeVariable passes the automatic cause to the child process of consume --exec. Its value is a message id, an @, and
+// the fingerprint of the broker and credentials that received the message.
 const causeVariable = "LEAT_AUTO_CAUSE"
 
-// fingerprint stands for a broker and the credentials for it, without showing them.
+// fingerprint identifies a broker and its credentials without revealing them.
 func fingerprint(url string, options client.Options, certificate string) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q", strings.TrimSuffix(url, "/"), options.Token, options.TokenFile, certificate))
 	return fmt.Sprintf("%x", sum[:8])
@@ -30,8 +30,9 @@ func (e *consumer) causeEnvironment(d api.Delivery) string {
 	return fmt.Sprintf("%s=%d@%s", causeVariable, d.MessageID, e.identity)
 }
 
-// inheritCause makes the message that consume --exec runs this command for the cause of what it publishes. An id means
-// something else to another broker, and another user may not be allowed to name it.
+// inheritCause applies when leat runs under consume --exec: the message being handled becomes the cause of what this
+// command publishes. The broker and credentials must match, because ids are local to a broker, and another user may not
+// be allowed to name the message.
 func (c *call) inheritCause() {
 	text, identity, _ := strings.Cut(os.Getenv(causeVariable), "@")
 	if id, err := eventstore.ParseMessageID(text); err == nil && identity == c.identity {

@@ -21,7 +21,7 @@ type cli struct {
 	client  string        // name of this client in the log
 	tokens  string        // file with the token
 	context string        // name of a saved context
-	saved   *savedContext // that context; nil until the first connect
+	saved   *savedContext // the loaded context; nil until the first connect
 	flags   *pflag.FlagSet
 	output  outputFormat
 	field   *selection // nil without --field
@@ -103,7 +103,7 @@ type call struct {
 
 func (c *call) ctx() context.Context { return c.cmd.Context() }
 
-// remote makes a function for cobra from a command that uses a broker.
+// remote adapts a command that uses a broker to cobra's RunE.
 func (c *cli) remote(do func(c *call) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		broker, err := c.connect()

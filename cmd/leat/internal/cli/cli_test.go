@@ -19,7 +19,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// What is wrong before anything is tried says so, and how it would be right.
+// Usage errors are reported before anything runs, with a hint at the correct usage.
 func TestWrongUsage(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -142,7 +142,7 @@ func TestHelp(t *testing.T) {
 	}
 }
 
-// Commands that talk to a broker, on one. Most others are in testdata/script.
+// Client commands run against one shared broker. Most other CLI tests are in testdata/script.
 func TestCommands(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)
@@ -199,7 +199,7 @@ func checkPublishLines(t *testing.T, p *clitest.Process) {
 	require.Contains(t, partly.Out, "published 2 messages")
 	require.Contains(t, partly.Errs, "line 4: priority")
 
-	// More than a batch: each is a line of answer, and places count on.
+	// Input larger than one batch prints a line per batch, and indexes continue across batches.
 	many := strings.Repeat("{\"payload\":0}\n", batchLines)
 	answers := p.Exits(exitOK, many+lines, "publish", "jobs", "--ndjson", "-o", "json").Out
 	require.Equal(t, 2, strings.Count(answers, "\n"))
@@ -211,7 +211,8 @@ func checkPublishLines(t *testing.T, p *clitest.Process) {
 	require.JSONEq(t, `{"deliveries":[]}`, p.Exits(exitNothing, "", "poll", "jobs", "-o", "json").Out)
 }
 
-// checkTasks: fail while a function is missing. The documentation describes all of them.
+// checkTasks checks that maintenance tasks fail while a SQL function is missing, and that the manual describes them
+// all.
 func checkTasks(t *testing.T, p *clitest.Process, pool *pgxpool.Pool) {
 	page := clitest.ReadFiles(t, []string{"../../../../docs/operations/monitoring.md"})["../../../../docs/operations/monitoring.md"]
 	tasks := clitest.Value[api.Status](p, "status").Tasks
@@ -234,7 +235,7 @@ func checkTasks(t *testing.T, p *clitest.Process, pool *pgxpool.Pool) {
 	require.Regexp(t, `"a maintenance task works again".*"task":"streams"`, p.Log())
 }
 
-// checkNumbers: follow the log after its commits.
+// checkNumbers checks that the statistics catch up with the log.
 func checkNumbers(t *testing.T, p *clitest.Process) {
 	p.Leat("publish", "jobs", "1", "--key", "failing")
 	receipt := clitest.Value[api.PollResult](p, "poll", "jobs", "--key", "failing").Deliveries[0].Receipt
@@ -297,7 +298,7 @@ func checkLog(t *testing.T, p *clitest.Process) {
 	require.Contains(t, p.Exits(exitNothing, "", "log", "--channel", "none").Errs, "channel_not_found")
 }
 
-// checkAsOf: looks at a queue before and after something came.
+// checkAsOf queries a queue as of before and after a publish.
 func checkAsOf(t *testing.T, p *clitest.Process) {
 	p.Leat("channel", "declare", "past", "--mode", "fifo")
 	id := clitest.Value[api.PublishResult](p, "publish", "past", "x", "--key", "k").Messages[0].MessageID.String()

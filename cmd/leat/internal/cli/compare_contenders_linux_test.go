@@ -61,8 +61,8 @@ func stamped(send sender) sender {
 	}
 }
 
-// overHTTP prepares the load of leat bench. The ways all-standard and all-fifo add what else such a queue supports:
-// a topic exchange, a limit, a TTL, and in a standard queue priorities and a delay.
+// overHTTP prepares the load of leat bench. The variants all-standard and all-fifo enable the other features of such a
+// queue: a topic exchange, a limit, a TTL, and in a standard queue priorities and a delay.
 func (a *arena) overHTTP(l *load, on *contestant, way, workload string) (remove func()) {
 	ctx, queue := a.b.Context(), l.channel
 	l.broker, l.bare = on.http, way == "bare"

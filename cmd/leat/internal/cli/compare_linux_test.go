@@ -24,7 +24,7 @@ var (
 	comparePage    = flag.String("compare.page", "", "page of the manual that gets both")
 )
 
-// workload is a load of leat bench. Its count is for a turn of one second.
+// workload is a leat bench configuration. Its message count is sized for a one-second run.
 type workload struct {
 	name, title string
 	benchConfig
@@ -54,7 +54,7 @@ var workloads = []workload{
 	{"audit-flow", "a flow of 20", benchConfig{work: benchPublish, workers: 1, batch: 1}},
 }
 
-// comparisons returns the rows of the table, with the ratio that each aims at. An aim of 0 is none.
+// comparisons returns the rows of the table, each with its target ratio, or 0 for none.
 func comparisons() []comparison {
 	rows := []comparison{
 		{"publish-1", "amqp", "rabbitmq", throughput, 0.9},
@@ -123,11 +123,11 @@ func BenchmarkCompare(b *testing.B) {
 		slices.Sort(names)
 		names = slices.Compact(names)
 		for _, name := range names {
-			a.turn(w, name, *compareTurn/3) // opens connections, and lets PostgreSQL plan
+			a.turn(w, name, *compareTurn/3) // warm-up: opens connections and fills PostgreSQL's plan cache
 		}
 		for round := range *compareTurns {
 			for i := range names {
-				name := names[(round+i)%len(names)] // nobody always follows the same contender
+				name := names[(round+i)%len(names)] // rotate the order in each round
 				got := a.turn(w, name, *compareTurn)
 				results[[2]string{w.name, name}] = append(results[[2]string{w.name, name}], got)
 				fmt.Fprintf(os.Stderr, "%-13s %-13s %7.0f/s %7.2f ms %6.0f µs of CPU\n", w.name, name, got[throughput], got[latency], got[cpu])
@@ -164,7 +164,7 @@ func (a *arena) measure(w workload, name string, length time.Duration) (got figu
 	run, measured := l.flow, l.consume
 	switch config.work {
 	case benchConsume:
-		require.NoError(b, l.fill(ctx)) // before the servers settle, so that they do not digest it during the turn
+		require.NoError(b, l.fill(ctx)) // fill first, so that the resulting background work is not measured
 		run = l.drain
 	case benchPublish:
 		measured = l.publish

@@ -15,13 +15,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// measure is what a row compares. Only in throughput is more better.
+// measure is the metric that a row compares. Higher is better only for throughput.
 type measure int
 
 const (
 	throughput measure = iota // messages per second
 	latency                   // the median, in milliseconds
-	cpu                       // of all the server's processes, in microseconds per message
+	cpu                       // CPU time of all the server's processes, in microseconds per message
 )
 
 func (m measure) String() string { return [...]string{"throughput", "latency", "CPU"}[m] }
@@ -93,7 +93,7 @@ func (c comparison) side(ratio spread, bound float64) int {
 	}
 }
 
-// comparisonTable returns a Markdown table. Its last column is there only with aims.
+// comparisonTable returns a Markdown table. With aims, it has a last column for the targets.
 func comparisonTable(rows []comparison, results turns, aims bool) string {
 	var text strings.Builder
 	line := func(cells, aim string) {
@@ -175,14 +175,14 @@ func writeComparison(b *testing.B, rows []comparison, results turns) {
 }
 
 func processorName() string {
-	info, _ := os.ReadFile("/proc/cpuinfo") // without it, the architecture has to do
+	info, _ := os.ReadFile("/proc/cpuinfo") // on error, report only the architecture
 	if found := regexp.MustCompile(`model name\s*: (.+)`).FindSubmatch(info); found != nil {
 		return string(found[1])
 	}
 	return runtime.GOARCH
 }
 
-// A row is ahead, or meets its aim, only with its whole range. Ratios are taken within a round.
+// A row counts as ahead, or as meeting its target, only if its whole range does. Ratios are taken within a round.
 func TestComparisonVerdicts(t *testing.T) {
 	t.Parallel()
 	results := turns{

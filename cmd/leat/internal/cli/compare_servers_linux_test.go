@@ -32,7 +32,7 @@ type arena struct {
 
 // contestant is a server, with the ways to reach it.
 type contestant struct {
-	pid  int // its other processes descend from this one
+	pid  int // root of the server's process tree
 	http *client.Client
 	amqp string
 	nats string
@@ -153,7 +153,7 @@ func cpuTime(b *testing.B, roots ...int) (total time.Duration) {
 	for _, file := range files {
 		stat, err := os.ReadFile(file)
 		if err != nil {
-			continue // it has just ended
+			continue // the process has just exited
 		}
 		fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // from field 3 of proc_pid_stat(5)
 		var pid, parent, user, system int

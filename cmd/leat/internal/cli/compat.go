@@ -74,7 +74,7 @@ func addBenchCases(c *cli, bench *cobra.Command) {
 	s.flags.IntVar(&s.messages, "messages", 0, "")
 	s.flags.IntVar(&s.rounds, "rounds", 1, "")
 	s.flags.BoolVar(&s.quick, "quick", false, "")
-	s.flags.Duration("duration", 0, "") // subcommands have their own
+	s.flags.Duration("duration", 0, "") // the subcommands define their own --duration
 	s.flags.String("database-url", "", "")
 	s.flags.Int("events", 0, "")
 	s.flags.Int("fill", 0, "")

@@ -16,20 +16,19 @@ import (
 	"leat/eventstore/spec"
 )
 
-// channelArguments are the names of arguments in Use, and of flags, that are channels, each with the kind that it must have.
+// channelArguments maps the arguments (as named in Use) and flags that take a channel to the required kind of channel.
 var channelArguments = map[string]string{
 	"channel": "", "channels": "", "source": "", "target": "", "queue": "queue", "stream": "stream", "to": "", "dead-letter-to": "", "park-in": "queue",
 	"via": "",
 }
 
-// fileArguments are the names of arguments in Use, and of flags, that are files or directories. Flags whose names end
-// with -file are so, too.
+// fileArguments lists the arguments (as named in Use) and flags that take a path. So do all flags that end in -file.
 var fileArguments = []string{
 	"file", "file|-", "definitions.json", "archive", "archive --to", "data", "config", "proof", "checkpoint", "verify --key", "signing-key",
 	"pseudonym-key", "tls-cert", "tls-key", "tls-client-ca", "oidc-ca", "client-cert", "client-key",
 }
 
-// flagValues returns the values of the flags that have a fixed set, by the name of the flag, or by that of a command and its flag.
+// flagValues returns the choices of enum flags, keyed by flag name or by command and flag name.
 func flagValues() map[string][]string {
 	words := strings.Fields
 	values := map[string][]string{
@@ -85,7 +84,7 @@ func (c *cli) completeFlag(cmd *cobra.Command, args []string, flag *pflag.Flag) 
 		return nil, cobra.ShellCompDirectiveDefault
 	case flag.Name == "field":
 		return fieldNames(cmd), cobra.ShellCompDirectiveNoFileComp
-	case strings.HasPrefix(flag.Value.Type(), "int"): // such as --from and --to of the log
+	case strings.HasPrefix(flag.Value.Type(), "int"): // no completion for numbers, such as --from and --to of leat log
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	case values[ofCommand] != nil && strings.HasSuffix(values[ofCommand][0], "/"):
 		return values[ofCommand], cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveNoSpace
@@ -97,7 +96,7 @@ func (c *cli) completeFlag(cmd *cobra.Command, args []string, flag *pflag.Flag) 
 	return c.completeName(cmd, args, flag.Name)
 }
 
-// fieldNames returns what --field can begin with.
+// fieldNames returns the top-level field names for completing --field.
 func fieldNames(cmd *cobra.Command) (names []string) {
 	for _, r := range results[currentName(cmd)] {
 		fields := fieldsOf(r.of)

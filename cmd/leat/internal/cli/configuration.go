@@ -224,7 +224,7 @@ func (p printer) configuration(all api.Configuration) error {
 	return err
 }
 
-// plainStyle makes YAML for people of JSON.
+// plainStyle restyles parsed JSON as readable YAML.
 func plainStyle(n *yaml.Node) {
 	n.Style = 0
 	if strings.ContainsFunc(n.Value, unicode.IsControl) {
@@ -278,7 +278,7 @@ func configImportCommand(c *cli) *cobra.Command {
 func importInto(vhost string, definitions []byte) (api.Configuration, []string, error) {
 	made, notes, err := rabbitmq.Import(definitions, vhost, api.Configuration{})
 	if v := made.VHosts[vhost]; v.DefaultQueueType == "" && len(v.Policies) == 0 {
-		made.VHosts = nil // the section would only make the file need an administrator
+		made.VHosts = nil // omit an empty section, which only an administrator could apply
 	}
 	return made, notes, err
 }

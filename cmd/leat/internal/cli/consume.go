@@ -94,7 +94,7 @@ func (f *consumeFlags) check(cmd *cobra.Command) error {
 	case changed("lease") && f.Lease <= 0:
 		return wrongUsage(cmd, "--lease must be more than 0")
 	}
-	if f.noAck { // each printed message needs a handler until the end
+	if f.noAck { // each printed message occupies a handler until the command exits
 		if f.Prefetch == 0 {
 			f.Prefetch = 1000
 		}
@@ -111,7 +111,7 @@ type consumer struct {
 	fifo   atomic.Bool
 	stuck  atomic.Bool // --no-ack cannot reach its count
 
-	recordsCauses atomic.Bool // the broker does
+	recordsCauses atomic.Bool // the broker supports causes
 
 	mu           sync.Mutex
 	begun, ended int
@@ -134,7 +134,7 @@ func consume(c *call, f consumeFlags) error {
 	switch {
 	case f.noAck:
 		handle = e.look
-		f.Grace = time.Nanosecond // the handlers only wait for the end
+		f.Grace = time.Nanosecond // the handlers merely hold their messages
 	case f.command != "":
 		handle = e.execute
 	}
@@ -274,7 +274,7 @@ func (e *consumer) execute(ctx context.Context, d api.Delivery) error {
 	}
 	if err != nil {
 		e.note("message %d: %v", d.MessageID, failure)
-		return errors.New(err.Error()) // its causes would be recorded as a stack, and say nothing more
+		return errors.New(err.Error()) // unwrapped, or its causes would be stored as a useless stack
 	}
 	return nil
 }

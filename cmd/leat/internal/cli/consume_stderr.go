@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// The reason of a failed command has at most so much of the end of its stderr.
+// Limits on how much of the end of a failed command's stderr goes into the nack reason.
 const (
 	tailBytes = 1024
 	tailLines = 5
@@ -19,7 +19,7 @@ const (
 //
 // It has its own pipe, because exec.Cmd would wait for the processes that the command leaves in the background, and then fail.
 type stderrTail struct {
-	pipe   *os.File // for the command
+	pipe   *os.File // the write end, given to the command
 	to     io.Writer
 	copied chan struct{}
 
@@ -36,7 +36,7 @@ func newStderrTail(to io.Writer) (*stderrTail, error) {
 	go func() {
 		defer close(t.copied)
 		defer from.Close()
-		_, _ = io.Copy(t, from) // neither side fails
+		_, _ = io.Copy(t, from) // neither the pipe nor t.Write returns errors
 	}()
 	return t, nil
 }
@@ -52,14 +52,14 @@ func (t *stderrTail) Write(p []byte) (int, error) {
 
 // finish adds the end of stderr to the error of the command, which has ended.
 func (t *stderrTail) finish(failure error) error {
-	_ = t.pipe.Close() // nothing was written to it here
+	_ = t.pipe.Close() // only the command wrote to the pipe, so no data can be lost
 	patience := time.Second
 	if failure == nil {
 		patience /= 10
 	}
 	select {
 	case <-t.copied:
-	case <-time.After(patience): // a background process has the pipe
+	case <-time.After(patience): // a background process still holds the pipe open
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -35,7 +35,7 @@ func (c *cli) isSet(name string) bool {
 	return flag.Changed || os.Getenv(flag.Annotations[variable][0]) != ""
 }
 
-// applyContext fills in, once, what flags and the environment leave open.
+// applyContext fills in the settings that flags and the environment leave unset from the saved context, once.
 func (c *cli) applyContext() error {
 	if c.saved != nil {
 		return nil
@@ -156,7 +156,7 @@ func contextSaveCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// set takes the settings that the command line of leat context save has.
+// set copies the flags of leat context save into the context.
 func (s *savedContext) set(cmd *cobra.Command, token string) (err error) {
 	flags := cmd.Flags()
 	for name, setting := range map[string]*string{

@@ -14,7 +14,7 @@ import (
 	"leat/eventstore/literal"
 )
 
-// contextFileVariable names another file of contexts than that in the user's configuration directory.
+// contextFileVariable overrides the path of the contexts file, which is normally in the user's configuration directory.
 const contextFileVariable = variablePrefix + "CONTEXT_FILE"
 
 // savedContext says where a broker is, and how to log in to it.
@@ -126,7 +126,7 @@ func (f *contextFile) write(path string) error {
 	if err != nil {
 		return err
 	}
-	fresh, err := os.CreateTemp(filepath.Dir(path), ".contexts-") // only its owner can read it
+	fresh, err := os.CreateTemp(filepath.Dir(path), ".contexts-") // created with mode 0600
 	if err != nil {
 		return err
 	}

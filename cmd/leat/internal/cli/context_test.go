@@ -20,7 +20,7 @@ import (
 	"leat/cmd/leat/internal/clitest"
 )
 
-// echoBroker answers leat user show with its own name, and the credentials and the client of the request.
+// echoBroker responds to leat user show with its own name, and the request's credentials and client name.
 func echoBroker(t *testing.T, name string) *httptest.Server {
 	t.Helper()
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -63,7 +63,7 @@ func TestContextPrecedence(t *testing.T) {
 		{"LEAT_CONTEXT=dev", "--context prod", "prod Bearer secret"},
 		{"LEAT_TOKEN=mine", "--context dev", "dev Bearer mine"},
 		{"", "--token-file " + tokenFile, "prod Bearer filed"},
-		// Credentials stay with their broker.
+		// Saved credentials are not sent to another broker.
 		{"", "--url " + dev.URL, "dev "},
 		{"LEAT_URL=" + dev.URL, "", "dev "},
 		{"LEAT_URL=" + dev.URL, "--context prod", "dev "},

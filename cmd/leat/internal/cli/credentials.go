@@ -12,8 +12,7 @@ import (
 // tokenVariable has the token. There is no such flag, because other users of the machine can see flags.
 const tokenVariable = variablePrefix + "TOKEN"
 
-// Variables with the files for https: the authorities that leat trusts, besides those of the system, and its own
-// certificate with the key.
+// Environment variables for the TLS files: additional trusted CAs, and the client certificate and key.
 const (
 	authorityVariable = variablePrefix + "CA_FILE"
 	certVariable      = variablePrefix + "CLIENT_CERT"

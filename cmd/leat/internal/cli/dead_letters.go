@@ -36,7 +36,7 @@ func (f *deadFlags) add(cmd *cobra.Command) {
 	flags.Var(&f.before, "before", "only messages dead-lettered before this time, or longer ago")
 }
 
-// read adds the flags to a filter that has the key and the page.
+// read adds the flags to a filter that already has the routing key and paging options.
 func (f *deadFlags) read(cmd *cobra.Command, filter client.MessagesFilter) client.DeadLettersFilter {
 	filter.Reason = f.reason
 	return client.DeadLettersFilter{
@@ -259,7 +259,8 @@ func deadLettersRecoverCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// circuitAdvice says why dead letters stay behind their circuits, and how to get them out. key is nil if it is not known.
+// circuitAdvice explains that open circuits block the recovery of dead letters, and how to proceed. key is nil if it is
+// not known.
 func circuitAdvice(queue string, key *string, intoQueue bool) string {
 	text := "In a FIFO queue, a dead letter opens the circuit of its routing key, so that no message overtakes it.\n"
 	if key == nil {

@@ -49,7 +49,8 @@ func deadLettersCorrectCommand(c *cli) *cobra.Command {
 			return err
 		}
 		if req.ContentType == "" && req.PayloadBase64 != nil && !json.Valid(req.PayloadBase64) {
-			// A user who may not read the dead letter leaves this to the broker, which cannot tell text from bytes.
+			// If the user may not read the dead letter, the broker chooses the content type, although it cannot tell
+			// text from bytes.
 			if dead, unread := c.broker.Message(c.ctx(), id); unread == nil && api.IsJSON(dead.ContentType) {
 				req.ContentType = typeOf(req.PayloadBase64)
 			}
@@ -95,11 +96,11 @@ func correctedPayload(c *call, f *publishFlags) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read payload: %w", err)
 	}
-	if len(payload) == 0 { // more likely a command that failed before the pipe than an intention
+	if len(payload) == 0 { // probably a failed command earlier in the pipeline
 		return nil, wrongUsage(c.cmd, "the file or standard input is empty; for an empty payload, give '' as the argument")
 	}
 	if text := literal.Text(payload); json.Valid(text) {
-		return text, nil // JSON has no byte order mark
+		return text, nil // the JSON without any byte order mark
 	}
 	return payload, nil
 }

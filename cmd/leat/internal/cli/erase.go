@@ -63,7 +63,8 @@ func eraseCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// erase checks the archive in dir, if there is one, before it changes anything. Unless told yes, it counts and asks first.
+// erase checks the archive in dir, if there is one, before it changes anything. Without --yes, it counts the messages
+// and asks for confirmation.
 func (c *call) erase(request api.EraseRequest, dir string, yes bool) error {
 	ask := !yes && !request.DryRun
 	if ask {
@@ -129,7 +130,7 @@ func (c *call) eraseAgain(request api.EraseRequest, dir string, yes bool) error 
 	return c.showErasure(erasure, request, nothing)
 }
 
-// showErasure prints the result. nothing explains one without messages.
+// showErasure prints the result. The parameter nothing is the explanation to print if no message matched.
 func (c *call) showErasure(result api.Erasure, request api.EraseRequest, nothing string) error {
 	return c.show(result, func(t *table) {
 		if request.DryRun {

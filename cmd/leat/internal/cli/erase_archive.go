@@ -20,7 +20,7 @@ import (
 // afterAnyLog is the greatest position that JSON can hold.
 const afterAnyLog = 1<<53 - 1
 
-// sentMessages bounds the archived messages of a request, so that the broker accepts its size.
+// sentMessages is the maximum number of archived messages per request, to stay within the broker's size limit.
 const sentMessages = 100_000
 
 // archiveErasure is an erasure in the log and an archive. Its dry run and its real run have the same plan.
@@ -29,11 +29,12 @@ type archiveErasure struct {
 	dir       string
 	eraser    *archive.Eraser
 	plan      *archive.ErasurePlan
-	delegated bool // the broker writes the archive, and would compete for it
+	delegated bool // left to the broker, which writes this archive itself
 	closed    bool
 }
 
-// planErasure changes nothing. With list, the plan has the effects in any case. The caller closes the eraser.
+// planErasure plans an erasure without changing anything. With list, the plan includes the messages' effects even if
+// they are not to be erased. The caller closes the eraser.
 func (c *call) planErasure(request *api.EraseRequest, dir string, list bool) (*archiveErasure, error) {
 	eraser, err := archive.NewEraser(c.ctx(), erasingLog{archiveSource{c.broker}}, dir)
 	if err != nil {
@@ -61,7 +62,7 @@ func (a *archiveErasure) run(request api.EraseRequest) (result api.Erasure, err 
 		failure = own.Failure
 	}
 	result, err = a.inLog(request, reason, sentMessages)
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == eventstore.UnknownField { // an earlier release
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == eventstore.UnknownField { // an older broker rejects the request's newer fields
 		result, err = a.inLog(request, reason, 0)
 	}
 	if request.DryRun && a.delegated { // the plan has what the broker could not count
@@ -85,7 +86,8 @@ func (a *archiveErasure) run(request api.EraseRequest) (result api.Erasure, err 
 	return result, nil
 }
 
-// inLog erases or counts in the log what the request selects, and the messages of the plan. The request has room for some of those.
+// inLog erases, or in a dry run counts, the log's messages that the request selects or the plan lists. room is how many
+// of the plan's messages fit into the request itself.
 func (a *archiveErasure) inLog(request api.EraseRequest, reason string, room int) (result api.Erasure, err error) {
 	var (
 		lost    int64
@@ -110,7 +112,7 @@ func (a *archiveErasure) inLog(request api.EraseRequest, reason string, room int
 			}
 		}
 	}
-	if result, err = a.eraseInLog(request); lacksChannel(err) && len(a.plan.Messages) > 0 { // a restore may have undone the channel
+	if result, err = a.eraseInLog(request); lacksChannel(err) && len(a.plan.Messages) > 0 { // a restored database may lack the channel
 		result, err = api.Erasure{Finished: true}, nil
 		if i := slices.IndexFunc(request.Archived, func(m api.ArchivedMessage) bool { return !m.Effect }); i >= 0 {
 			result, err = a.eraseInLog(api.EraseRequest{
@@ -152,7 +154,7 @@ func (a *archiveErasure) remains(left archive.Leftovers) (places []api.Remnant) 
 			"no longer verifies against one. Start it with the key, and repeat the command."})
 	}
 	if a.closed {
-		if again, err := a.findRevived(a.dir); err != nil { // that concerns earlier erasures, and this one is complete
+		if again, err := a.findRevived(a.dir); err != nil { // only affects earlier erasures; this one is complete
 			places = append(places, api.Remnant{Kind: "backup", Detail: fmt.Sprintf(
 				"The log may have messages that the archive records as erased. The check has failed: %v", err)})
 		} else if again.intact > 0 {
@@ -176,7 +178,7 @@ func (l erasingLog) Erase(ctx context.Context, _, reason string, ids []eventstor
 	if _, err := l.eraseAll(ctx, ids, reason); err != nil {
 		return err
 	}
-	for _, k := range keys { // a search that begins after the log's end selects no message
+	for _, k := range keys { // erase only the keys: a From beyond the log's end selects no message
 		_, err := l.broker.Erase(ctx, api.EraseRequest{Channel: k.Channel, RoutingKey: &k.Name, From: afterAnyLog, Reason: reason}, func(api.Erasure) {})
 		if err != nil && !lacksChannel(err) {
 			return err
@@ -202,10 +204,11 @@ func (l erasingLog) Published(ctx context.Context, positions []eventstore.Positi
 	return l.eventsNear(ctx, positions, visit, eventstore.MessagePublished)
 }
 
-// revived is what an archive records as erased, and the log has again because its database is from an earlier backup.
+// revived describes messages that an archive records as erased, but that are back in the log because the database was
+// restored from an earlier backup.
 type revived struct {
 	messages  []eventstore.MessageID
-	intact    int64 // those of them that have their payloads
+	intact    int64 // how many still have their payloads
 	schedules []string
 }
 
@@ -230,7 +233,7 @@ func (c *call) findRevived(dir string) (found revived, err error) {
 func (l erasingLog) eventsNear(ctx context.Context, positions []eventstore.Position, visit func(*api.Event), kinds ...eventstore.Kind) (eventstore.Position, error) {
 	log, err := l.broker.Log(ctx)
 	for err == nil && len(positions) > 0 {
-		end := positions[0] + 10_000 // of one request
+		end := positions[0] + 10_000 // the range that one request covers
 		kept := positions[0] < log.Begin
 		if kept {
 			end = min(end, log.Begin)
@@ -290,7 +293,7 @@ func (c *call) eraseRevived(found revived, reason string) (api.Erasure, error) {
 // afterFailedArchive repeats the erasures of an archive that no longer fits the log: the database may be from a backup.
 func (c *call) afterFailedArchive(dir string, failure error) error {
 	found, err := c.findRevived(dir)
-	if err != nil || found.intact == 0 { // the first error says more
+	if err != nil || found.intact == 0 { // the original error is more informative
 		return failure
 	}
 	if _, err := c.eraseRevived(found, ""); err != nil {

@@ -109,7 +109,7 @@ func TestEraseByReceipts(t *testing.T) {
 	require.Contains(t, a.Leat("verify", "--archive", dir), "only a receipt confirms")
 	require.Contains(t, a.Exits(exitNothing, "", "verify", "--archive", dir, "--checkpoint", a.older, "-o", "json").Out, "uncheckedReceipts")
 
-	// That the log has noted the files does not replace a message.erased event, even after retention.
+	// The log's record of the archive files is no substitute for a message.erased event, even after retention.
 	clitest.WriteFile(t, manifest, strings.ReplaceAll(clitest.ReadFile(t, manifest), `"receipt"`, `"other"`))
 	a.Leat("archive", "--to", dir)
 	require.Contains(t, a.verify(exitDifferent, "", "--archive", dir), "was changed")

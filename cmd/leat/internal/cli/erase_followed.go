@@ -27,8 +27,8 @@ func (c *call) isBrokerArchive(dir string) bool {
 	return err == nil && own != nil && own.Location == location
 }
 
-// awaitBroker waits until the broker has carried an erasure into its archive. end is where the log ended when the erasure began, and
-// failure what the archiver reported before.
+// awaitBroker waits until the broker has applied an erasure to its archive. end is where the log ended when the erasure
+// began, and failure is the archiver's error from before then.
 func (a *archiveErasure) awaitBroker(end eventstore.Position, failure string) error {
 	if err := a.awaitErasure(end, failure); err != nil {
 		return fmt.Errorf("the messages are erased in the log, but not yet in the archive: %w", err)

@@ -19,7 +19,7 @@ import (
 
 var errNoCheckpoint = &exitError{exitNothing, "the log has no checkpoint yet, because it has no new event to seal"}
 
-// trust is what an auditor brings to a verification. Each part may be nil.
+// trust holds the trust anchors for a verification: public keys and an older checkpoint. Either may be nil.
 type trust struct {
 	keys  *evidence.Trusted
 	older *evidence.Checkpoint
@@ -53,13 +53,13 @@ func readTrust(cmd *cobra.Command, keys []string, checkpoint string) (t trust, e
 	if json.Unmarshal(text, &holder) != nil {
 		holder.Checkpoint = string(text)
 	} else if all := slices.Concat(holder.Proofs, holder.Extensions); len(all) > 0 {
-		holder.Checkpoint = all[len(all)-1].Checkpoint // in a valid proof, it extends the others
+		holder.Checkpoint = all[len(all)-1].Checkpoint // in a valid proof, the last checkpoint extends the others
 	}
 	older, err := evidence.ParseCheckpoint(holder.Checkpoint)
 	if err != nil {
 		return t, wrongUsage(cmd, "--checkpoint: %v", err)
 	}
-	if t.keys != nil { // its key may be retired, but it must not contradict a trusted one
+	if t.keys != nil { // accept an unknown key, which may be retired, but not a bad signature of a trusted one
 		if _, err := t.keys.Open(holder.Checkpoint); err != nil && !errors.Is(err, evidence.ErrUnknownKey) {
 			return t, refuted(fmt.Errorf("%s: %w", checkpoint, err))
 		}
@@ -78,7 +78,7 @@ func (t trust) since() int64 {
 // refuted gives a failed verification its exit code.
 func refuted(err error) error { return &exitError{exitDifferent, plain(err.Error())} }
 
-// notAProof words an error of parsing a proof without Go's types.
+// notAProof describes a proof's parse error without mentioning Go types.
 func notAProof(text []byte, err error) error {
 	if fault := jsonFault(text, err); !errors.Is(fault, err) {
 		err = fmt.Errorf("this is not a proof of leat trace --proof: %w", fault)
@@ -230,7 +230,7 @@ func verifyArchive(ctx context.Context, p printer, dir string, t trust) error {
 	v, err := archive.Verify(ctx, archive.VerifyConfig{Dir: dir, Keys: t.keys, Checkpoint: t.older})
 	done()
 	if err != nil {
-		if ctx.Err() != nil || errors.Is(err, archive.ErrUnavailable) { // that says nothing about the archive
+		if ctx.Err() != nil || errors.Is(err, archive.ErrUnavailable) { // not evidence of tampering
 			return err
 		}
 		return refuted(err)

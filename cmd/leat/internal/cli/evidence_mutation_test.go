@@ -25,7 +25,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// unnoticed has the mutations that may pass a verification, by the entry of the manual's list that admits them.
+// unnoticed lists the mutations that may pass verification, keyed by the limitation in the manual that documents them.
 var unnoticed = map[string]*regexp.Regexp{
 	"A proof may leave out events": regexp.MustCompile(`^proof: (drop \.events\[\d+\]|add \.truncated)$`),
 	"The spelling of a value": regexp.MustCompile(`^(proof: drop \.events(\[0\]\.index|\[\d+\]\.event\.(messageIds|priority))` +
@@ -179,7 +179,7 @@ func mutateProofs(v *verdicts, proofs []string, auditor trust) {
 		events, sample := clitest.Decode[evidence.Proof](v.t, compact.Bytes()).Events, sampler()
 		for mutation, mutant := range mutations(compact.Bytes(), "", 5) {
 			var event int
-			_, _ = fmt.Sscanf(mutation[strings.Index(mutation, " ")+1:], ".events[%d]", &event) // 0 outside of events
+			_, _ = fmt.Sscanf(mutation[strings.Index(mutation, " ")+1:], ".events[%d]", &event) // stays 0 for a mutation outside .events
 			if sample(events[event].Event.Kind + mutation) {
 				v.judge("proof: "+mutation, passes(mutant))
 			}
@@ -244,7 +244,7 @@ func mutateArchive(v *verdicts, dir string, auditor trust) {
 	require.True(t, withLines(lines))
 	tree := unpack(name + ".tree")
 	for mutation, mutant := range mutations(tree, "", 5) {
-		if !strings.HasPrefix(mutation, "repeat") || strings.HasSuffix(mutation, "]") { // nobody reads the members of these files
+		if !strings.HasPrefix(mutation, "repeat") || strings.HasSuffix(mutation, "]") { // duplicate JSON members in these files mislead no reader
 			v.judge("tree: "+mutation, sample(mutation) && passes(name+".tree", zstd.EncodeTo(nil, mutant)))
 		}
 	}
@@ -283,7 +283,7 @@ func mutateLog(v *verdicts, a *audited, auditor trust) {
 	}
 	run := func(sql string) (changed bool) {
 		_, err := a.pool.Exec(ctx, `set local session_replication_role = replica; `+sql)
-		return err == nil // a constraint may refuse it
+		return err == nil // a constraint may reject the mutation
 	}
 	require.True(t, passes())
 	for table, key := range map[string]string{"events": "position", "tree_segments": "last_position"} {
@@ -304,7 +304,7 @@ func mutateLog(v *verdicts, a *audited, auditor trust) {
 			try("drop a row of "+table, "delete from leat."+table+where)
 			for n, column := range columns {
 				name, kind, _ := strings.Cut(column, ":")
-				if table == "events" && (i+n)%dbtest.Rounds(len(rows)/2, 1) != 0 { // each column in two events
+				if table == "events" && (i+n)%dbtest.Rounds(len(rows)/2, 1) != 0 { // short runs mutate each column in only two events
 					continue
 				}
 				require.Contains(t, changedSQL, kind)
@@ -315,7 +315,7 @@ func mutateLog(v *verdicts, a *audited, auditor trust) {
 					strings.Replace(set, " set", " "+table+"_ set", 1), name, table, key, row, next))
 			}
 		}
-		if table == "events" { // the ids of copies leave gaps
+		if table == "events" { // a copy's id is a position without an event, so one can be inserted there
 			try("add an event", `insert into leat.events (position, kind) select max(message_ids[1]), 'link.deleted' from leat.events where kind = 'message.copied'`)
 		}
 	}

@@ -24,10 +24,10 @@ type audited struct {
 	*clitest.Process
 	pool       *pgxpool.Pool
 	dir        string
-	key, older string // files
+	key, older string // files with the public key and an older checkpoint
 
 	ada, bob, eve string // the ids of three customers' orders
-	correction    string // of Ada's dead letter
+	correction    string // id of the correction of Ada's dead letter
 }
 
 // newAudited publishes three orders in one batch, and copies them to a queue. Ada's and Bob's fail together, and Eve's is
@@ -76,7 +76,7 @@ func (a *audited) verify(code int, stdin string, args ...string) string {
 	return got.Out + got.Errs
 }
 
-// proven returns the kinds of a proof's events about messages, each with what it does not show.
+// proven returns the kinds of a proof's message events, each with its withheld fields.
 func (a *audited) proven(id string) string {
 	a.T.Helper()
 	var kinds []string
@@ -110,7 +110,7 @@ func (a *audited) closePartition() {
 func (a *audited) dropClosed() {
 	a.T.Helper()
 	retention := eventstore.Retention{Store: eventstore.New(a.pool), Age: 1}
-	for deadline := time.Now().Add(clitest.Patience); ; <-time.After(20 * time.Millisecond) { // the broker's own work may hold it back
+	for deadline := time.Now().Add(clitest.Patience); ; <-time.After(20 * time.Millisecond) { // retry: the broker's background work may delay retention
 		a.Leat("log", "seal")
 		dropped, err := retention.Drop(a.T.Context())
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {

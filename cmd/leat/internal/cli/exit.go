@@ -138,7 +138,7 @@ func (c *cli) complain(w io.Writer, cmd *cobra.Command, err error) {
 
 var (
 	passwordInURL       = regexp.MustCompile(`(://[^\s:/@"]*:)[^\s"]+@`)
-	mirrorVariableInURL = regexp.MustCompile(`^://[^:]*:LEAT_MIRROR_[A-Z0-9_]+@$`) // it stands for a password, and is none
+	mirrorVariableInURL = regexp.MustCompile(`^://[^:]*:LEAT_MIRROR_[A-Z0-9_]+@$`) // a placeholder, not a real password
 	passwordAsKeyword   = regexp.MustCompile(`(?i)(password\s*=\s*)('[^']*'|[^\s&"]+)`)
 )
 
@@ -162,8 +162,7 @@ func withoutPassword(broker string) string {
 	return address.Redacted()
 }
 
-// unanswered reports whether the broker could not be reached. Errors of the database have
-// no URL, and are not meant.
+// unanswered reports whether the broker could not be reached. It does not match database errors, which have no URL.
 func unanswered(err error) (*net.OpError, bool) {
 	call, ok := errors.AsType[*url.Error](err)
 	if !ok {

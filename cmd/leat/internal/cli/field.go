@@ -19,7 +19,7 @@ import (
 // selection is the field that --field picks from the result of a command.
 type selection struct {
 	cmd     *cobra.Command
-	name    string   // as the user wrote it
+	name    string   // the field name as the user typed it
 	results []result // what the command may print
 }
 
@@ -66,12 +66,12 @@ func (s *selection) path(t reflect.Type) ([]string, error) {
 		if _, ok := lookUp(ofItems, path[0]); ok {
 			path = slices.Insert(path, 0, r.items)
 		} else {
-			maps.Copy(known, ofItems) // for the error, which lists both
+			maps.Copy(known, ofItems) // the error lists the fields of both the list and its items
 		}
 	}
 	for i, step := range path {
 		if t.Kind() == reflect.Map || t.Kind() == reflect.Interface || t == reflect.TypeFor[json.RawMessage]() {
-			break // users choose these names
+			break // the remaining names are user-defined
 		}
 		found, ok := lookUp(known, step)
 		switch {
@@ -155,7 +155,7 @@ func appendValues(text []byte, value json.RawMessage, path []string, inPayload b
 			}
 		}
 		return text, nil
-	case len(path) == 0 && json.Unmarshal(value, &str) == nil: // also null
+	case len(path) == 0 && json.Unmarshal(value, &str) == nil: // a string or null
 		return append(append(text, str...), '\n'), nil
 	case len(path) == 0:
 		return append(append(text, value...), '\n'), nil

@@ -61,7 +61,7 @@ func findCommand(c *cli) *cobra.Command {
 // find shows each message as soon as it is found, because a search may take long.
 func (c *call) find(request api.FindRequest) error {
 	show, hide := share("searching")
-	var failed error // of the output
+	var failed error // error from writing the output
 	found, err := c.broker.Find(c.ctx(), request, func(f api.Found) {
 		hide()
 		for _, m := range f.Messages {
@@ -108,7 +108,7 @@ func foundText(m api.StoredMessage) string {
 	return text + "\n"
 }
 
-// searchedText says which part of the log was searched, and how to search on.
+// searchedText says which part of the log was searched, and how to continue the search.
 func searchedText(f api.Found) string {
 	if f.From > f.To {
 		return "the log has no events of that time"

@@ -25,7 +25,7 @@ func TestFlowsSurviveRebuildAndRestore(t *testing.T) {
 	copied := p.Take("orders").MessageID
 	p.Leat("publish", "invoices", "2", "--caused-by", copied.String())
 
-	// Once the projection has the whole log, only it can lead to the invoice.
+	// Once the projection has caught up, the invoice can only be found through it.
 	flows := func(p *clitest.Process, generation int) (api.Flow, api.ObservedFlows) {
 		last := clitest.Value[api.Status](p, "status").LastPosition
 		require.Eventually(t, func() bool {

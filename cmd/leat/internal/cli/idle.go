@@ -45,7 +45,7 @@ func (c *call) whyNoMessage(byKey bool) error {
 	return &exitError{exitNothing, errNothing.text + ": " + why}
 }
 
-// notReady lists the other messages of a queue.
+// notReady summarizes a queue's messages that are not ready for delivery.
 func notReady(channel api.Channel) string {
 	n := countsOf(channel)
 	var parts []string
@@ -78,7 +78,8 @@ func (c *call) whyNoDeadLetter() string {
 	return "no dead letter matches; see " + suggest("leat dead-letters count", c.args[0])
 }
 
-// staysOnlyInQueue reports whether a published message is lost, unless its channel is a queue.
+// staysOnlyInQueue reports whether a published message was neither copied nor stored in a stream, so that it is
+// unroutable unless its channel is a queue.
 func staysOnlyInQueue(m api.Published) bool {
 	return m.Error == nil && !m.Duplicate && m.Offset == nil && len(m.RoutedTo) == 0
 }

@@ -84,7 +84,7 @@ func (f *logFlags) filter(cmd *cobra.Command) (client.EventsFilter, error) {
 	for i, name := range f.kinds {
 		known := literal.List(kindNames())
 		kind, err := eventstore.ParseKind(literal.Keyword(name, known...))
-		if err != nil { // -o table leaves out the first word of these kinds
+		if err != nil { // also accept the short names that -o table prints
 			kind, err = eventstore.ParseKind(literal.Keyword("message."+name, known...))
 		}
 		if err != nil {

@@ -45,7 +45,7 @@ func TestManual(t *testing.T) {
 }
 
 func forManual(cmd *cobra.Command) {
-	cmd.DisableAutoGenTag = true // it has the day
+	cmd.DisableAutoGenTag = true // the tag contains the current date
 	for _, text := range []*string{&cmd.Use, &cmd.Short, &cmd.Long} {
 		*text = markdown.Replace(*text)
 	}

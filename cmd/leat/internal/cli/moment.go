@@ -44,8 +44,8 @@ func (c *call) countBack() (err error) {
 	return err
 }
 
-// now returns the time of the database, because the log has its times. An archive is read
-// without a database, and a user with limited permissions may not read the status.
+// now returns the database's time, which the log's timestamps come from. It falls back to the local clock for an
+// archive, or for a user who may not read the status.
 func (c *call) now() (time.Time, error) {
 	if c.cmd.Flags().Changed("archive") {
 		return time.Now(), nil

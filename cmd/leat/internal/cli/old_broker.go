@@ -64,7 +64,7 @@ func (c *call) blameOldBroker(err error) error {
 	}
 	status, statusErr := c.broker.Status(c.ctx())
 	if refusal, ok := errors.AsType[*api.Problem](statusErr); ok && refusal.Status == http.StatusForbidden && old.what != "" {
-		return old // this program has written the request, so no broker of its own release would refuse it
+		return old // the version is hidden, but a current broker would have accepted the request
 	}
 	if statusErr != nil || !isOlder(status.Version, version) {
 		return err
@@ -73,7 +73,7 @@ func (c *call) blameOldBroker(err error) error {
 	return old
 }
 
-// refusesDirectScope reports whether a problem is that of a broker before 1.4.0 with leat trace --scope direct.
+// refusesDirectScope reports whether a broker before 1.4.0 has rejected leat trace --scope direct.
 func (c *call) refusesDirectScope(p *api.Problem) bool {
 	scope := c.cmd.Flags().Lookup("scope")
 	return scope != nil && literal.Keyword(scope.Value.String(), queries.FlowDirect) == queries.FlowDirect &&

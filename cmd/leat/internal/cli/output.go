@@ -91,7 +91,7 @@ func (p printer) show(value any, people func(t *table)) error {
 // foundNo says that a list is empty. It writes to stderr, because programs count the lines on stdout.
 func (p printer) foundNo(items string) { fmt.Fprintln(p.errs, "leat: found no", items) }
 
-// say is show for results that are one sentence.
+// say is like show, for a result that is one sentence.
 func (p printer) say(value any, format string, args ...any) error {
 	return p.show(value, func(t *table) { t.row(fmt.Sprintf(format, args...)) })
 }
@@ -99,7 +99,7 @@ func (p printer) say(value any, format string, args ...any) error {
 // table aligns rows of cells.
 type table struct {
 	w     *tabwriter.Writer
-	lacks string // what the list is of, until a row follows its header
+	lacks string // noun for the empty-list note; cleared by the first row
 }
 
 // list writes the header of a list of items. If no row follows, the user is told that there are none.
@@ -152,7 +152,7 @@ func plain(text string) string {
 
 func notPrintable(r rune) bool { return !unicode.IsPrint(r) }
 
-// orNone is plain for text that may be missing.
+// orNone is like plain, but shows a placeholder for empty text.
 func orNone(text string) string {
 	if text == "" {
 		return none

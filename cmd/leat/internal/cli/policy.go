@@ -51,7 +51,7 @@ func addPolicyFlag(flags *pflag.FlagSet, field spec.PolicyField, target any) {
 	case *string:
 		flags.StringVar(p, field.Flag, "", usage)
 	case *[]string:
-		if field.Rule == "classes" { // they may contain commas
+		if field.Rule == "classes" { // error classes may contain commas
 			flags.StringArrayVar(p, field.Flag, nil, usage+" (repeatable)")
 		} else {
 			flags.StringSliceVar(p, field.Flag, nil, strings.Replace(usage, "none:", `"":`, 1)+" (comma-separated)")

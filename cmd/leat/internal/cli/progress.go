@@ -11,7 +11,7 @@ import (
 	"golang.org/x/term"
 )
 
-// spin shows on a terminal that work is running, without its progress.
+// spin shows a spinner on a terminal.
 func spin(what string) (done func()) {
 	_, done = count(what)
 	return done
@@ -29,8 +29,7 @@ func count(what string, options ...progressbar.Option) (add func(int), done func
 
 const lookEvery = 200 * time.Millisecond
 
-// follow shows on a terminal how much of the work is done, until done is called. look
-// returns the progress.
+// follow shows a progress bar on a terminal until done is called. It polls look for the progress.
 func follow(ctx context.Context, what string, look func(context.Context) (done, total int64, err error)) (done func()) {
 	if !term.IsTerminal(int(os.Stderr.Fd())) {
 		return func() {}
@@ -49,7 +48,7 @@ func follow(ctx context.Context, what string, look func(context.Context) (done, 
 			case <-tick.C:
 			}
 			if now, total, err := look(ctx); err == nil && total > 0 {
-				bar.ChangeMax64(max(now, total) + 1) // the bar is full only at the end
+				bar.ChangeMax64(max(now, total) + 1) // +1 keeps the bar from completing early
 				_ = bar.Set64(now)
 			}
 		}
@@ -69,14 +68,14 @@ func barOptions(what string) []progressbar.Option {
 	}
 }
 
-// share shows on a terminal which share of the work is done. hide has to be called before other output.
+// share shows a progress bar on a terminal. Call hide before writing other output.
 func share(what string) (show func(done, total int64), hide func()) {
 	if !term.IsTerminal(int(os.Stderr.Fd())) {
 		return func(_, _ int64) {}, func() {}
 	}
 	bar := progressbar.NewOptions64(1, append(barOptions(what), progressbar.OptionSetPredictTime(true))...)
 	return func(done, total int64) {
-		bar.ChangeMax64(total + 1) // the bar is full only at the end
+		bar.ChangeMax64(total + 1) // +1 keeps the bar from completing early
 		_ = bar.Set64(done)        // if the terminal fails, nothing can be shown
 	}, func() { _ = bar.Clear() }
 }

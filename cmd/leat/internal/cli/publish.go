@@ -106,7 +106,7 @@ func publishCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// addContent adds the flags for what a message has, whenever it is published.
+// addContent adds the flags for the message fields that do not depend on when it is published.
 func (f *publishFlags) addContent(flags *pflag.FlagSet) {
 	flags.StringVarP(&f.key, "key", "k", "", "routing key, up to 255 bytes")
 	flags.VarP(&f.header, "header", "H", "header as name=value (repeatable)")
@@ -232,7 +232,7 @@ func (f *publishFlags) message(payload []byte) (api.Message, error) {
 	}
 	contentType := f.contentType
 	if text := literal.Text(payload); (contentType == "" || api.IsJSON(contentType)) && json.Valid(text) {
-		payload = text // JSON has no byte order mark
+		payload = text // the JSON without any byte order mark
 	}
 	if contentType == "" {
 		contentType = typeOf(payload)

@@ -128,7 +128,7 @@ func (f *publishFlags) envelope() (lineFormat, error) {
 	const notJSON = "This is not JSON."
 	refused := []byte{0xff}
 	return func(payload []byte) ([]byte, string) {
-		// The broker refuses a line that is not JSON, at its place in the batch. So it gets that as it is.
+		// Send a line that is not JSON unwrapped, so that the broker rejects it with its index in the batch.
 		switch payload = bytes.TrimLeft(payload, "\ufeff"); {
 		case len(payload) == 0 || !utf8.Valid(payload):
 			return refused, notJSON
@@ -156,7 +156,7 @@ func isJSONLines(payload []byte) bool {
 	return n > 1
 }
 
-// likelyCause names a layout that is not one message per line.
+// likelyCause returns a hint if the input does not seem to have one message per line.
 func (b batch) likelyCause() string {
 	switch {
 	case b.lines[0] == 1 && b.text[0] == '[':

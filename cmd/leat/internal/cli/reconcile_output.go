@@ -18,7 +18,7 @@ import (
 type reconcileOutput struct {
 	printer
 	ofList bool // the field is in one of the lists
-	begun  bool // the table has its header
+	begun  bool // the table header has been printed
 	spools [3]spool
 }
 
@@ -117,11 +117,11 @@ func (o *reconcileOutput) close() {
 // spoolMemory is how many bytes a spool holds before it moves them to a temporary file.
 const spoolMemory = 1 << 20
 
-// spool keeps bytes for later.
+// spool is a buffer that spills to a temporary file.
 type spool struct {
 	file   *os.File
-	size   int64  // of the file
-	recent []byte // they follow those in the file
+	size   int64  // bytes written to the file
+	recent []byte // buffered bytes that follow the file's content
 }
 
 func (s *spool) empty() bool { return s.size == 0 && len(s.recent) == 0 }
@@ -134,7 +134,7 @@ func (s *spool) write(text []byte) (err error) {
 		if s.file, err = os.CreateTemp("", "leat-reconcile-"); err != nil {
 			return err
 		}
-		_ = os.Remove(s.file.Name()) // so that no file stays if the process is killed; where that fails, close removes it
+		_ = os.Remove(s.file.Name()) // unlink now, so that a kill leaves no file; if that fails, close removes it
 	}
 	n, err := s.file.Write(s.recent)
 	s.size, s.recent = s.size+int64(n), s.recent[:0]

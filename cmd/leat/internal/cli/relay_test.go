@@ -11,7 +11,7 @@ import (
 	"leat/cmd/leat/internal/clitest"
 )
 
-// checkRelays: tests a relay that copies the rows of an application.
+// checkRelays tests a relay that copies the rows of an application.
 func checkRelays(t *testing.T, p *clitest.Process, pool *pgxpool.Pool) {
 	exec := func(sql string) {
 		t.Helper()

@@ -10,7 +10,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// A broker asks the server of --replica-url what needs only the log. Here it is the primary, under another name.
+// A broker sends queries that read only the log to --replica-url. Here that is the primary under another name.
 func TestReplicaURL(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)

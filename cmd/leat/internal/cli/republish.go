@@ -23,7 +23,7 @@ func republishCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// republishFlags select a range of the past.
+// republishFlags select a range of past messages.
 type republishFlags struct {
 	from, to             int64
 	fromOffset, toOffset int64

@@ -35,7 +35,7 @@ type archivedRepublish struct {
 
 	batch []api.Message
 	bytes int
-	next  eventstore.Position // of the first message in the batch
+	next  eventstore.Position // log position of the batch's first message
 }
 
 func (c *call) republishArchived(location string, request *api.RepublishRequest) error {
@@ -102,7 +102,7 @@ func (r *archivedRepublish) add(m *queries.PastMessage) error {
 		}
 	}
 	message := api.Message{RoutingKey: m.RoutingKey, PayloadBase64: m.Payload, ContentType: m.ContentType, Headers: m.Headers}
-	if r.target.Kind != "stream" && r.target.Mode != "fifo" { // they refuse a priority
+	if r.target.Kind != "stream" && r.target.Mode != "fifo" { // streams and FIFO queues reject priorities
 		message.Priority = m.Priority
 	}
 	if r.caused {

@@ -11,7 +11,7 @@ import (
 // result is a type that a command prints with -o json.
 type result struct {
 	of    reflect.Type
-	items string // of a list: the field that has its items
+	items string // for a list result, the field that holds the items
 }
 
 func objectOf[T any]() []result { return listOf[T]("") }

@@ -34,7 +34,7 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 	cmd.SetIn(in)
 	cmd.SetOut(out)
 	cmd.SetErr(errs)
-	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) { // cobra keeps these functions for ever
+	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) { // register completions only on demand, because cobra never frees them
 		c.completeFlags(cmd)
 	}
 	ran, err := cmd.ExecuteContextC(ctx)

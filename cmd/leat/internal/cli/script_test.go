@@ -24,7 +24,7 @@ func TestScripts(t *testing.T) {
 		testscript.Run(t, testscript.Params{
 			Dir: "testdata/script",
 			Setup: func(env *testscript.Env) error {
-				env.Setenv("NEWLINE", "\n") // scripts cannot write it
+				env.Setenv("NEWLINE", "\n") // the script syntax has no escape for a newline
 				return nil
 			},
 			Cmds: map[string]func(*testscript.TestScript, bool, []string){

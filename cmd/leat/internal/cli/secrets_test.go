@@ -19,7 +19,7 @@ import (
 // secret is planted wherever a password can be, and must never come out.
 const secret = "s3cr3t"
 
-// No help shows what the environment has.
+// Help output never shows the values of environment variables.
 func TestHelpHasNoSecrets(t *testing.T) {
 	t.Setenv("LEAT_DATABASE_URL", "postgres://leat:"+secret+"@127.0.0.1/leat")
 	t.Setenv("LEAT_DIRECT_URL", "host=127.0.0.1 password="+secret)
@@ -85,7 +85,7 @@ func TestBrokerHasNoSecrets(t *testing.T) {
 	pool, database := dbtest.NewURL(t)
 	address, err := url.Parse(database)
 	require.NoError(t, err)
-	address.User = url.UserPassword(address.User.Username(), secret) // the socket asks for none
+	address.User = url.UserPassword(address.User.Username(), secret) // the Unix socket ignores the password
 	query := address.Query()
 	query.Set("password", secret)
 	address.RawQuery = query.Encode()

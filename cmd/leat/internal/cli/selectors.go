@@ -8,12 +8,12 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// selector is a flag with one value that says what a command removes or moves. pflag would let a second value
-// replace the first, and a command would take an empty one for none.
+// selector is a single-valued flag that selects what a command removes or moves. With a plain flag, a second value
+// would replace the first, and an empty value would be taken as no filter.
 type selector struct {
 	pflag.Value
 
-	empty error // for an empty value; nil: that has a meaning
+	empty error // error for an empty value; nil if that is allowed
 	given *string
 }
 
@@ -53,7 +53,7 @@ func selectors(cmd *cobra.Command, names ...string) {
 	}
 }
 
-// valueOf returns what holds the value of a flag.
+// valueOf returns a flag's underlying value, without wrappers.
 func valueOf(flag *pflag.Flag) pflag.Value {
 	if s, ok := flag.Value.(*selector); ok {
 		return s.Value

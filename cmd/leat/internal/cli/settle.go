@@ -110,8 +110,7 @@ func releaseCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// settle makes a function for cobra from a command that settles messages. It collects the
-// receipts, and shows the results.
+// settle adapts a command that settles messages to cobra's RunE. It collects the receipts, and shows the results.
 func (c *cli) settle(do func(c *call, receipts []string) (api.SettleResult, error)) func(*cobra.Command, []string) error {
 	return c.remote(func(c *call) error {
 		receipts, err := c.receipts()
@@ -163,7 +162,7 @@ func (c *call) receipts() ([]string, error) {
 func (c *call) ofMessages(given []string) (receipts []string, refused []api.FailedReceipt, err error) {
 	for _, text := range given {
 		id, err := eventstore.ParseMessageID(text)
-		if err != nil { // it is a receipt, or the broker refuses it
+		if err != nil { // not a message id: pass it on as a receipt
 			receipts = append(receipts, text)
 			continue
 		}

@@ -122,7 +122,8 @@ func logKeyCommand(c *cli) *cobra.Command {
 	return cmd
 }
 
-// keysNamed returns each key once: under the name of the origin, or under that of the key file, which comes first.
+// keysNamed returns each public key once: under the log's origin name if origin is set, or else under its name in the
+// key file, which is listed first.
 func keysNamed(last *api.LogCheckpoint, origin bool) (keys []string) {
 	log, _, _ := strings.Cut(last.Checkpoint, "\n")
 	seen := map[string]bool{}

@@ -15,8 +15,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// A program logs in by a file with a token that expires soon, as Kubernetes makes it. When another one replaces it in
-// time, the program goes on.
+// A client authenticates with a short-lived token file, as in Kubernetes. It keeps working if the file is rotated in
+// time.
 func TestTokenFileIsReplaced(t *testing.T) {
 	t.Parallel()
 	issuer := issuertest.New()
@@ -32,7 +32,7 @@ func TestTokenFileIsReplaced(t *testing.T) {
 	pod := issuertest.Claims{"sub": "system:serviceaccount:shop:billing"}
 	clitest.WriteFile(t, file, issuer.Token(pod)+"\n")
 	require.Contains(t, broker.Leat("user", "show", "--token-file", file), "oidc:system:serviceaccount:shop:billing")
-	pod["exp"] = time.Now().Add(-26 * time.Second).Unix() // clocks may differ by 30 s
+	pod["exp"] = time.Now().Add(-26 * time.Second).Unix() // expires soon, given the tolerated clock skew of 30 s
 	clitest.WriteFile(t, file, issuer.Token(pod))
 	program, err := client.New(broker.URL, client.Options{TokenFile: file})
 	require.NoError(t, err)

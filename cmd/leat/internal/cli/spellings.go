@@ -101,7 +101,7 @@ func translateText(flag *pflag.Flag, text string) (string, error) {
 		return strings.Join(literal.List(text), ","), nil
 	case flag.Name == "paused":
 		return literal.Reason(text), nil
-	case flag.Name == "from" && strings.Count(text, "-")+strings.Count(text, "/") >= 2: // the broker does not know the local zone
+	case flag.Name == "from" && strings.Count(text, "-")+strings.Count(text, "/") >= 2: // convert a time here, because the broker does not know the local zone
 		at, err := literal.Time(text, time.Local)
 		return at.Format(time.RFC3339Nano), err
 	default:

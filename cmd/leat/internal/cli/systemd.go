@@ -7,8 +7,8 @@ import (
 	"os"
 )
 
-// systemd returns a function that tells systemd that the broker serves. systemd waits for this if the unit has
-// Type=notify. The variable with the socket is not for the programs that leat starts: PostgreSQL would answer too.
+// systemd returns a function that sends the readiness notification for Type=notify units. It unsets the socket
+// variable, because child processes such as PostgreSQL would otherwise notify too.
 func systemd(log *slog.Logger) func() {
 	const variable = "NOTIFY_SOCKET"
 	socket := os.Getenv(variable)

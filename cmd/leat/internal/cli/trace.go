@@ -111,7 +111,7 @@ func (c *call) completeHistory(m *api.LineageMessage) error {
 		return err
 	}
 	for _, e := range history {
-		e.Content, e.Messages, e.Ranges, e.Origins = api.Content{}, nil, nil, nil // as in a lineage
+		e.Content, e.Messages, e.Ranges, e.Origins = api.Content{}, nil, nil, nil // a lineage omits these fields too
 		m.Events = append(m.Events, e)
 	}
 	// The lineage's own events stay, because only they include the pauses of the queue.

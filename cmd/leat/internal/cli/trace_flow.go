@@ -38,7 +38,7 @@ func (c *call) showFlow(id eventstore.MessageID, f client.FlowFilter, wait time.
 	)
 	if wait > 0 {
 		if _, err := c.broker.Flow(c.ctx(), id, client.FlowFilter{Scope: f.Scope, Cursor: f.Cursor, Limit: 1}); err != nil {
-			return err // a wrong flag is reported before the wait
+			return err // report an invalid flag before waiting
 		}
 		awaited, failure = c.broker.WaitForFlow(c.ctx(), id, wait)
 		if _, ok := errors.AsType[*client.FlowError](failure); ok {
@@ -120,7 +120,7 @@ func via(how string) string {
 	return copied(how)
 }
 
-// sourceText names all edges that lead to a message. The tree can show only one of them.
+// sourceText lists a message's parent and all its causes. The tree can show only one of them.
 func sourceText(how string, parent eventstore.MessageID, causes []eventstore.MessageID) string {
 	var parts []string
 	if parent != 0 {
@@ -142,7 +142,7 @@ type flowNode struct {
 	causes     []eventstore.MessageID
 }
 
-// treeLine is the id of the node with an index, after the branches that lead to it.
+// treeLine is one line of a drawn tree: a node's index, and its id prefixed with the branch characters.
 type treeLine struct {
 	index int
 	text  string

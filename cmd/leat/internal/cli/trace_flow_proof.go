@@ -12,7 +12,7 @@ import (
 	"leat/eventstore/evidence"
 )
 
-// provenFlowMessages bounds the messages of a flow that are proved. Each family takes a request.
+// provenFlowMessages is the maximum number of messages in a flow proof. Each lineage costs one request.
 const provenFlowMessages = 1000
 
 // writeFlowProof is writeProof for the flow of a message.
@@ -66,7 +66,7 @@ func otherMessages(n int, of eventstore.MessageID) string {
 	return fmt.Sprintf("%s that neither led to message %d nor followed from it", quantity(n, "other message"), of)
 }
 
-// shownCauses bounds the missing causes that the verifier names in a table.
+// shownCauses is the maximum number of missing causes that the verifier lists in a table.
 const shownCauses = 10
 
 func verifyFlowProof(p printer, text []byte, t trust) error {
@@ -122,7 +122,8 @@ func provenTree(t *table, messages []evidence.VerifiedMessage) {
 	}
 }
 
-// eventsOf returns the events of several proofs in order. Of one that they share, it takes the version that withholds least.
+// eventsOf merges the events of several proofs in order. For an event in more than one, it keeps the least redacted
+// version.
 func eventsOf(proofs []evidence.Verified) (events []evidence.VerifiedEvent) {
 	for _, v := range proofs {
 		events = append(events, v.Events...)

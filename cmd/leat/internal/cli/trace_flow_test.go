@@ -140,7 +140,7 @@ func TestFlowProofAcrossSeals(t *testing.T) {
 	older, err := evidence.ParseCheckpoint(clitest.ReadFile(t, a.older))
 	require.NoError(t, err)
 	own := clitest.Decode[api.Proof](t, []byte(a.proof(a.eve).Out))
-	seals := 2 // before the second proof, and before the first extension
+	seals := 2 // seal before the second proof, and before the first consistency proof
 	proof, err := evidence.ProveFlow(&own, []eventstore.MessageID{effect}, func(id eventstore.MessageID, since int64) (*evidence.Proof, error) {
 		if seals--; seals >= 0 {
 			a.Publishf("orders", `{"payload":1}`)

@@ -69,7 +69,7 @@ func TestG6Trace(t *testing.T) {
 	require.Contains(t, text.String(), "\n    7 ")
 }
 
-// checkTrace: checks that each message of a lineage leads to the same output.
+// checkTrace checks that each message of a lineage leads to the same output.
 func checkTrace(t *testing.T, p *clitest.Process) {
 	p.Leat("channel", "declare", "post", "--kind", "exchange", "--type", "fanout")
 	p.Leat("channel", "declare", "graves")

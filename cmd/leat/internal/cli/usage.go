@@ -70,7 +70,7 @@ func (c *cli) checkUsage(cmd *cobra.Command) {
 	}
 }
 
-// otherWords are what other brokers and tools call a command.
+// otherWords maps the command names of other brokers and tools to leat's, for suggestions.
 var otherWords = map[string]string{
 	"channel": "queue queues stream streams exchange exchanges topic topics list ls declare create",
 	"publish": "send pub produce enqueue", "poll": "get receive", "tail": "subscribe sub follow", "link": "bind binding bindings",
@@ -78,13 +78,13 @@ var otherWords = map[string]string{
 	"delete": "remove rm drop", "list": "ls", "show": "info describe", "alter": "update edit set", "use": "select switch",
 }
 
-// otherFlags are the flags that users may mean by the name of a field, or by a value.
+// otherFlags maps commonly guessed flag names to the real flags, for suggestions.
 var otherFlags = map[string]string{
 	"channel": "to", "target": "to", "queue": "to", "archive": "to", "topic": "pattern", "fifo": "mode", "stream": "kind", "jsonl": "lines",
 	"dead-letter": "action", "discard": "action", "requeue": "action",
 }
 
-// argumentFlags are the flags whose value users may give as an argument, by command.
+// argumentFlags maps a command to the flag whose value users tend to pass as a positional argument.
 var argumentFlags = map[string]string{"archive": "to", "restore": "archive", "erase": "id", "dead-letters recover": "id", "dead-letters purge": "id"}
 
 // flagFault words an error of package pflag, and adds what the user may have meant.

@@ -98,8 +98,8 @@ func (v *verification) online(ctx context.Context, k keeper, p printer) error {
 	return verifyViews(ctx, k, p, v.fromCheckpoint, v.limit)
 }
 
-// refuteCheckpoint explains a checkpoint whose root no seal has. Release 1.2.0 signed the events that retention had kept in
-// a log without seals.
+// refuteCheckpoint explains a checkpoint whose root matches no seal. In a log without seals, release 1.2.0 signed the
+// events that retention had kept.
 func refuteCheckpoint(ctx context.Context, k keeper, t trust) error {
 	page, err := k.VerifyLog(ctx, "", "")
 	switch {

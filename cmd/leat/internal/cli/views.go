@@ -102,7 +102,7 @@ func (d direct) Checkpoint(ctx context.Context, since int64) (api.LogCheckpoint,
 	return httpapi.CheckpointOf(&last), err
 }
 
-// Examine looks for what is wrong with the database.
+// Examine runs the diagnostic checks on the database.
 func (d direct) Examine(ctx context.Context) (api.Examination, error) {
 	return server.Examine(ctx, d.pool), nil
 }
@@ -110,7 +110,7 @@ func (d direct) Examine(ctx context.Context) (api.Examination, error) {
 // Close closes the connections.
 func (d direct) Close() { d.pool.Close() }
 
-// onViews adds the flag for the database to a command, and makes a function for cobra.
+// onViews adds the --database-url flag to a command, and adapts it to cobra's RunE.
 func (c *cli) onViews(cmd *cobra.Command, do func(ctx context.Context, k keeper, p printer) error) {
 	url := database(cmd, "; without it, the command uses the broker")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {

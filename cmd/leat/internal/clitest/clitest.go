@@ -18,7 +18,7 @@ import (
 	"leat/migrations/pgserver"
 )
 
-// Patience is how long a test waits for something that a loaded machine does late.
+// Patience is the timeout for waits in tests, long enough for a loaded machine.
 const Patience = time.Minute
 
 // RunFunc is the type of cli.Run. This package cannot import it, because the tests of package cli import this one.
@@ -36,7 +36,7 @@ func Main(m *testing.M, cli RunFunc) int {
 			_ = os.Unsetenv(name) // it fails only for an invalid name
 		}
 	}
-	// Nor must their contexts. The null device has none, and takes none.
+	// Isolate the developer's saved contexts too. The null device holds none and stores none.
 	if err := os.Setenv("LEAT_CONTEXT_FILE", os.DevNull); err != nil {
 		fmt.Fprintln(os.Stderr, "clitest:", err)
 		return 1

@@ -19,13 +19,13 @@ import (
 // Process is a command that keeps running, usually leat serve. It ends with the test.
 type Process struct {
 	T    *testing.T
-	URL  string        // of the broker, once it serves
+	URL  string        // the broker's URL, set once it serves
 	Cmd  *exec.Cmd     // nil if the command runs in the test's own process
 	Done chan struct{} // closed when the command has ended
 
 	out, errs output
-	code      int                // valid once Done is closed
-	interrupt context.CancelFunc // if Cmd is nil
+	code      int                // exit code, valid once Done is closed
+	interrupt context.CancelFunc // cancels an in-process command; set only if Cmd is nil
 }
 
 // output is a buffer that one goroutine writes while another reads.
@@ -70,7 +70,7 @@ func Start(t *testing.T, program string, environment []string, args ...string) *
 	require.NoError(t, p.Cmd.Start())
 	go func() {
 		defer close(p.Done)
-		_ = p.Cmd.Wait() // the state has the exit code
+		_ = p.Cmd.Wait() // the exit code is read from ProcessState
 		p.code = p.Cmd.ProcessState.ExitCode()
 	}()
 	p.endWithTest(args)

@@ -95,7 +95,7 @@ func TestSameRulesEverywhere_System(t *testing.T) {
 			}
 		}
 		require.ElementsMatch(c, console, firingIn(t, prometheus))
-		// The disk is that of the machine.
+		// Ignore disk alerts, which depend on the test machine.
 		require.ElementsMatch(c, want, slices.DeleteFunc(console, func(alert string) bool { return alert == "LeatDiskFillsUp map[]" }))
 
 		var examination api.Examination

@@ -15,7 +15,7 @@ import (
 // queueTables hold the state of queues. Only SQL in projections changes them.
 var queueTables = []string{"queue_runs", "lanes", "circuits", "unplaced", "views_alive", "checkpoints", "checkpoint_runs", "snapshots", "snapshot_chunks", "queue_sizes", "queue_floors"}
 
-// sqlExceptions are uses that the arrows deny, as "file what".
+// sqlExceptions are the permitted violations of the layering rules, as "file identifier".
 var sqlExceptions = []string{
 	// Retention asks what needs the old part of the log.
 	"eventstore/compact.go plan_compaction",
@@ -49,8 +49,8 @@ var (
 	bareLock = regexp.MustCompile(`advisory_\w+\(\d|classid = \d`)
 )
 
-// The arrows hold for SQL too, in its own files and in Go: a folder calls functions of the
-// folders that it may import, and queries those of projections.
+// The layering rules apply to SQL too, in .sql files and in Go: a folder may call the functions of the folders that it
+// may import, and package queries may also call those of projections.
 func TestDependenciesInSQL(t *testing.T) {
 	t.Parallel()
 	texts := readSources(t)

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// arrows are the folders of the module, and which others each may import. They
-// meet here, in cmd, and so does the test of who may import whom.
+// arrows maps each folder of the module to the folders that it may import. The test lives in cmd, where they all come
+// together.
 var arrows = map[string][]string{
 	"eventstore":  {},
 	"migrations":  {},
@@ -30,8 +30,8 @@ var arrows = map[string][]string{
 // leaves are packages that know nothing of the domain, so that every folder may import them.
 var leaves = []string{"eventstore/supervise", "eventstore/pgsession"}
 
-// homes are the packages of others that one part of ours may use, by prefix. Ours
-// are named as their folders, whatever the name of the module.
+// homes restricts third-party packages to certain parts of this module, by prefix. The parts are named by folder,
+// independent of the module's name.
 var homes = map[string][]string{
 	"github.com/gin-gonic/":                  {"api/http"},
 	"github.com/danielgtaylor/huma/":         {"api/http"},
@@ -64,7 +64,7 @@ var homes = map[string][]string{
 // goPackage is what go list says of a package.
 type goPackage struct {
 	ImportPath string
-	Imports    []string // of its code, not of its tests
+	Imports    []string // excludes the imports of tests
 	Module     struct{ Path string }
 }
 
@@ -113,10 +113,10 @@ func listPackages(t *testing.T) (list []goPackage) {
 	return list
 }
 
-// folder is the part of a path of ours that the arrows are between.
+// folder returns the part of a package path to which the layering rules apply.
 func folder(path string) string {
 	if path == "api/server" {
-		return path // puts the others together
+		return path // it wires the other folders together
 	}
 	if path == "api/internal/servertest" {
 		return "api/server"

@@ -47,8 +47,8 @@ var generators = map[string]func(t *testing.T) string{
 	"metrics":  metricRows,
 }
 
-// The parts of the documentation that are made from the code are up to date. To write
-// them anew: go test ./cmd/leat/internal/repocheck -run TestDocsGenerated -update.
+// The parts of the documentation that are made from the code are up to date. To regenerate them: go test
+// ./cmd/leat/internal/repocheck -run TestDocsGenerated -update.
 func TestDocsGenerated(t *testing.T) {
 	t.Parallel()
 	pages, err := filepath.Glob("../../../../docs/*/*.md")
@@ -186,7 +186,7 @@ func routeRows(t *testing.T) string {
 	return tableOf([]string{"Route", "Description"}, rows)
 }
 
-// problemRows lists the codes of refusals.
+// problemRows lists the error codes.
 func problemRows(*testing.T) string {
 	var rows [][]string
 	for c, status := range api.Codes() {

@@ -82,8 +82,8 @@ func TestNamesExist(t *testing.T) {
 	}
 }
 
-// The tests that the documentation and each doc.go name exist. The documentation tells of each fault that the name of
-// a test has the number of.
+// Every test that the documentation or a doc.go names exists, and every failure-mode number in a test name is
+// documented.
 func TestDocsNameTests(t *testing.T) {
 	t.Parallel()
 	tests := map[string]bool{}

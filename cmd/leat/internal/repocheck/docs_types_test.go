@@ -19,7 +19,7 @@ import (
 // schema is a schema of the OpenAPI document, as far as types need it.
 type schema struct {
 	Ref                  string             `json:"$ref"`
-	Type                 any                `json:"type"` // a name, or a list with null
+	Type                 any                `json:"type"` // a type name, or a list of a name and "null"
 	Enum                 []string           `json:"enum"`
 	Items                *schema            `json:"items"`
 	Properties           map[string]*schema `json:"properties"`
@@ -27,11 +27,11 @@ type schema struct {
 	Required             []string           `json:"required"`
 	Description          string             `json:"description"`
 
-	timedelta bool // the client takes one here
+	timedelta bool // the Python client accepts a timedelta here
 }
 
-// The types of the Python client are those of the OpenAPI document. To write them anew:
-// go test ./cmd/leat/internal/repocheck -run TestDocsGenerated -update.
+// The types of the Python client are those of the OpenAPI document. To regenerate them: go test
+// ./cmd/leat/internal/repocheck -run TestDocsGenerated -update.
 func TestDocsGeneratedTypes(t *testing.T) {
 	t.Parallel()
 	const file = "../../../../api/client/python/leat/types.py"

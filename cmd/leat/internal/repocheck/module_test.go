@@ -34,7 +34,7 @@ func TestRename(t *testing.T) {
 			assert.Equal(t, renameImports(t, text, module, renamed), after, name)
 			continue
 		}
-		for folder := range arrows { // in examples, scripts and templates
+		for folder := range arrows { // no old import path may remain in examples, scripts and templates
 			assert.NotContains(t, after, `"`+module+"/"+folder, name)
 		}
 	}

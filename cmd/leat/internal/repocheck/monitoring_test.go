@@ -29,7 +29,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// metric is what GET /metrics tells of a metric.
+// metric describes a metric as GET /metrics exposes it.
 type metric struct {
 	kind, help string
 	labels     []string
@@ -38,7 +38,7 @@ type metric struct {
 // brokerWithAll runs a broker that has one of each thing.
 func brokerWithAll(t *testing.T, flags ...string) *clitest.Process {
 	t.Helper()
-	broker := clitest.Serve(t, append(flags, "--data", clitest.DataFolder(t))...) // only of a private server, the free disk is known
+	broker := clitest.Serve(t, append(flags, "--data", clitest.DataFolder(t))...) // free disk space is only known for a private server
 	database, err := pgx.Connect(t.Context(), clitest.Value[api.Status](broker, "status").DatabaseURL)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, database.Close(context.WithoutCancel(t.Context()))) }()
@@ -54,7 +54,7 @@ func brokerWithAll(t *testing.T, flags ...string) *clitest.Process {
 	noNATS.Start()
 	t.Cleanup(noNATS.Close)
 	broker.Leat("mirror", "declare", "m", "--stream", "s", "--to", "nats://"+noNATS.Listener.Addr().String()+"/S")
-	broker.Leat("schedule", "declare", "n", "x", "--cron", fmt.Sprintf("0 %d * * *", (time.Now().UTC().Hour()+12)%24), "--to", "q") // never during a test
+	broker.Leat("schedule", "declare", "n", "x", "--cron", fmt.Sprintf("0 %d * * *", (time.Now().UTC().Hour()+12)%24), "--to", "q") // scheduled so that it never fires during the test
 	return broker
 }
 

@@ -18,7 +18,7 @@ import (
 // broker is the broker of one test.
 type broker struct{ *client.Client }
 
-// loan tells a test where its broker is.
+// loan holds the URLs of a test's broker.
 type loan struct {
 	URL         string `json:"url"`
 	DatabaseURL string `json:"databaseUrl"`
@@ -78,7 +78,7 @@ func (s *sandbox) start(ctx context.Context, database string) (url string, stop 
 			Listener: listener, Logger: s.Logger.With("database", database), Version: s.Version, Serving: func() { close(serving) },
 			// Each session plans Leat's functions anew, so a short-lived broker is faster with few of them.
 			DatabaseURL: s.databaseURL(database) + "&pool_max_conns=8",
-			Tail:        server.TailNotify, // the write-ahead log has the changes of all tests
+			Tail:        server.TailNotify, // a WAL tail would decode the changes of all tests
 		})
 	}()
 	select {
@@ -108,7 +108,7 @@ func (b broker) configure(ctx context.Context, file []byte) error {
 	if c, invalid := httpapi.ParseConfiguration(file); invalid == nil && (c.Users != nil || c.Mirrors != nil || c.Relays != nil) {
 		c.Users, c.Mirrors, c.Relays = nil, nil, map[string]api.RelaySpec{} // a file without any section is refused
 		for _, vhost := range c.VHosts {
-			clear(vhost.Permissions) // they name users
+			clear(vhost.Permissions) // permissions refer to the removed users
 		}
 		var err error
 		if file, err = api.Marshal(c); err != nil {

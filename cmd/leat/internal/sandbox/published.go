@@ -108,7 +108,7 @@ func matches(expected api.Message, got api.StoredMessage) bool {
 	return client.Decode(api.Content{Payload: expected.Payload}, &want) == nil && client.Decode(got.Content, &have) == nil && contains(have, want)
 }
 
-// contains reports whether two decoded values are equal, apart from fields that only the objects in have have.
+// contains reports whether two decoded values are equal, ignoring extra object fields in have.
 func contains(have, want any) bool {
 	switch want := want.(type) {
 	case map[string]any:
@@ -142,10 +142,10 @@ func count(n int) string {
 	return fmt.Sprintf("%d messages", n)
 }
 
-// Bounds of a failure's text.
+// Size limits of an assertion's failure message.
 const (
 	maxListed = 20
-	maxShown  = 1000 // bytes of a payload
+	maxShown  = 1000 // payloads are truncated to this many bytes
 )
 
 // describe returns a line for each message.

@@ -25,7 +25,7 @@ import (
 
 // Config has the settings of a sandbox.
 type Config struct {
-	Port    uint16           // on the loopback address, because the brokers have no users; 0 is a free one
+	Port    uint16           // port on the loopback address only, as the brokers have no authentication; 0 picks a free one
 	Serving func(url string) // called when tests can get brokers
 	Logger  *slog.Logger
 	Version string
@@ -37,8 +37,8 @@ const (
 	template   = "sandbox_template"
 )
 
-// settings give up durability, which no test outlives. The default search path would put an application's tables into the
-// schema leat, because that is the name of the user.
+// settings turn off durability, which tests do not need. They also set the search path, whose default would put an
+// application's tables into the schema leat, the name of the user.
 var settings = map[string]string{
 	"fsync": "off", "full_page_writes": "off", "max_wal_size": "256MB", "min_wal_size": "32MB",
 	"max_connections": "500", "search_path": "public",
@@ -50,7 +50,7 @@ type sandbox struct {
 	postgres *pgserver.Server
 	admin    *pgxpool.Pool
 	last     atomic.Int64 // number of the latest broker
-	brokers  sync.Map     // by database name
+	brokers  sync.Map     // running brokers, by database name
 }
 
 // Run serves tests until ctx ends. Then it deletes everything that it has created.
@@ -108,7 +108,7 @@ func (s *sandbox) createDatabase(ctx context.Context, name, from string) error {
 }
 
 func (s *sandbox) databaseURL(name string) string {
-	address, _ := url.Parse(s.postgres.URL()) // pgserver has formatted it
+	address, _ := url.Parse(s.postgres.URL()) // cannot fail: pgserver built the URL
 	address.Path = "/" + name
 	return address.String()
 }
@@ -128,7 +128,7 @@ func (s *sandbox) serve(ctx context.Context, listener net.Listener) error {
 	}
 	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopWithin)
 	defer cancel()
-	return web.Shutdown(stopping) // waits for the brokers, each of which is a request
+	return web.Shutdown(stopping) // waits for the brokers, which each run within a request
 }
 
 // handler serves a request whose body has been read.
@@ -137,7 +137,7 @@ type handler func(w http.ResponseWriter, r *http.Request, body []byte) error
 // ServeHTTP reports the handler's error as a problem.
 func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	problem := &api.Problem{Type: "urn:leat:problem:test_failed", Title: "The test failed", Status: http.StatusConflict, Code: "test_failed"}
-	if r.Header.Get("Origin") != "" { // browsers send it with every POST
+	if r.Header.Get("Origin") != "" { // reject browsers, which send Origin with every POST
 		problem = api.NewProblem(api.CrossOrigin, "Web pages may not use the sandbox.")
 	} else {
 		body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBody))

@@ -46,7 +46,7 @@ func (b broker) drain(ctx context.Context, queue string, timeout time.Duration) 
 	}
 }
 
-// unfinished returns the messages that a consumer has, or will get without the end of an intended delay.
+// unfinished returns the messages that are in flight, or will be delivered without waiting for an intentional delay.
 func unfinished(messages []api.StoredMessage, fifo bool) (open []api.StoredMessage) {
 	blocked := map[string]bool{} // in a FIFO queue, the rest of a key waits behind a delayed message
 	for i := range messages {

@@ -109,7 +109,7 @@ func TestEraseInAnArchiveThatARestoreHasLeftBehind(t *testing.T) {
 	requireOnlyBob(t, broker, dir)
 	offline(t, exitOK, "verify", "--archive", dir, "--key", public)
 
-	// A forwarded header of an erased message is no erasure.
+	// A message that merely forwards an erased message's header does not count as erased.
 	restored, _ = restoreArchive(t, dir)
 	require.Equal(t, forwarded, clitest.InDatabase(t, restored, `select max(message_id) from leat.queue_messages`))
 }

@@ -47,7 +47,7 @@ func TestEraseArchive(t *testing.T) {
 			require.NotEqual(t, before.Files[0].Name, after.Files[0].Name)
 			require.Equal(t, before.Files[1], after.Files[1], "a file without erased messages stays")
 
-			// The archive goes on, and an erasure may bring it up to date at once.
+			// Archiving continues afterwards, and an erasure may bring the archive up to date immediately.
 			broker.Leat("publish", "orders", `{"name": "Lovelace"}`, "--header", "customer=Ada")
 			broker.Leat("archive", "--to", dir)
 			require.Contains(t, broker.Leat("log", "--archive", dir), "Lovelace")

@@ -33,7 +33,7 @@ type gate struct {
 
 	mu      sync.Mutex
 	path    string        // path of the request to hold; "" means none
-	after   int           // number of the answer's bytes to pass before that; less than 0 holds the request
+	after   int           // response bytes to pass before holding; negative holds the request itself
 	reached chan struct{} // closed when the request is held
 	free    chan bool     // whether the request may continue
 }
@@ -67,8 +67,8 @@ func newGate(t *testing.T, broker string) *gate {
 	return g
 }
 
-// holds lets the requests for events of one kind pass. With them, a run looks up seals and erasures while no
-// file is open.
+// holds reports whether to hold a request. Requests for events of one kind always pass, because a run uses them to look
+// up seals and erasures while no file is open.
 func (g *gate) holds(u *url.URL) (after int, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -152,7 +152,7 @@ func (a *archiving) kill(path string, after int, later time.Duration) (files []s
 	case <-time.After(4 * patience): // compression is slow under the race detector
 		a.Error("it does not come so far")
 	}
-	if later > 0 { // at any moment after that
+	if later > 0 { // let the run continue for a while before the kill
 		a.gate.release(true)
 		pauseFor(a.Context(), later)
 	}
@@ -208,7 +208,7 @@ func TestG2ArchiveKilled(t *testing.T) {
 		a := &archiving{T: t, broker: broker, gate: newGate(t, broker.URL), dir: filepath.Join(t.TempDir(), format), format: format}
 		for range 4 {
 			files := strings.Join(a.kill("/v1/events", rand.IntN(lines.Len()), 0), " ")
-			require.Regexp(t, `^events-\S+\.tmp manifest\.json$`, files) // from one run only
+			require.Regexp(t, `^events-\S+\.tmp manifest\.json$`, files) // temporary files of earlier runs were removed
 		}
 		files := a.kill("/v1/log/archived", -1, 0)
 		require.Len(t, files, 4, "a file, its index, its tree, and a manifest that has them")

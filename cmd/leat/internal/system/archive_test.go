@@ -64,8 +64,8 @@ func TestArchive(t *testing.T) {
 	}
 }
 
-// everythingSQL appends an event of each kind, once with all columns and once with none. It
-// also appends a large event, as large as the default bound for a request.
+// everythingSQL appends an event of each kind, once with all columns and once with none. It also appends an event as
+// large as the default request size limit.
 const everythingSQL = `-- cmd.everything
 with numbered as (
     select kind, ordinality as n

@@ -39,7 +39,7 @@ const (
 type s3Server struct {
 	direct *minio.Client // bypasses the proxy
 	proxy  http.Handler
-	faults sync.Map // by the first part of a key
+	faults sync.Map // injected faults, by the first segment of the object key
 }
 
 // s3Fault handles a request in the proxy's place. pass is the proxy.
@@ -53,7 +53,7 @@ func startS3(t *testing.T) *s3Server {
 	direct, err := minio.New(address, &minio.Options{Creds: credentials.NewStaticV4(s3Key, s3Secret, ""), Region: s3Region, MaxRetries: 1})
 	require.NoError(t, err)
 	require.Eventually(t, func() bool {
-		_ = direct.MakeBucket(t.Context(), s3Bucket, minio.MakeBucketOptions{}) // the write shows whether it has worked
+		_ = direct.MakeBucket(t.Context(), s3Bucket, minio.MakeBucketOptions{}) // a failure surfaces in the write that follows
 		_, err := direct.PutObject(t.Context(), s3Bucket, "ready", strings.NewReader("x"), 1, minio.PutObjectOptions{})
 		return err == nil
 	}, patience, 100*time.Millisecond, "SeaweedFS does not start")
@@ -121,7 +121,7 @@ func (s *s3Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// prefix is the place of one test's archive.
+// prefix is the S3 key prefix of one test's archive.
 type prefix struct {
 	*s3Server
 	t    *testing.T

@@ -230,7 +230,7 @@ func bucketRefusals(t *testing.T, p prefix, broker *process) {
 	fails("ignores conditional writes", "archive", "--to", p.url)
 	require.Empty(t, p.files())
 
-	// A bucket that fails is not an archive that was changed.
+	// A bucket outage must not be reported as a tampered archive.
 	p.heal()
 	broker.Leat("archive", "--to", p.url)
 	p.inject(func(w http.ResponseWriter, r *http.Request, pass http.Handler) {
@@ -263,7 +263,7 @@ func continuousArchive(t *testing.T, p prefix) {
 
 	broker.Leat("channel", "declare", "orders")
 	broker.Leat("publish", "orders", `{"name": "Ada"}`, "--key", "c1")
-	await("the first files", func(a *api.Archive) bool { // a message has no lag while the log is not settled up to it
+	await("the first files", func(a *api.Archive) bool { // zero lag is not enough: it ignores messages beyond the settled position
 		return complete(a) && strings.Contains(command(t.Context(), "", "log", "--archive", p.url).Out, "Ada")
 	})
 

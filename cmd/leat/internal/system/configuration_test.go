@@ -13,7 +13,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// A file has its effect once. Neither a restart nor a broker with an old file undoes what came later.
+// A configuration file is applied only once. Neither a restart nor a broker with an old file undoes later changes.
 func TestF40aBrokersWithDifferentFiles(t *testing.T) {
 	t.Parallel()
 	_, database := dbtest.NewURL(t)

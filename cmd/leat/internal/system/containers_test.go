@@ -51,7 +51,7 @@ func readImage(t *testing.T) image {
 	return i
 }
 
-// composition has the parts of compose.yaml that name other things.
+// composition holds the parts of compose.yaml that refer to files, volumes, services or configs.
 type composition struct {
 	Services map[string]struct {
 		Image          string
@@ -97,7 +97,8 @@ func (c composition) check(t *testing.T) (mounted map[string]bool) {
 	return mounted
 }
 
-// docker is a shell function. It runs a command with the environment of a service, whose file has its name.
+// docker is a shell function that stands in for Docker. It runs a command with a service's environment, read from a
+// file named after the service.
 const docker = `docker() {
 	case "$*" in
 	"compose up --wait") return ;;
@@ -159,7 +160,7 @@ func TestContainers(t *testing.T) {
 		require.NotContains(t, broker.Log(), "nothing reads these environment variables")
 	}
 
-	// The first two blocks of the page, as a reader runs them.
+	// Run the first two shell blocks of the manual's page.
 	blocks := regexp.MustCompile("(?s)```sh not-run\n(.*?)```").FindAllStringSubmatch(texts[page], 2)
 	script := strings.ReplaceAll(blocks[0][1]+blocks[1][1], "127.0.0.1:8080", strings.TrimPrefix(brokers["leat-1"].URL, "http://"))
 	shell := exec.CommandContext(t.Context(), "sh", "-euc", docker+script)

@@ -24,8 +24,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// A full disk has a code of its own and makes the broker unready. With more space
-// everything goes on by itself.
+// A full disk has its own error code and makes the broker unready. Once there is space, the broker recovers by itself.
 func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	disk := dbtest.Folder(t)
@@ -92,8 +91,8 @@ func TestFullDisk(t *testing.T) {
 	require.Equal(t, http.StatusCreated, status)
 }
 
-// The database reaches its budget: publishes are refused, by SQL too, and all other work goes on.
-// With a larger budget, publishes go on.
+// When the database reaches its disk budget, publishes are rejected, through SQL too, while all other work continues.
+// With a larger budget, publishes succeed again.
 func TestDiskLow(t *testing.T) {
 	t.Parallel()
 	pool := dbtest.NewEmpty(t)
@@ -141,16 +140,16 @@ func TestDiskLow(t *testing.T) {
 	require.EqualValues(t, 50_000_000, disk.TotalBytes)
 	require.Less(t, disk.FreeBytes, disk.TotalBytes/10)
 	require.Greater(t, disk.LogBytes, disk.TotalBytes/2)
-	var ready api.Readiness // it succeeds, because consumers can go on
+	var ready api.Readiness // the broker stays ready, because consumers can still work
 	require.NoError(t, json.Unmarshal(broker.Get("/readyz?verbose=true"), &ready))
 	require.Regexp(t, `the log has .* free; publishes are refused`, fmt.Sprint(ready.Checks))
 	metrics := string(broker.Get("/metrics"))
 	require.Contains(t, metrics, "\nleat_disk_low 1\n")
 	require.Contains(t, metrics, "\nleat_disk_bytes 5e+07\n")
 
-	// A broker that knows nothing of this budget does not end the refusal, and tells of it, too.
+	// A second broker with a larger budget does not lift the block on publishes, and reports it too.
 	other := serveProcess(t, "--database-url", database, "--disk-budget", "1TB")
-	<-time.After(2 * time.Second) // it looks at the disk each second
+	<-time.After(2 * time.Second) // wait for the broker's next disk check
 	status, code := publish("q")
 	require.Equal(t, http.StatusServiceUnavailable, status)
 	require.Equal(t, eventstore.DiskLow, code)
@@ -166,8 +165,7 @@ func TestDiskLow(t *testing.T) {
 	}, time.Minute, 20*time.Millisecond)
 }
 
-// Publishers fill a small disk as fast as they can. The broker refuses them while PostgreSQL can
-// still go on.
+// Publishers fill a small disk as fast as they can. The broker rejects them before PostgreSQL runs out of space.
 func TestDiskLowInTime(t *testing.T) {
 	t.Parallel()
 	disk := dbtest.Folder(t)

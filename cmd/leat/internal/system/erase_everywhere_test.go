@@ -45,8 +45,8 @@ func (g *gardener) requireProofs(dir, checkpoint string) {
 	}
 }
 
-// A marker in every field of a message, through every transport, is nowhere after the erasure: not in the database, a
-// response, the archive, or what is restored from it. The log still verifies.
+// A marker is planted in every field of a message, through every transport. After the erasure it is not in the
+// database, any response, the archive, or a restore from it. The log still verifies.
 func TestEraseEverywhere(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)
@@ -106,7 +106,7 @@ func TestEraseEverywhere(t *testing.T) {
 	require.Contains(t, other.Leat("erase", "--archive", dir, "--yes"), "0 messages erased", "the archive of another log")
 }
 
-// The same after retention, which has dropped some of the events, kept others, and noted the state of the rest.
+// Like TestEraseEverywhere, after retention has dropped some events, kept others, and recorded the state of the rest.
 func TestEraseEverywhereAfterRetention(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)
@@ -138,7 +138,8 @@ func TestEraseEverywhereAfterRetention(t *testing.T) {
 	g.requireProofs(dir, checkpoint)
 }
 
-// The same in an old part of the log, where an erasure reads only what the key index and the summaries of closed partitions name.
+// Like TestEraseEverywhere, in closed partitions, where an erasure reads only the events that the key index and
+// partition summaries point to.
 func TestEraseEverywhereInClosedPartitions(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)
@@ -152,5 +153,5 @@ func TestEraseEverywhereInClosedPartitions(t *testing.T) {
 
 	g.erase()
 	requireClean(t, "the database", toolsOf(t, pool).dump(database))
-	g.Leat("verify") // which also finds a hash that the key index has kept
+	g.Leat("verify") // also detects a hash left in the key index
 }

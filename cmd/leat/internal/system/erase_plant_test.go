@@ -21,7 +21,7 @@ import (
 	"leat/cmd/leat/internal/clitest"
 )
 
-// marker is in every value that has to go. Texts write it as @, followed by the name of the field.
+// marker is part of every value that must be erased. Test data abbreviates it as @, followed by the field name.
 const marker = "zq7marker"
 
 func marked(text string) string { return strings.ReplaceAll(text, "@", marker+"-") }
@@ -225,7 +225,7 @@ func (g *gardener) byRelay() {
 	g.await(`select 1 from leat.queue_messages where channel = 'relayed' and not exists (select from watermill_out)`)
 }
 
-// settle waits for the statistics, and has the broker and PostgreSQL take their copies of the read models.
+// settle waits for the statistics, and makes the broker snapshot the read models and PostgreSQL sample them.
 func (g *gardener) settle() {
 	g.await(`select 1 from leat.projections where name = 'failures' and position >= ` + g.SQL(lastPositionSQL))
 	g.SQL(`select leat_core.checkpoint(0); analyze`)

@@ -36,9 +36,9 @@ var (
 )
 
 const (
-	historyBatch   = 1000 // orders in a request
-	historyFlow    = 20   // messages in a flow
-	historySamples = 5    // moments at each place of the log, two batches apart, so that some are far from a view snapshot
+	historyBatch   = 1000 // orders per request
+	historyFlow    = 20   // messages per flow
+	historySamples = 5    // sample points per region of the log, two batches apart, so that some are far from a view snapshot
 	historyPeriod  = 2_000_000
 	historyRow     = "%-40s %-8s %10s %12s %12s  %s\n"
 )
@@ -52,19 +52,19 @@ type longLog struct {
 	pool     *pgxpool.Pool
 	broker   *process
 	batch    int
-	moments  [][historySamples]moment // by place
+	moments  [][historySamples]moment // by region of the log
 }
 
 // moment is a point of the log at which a batch of orders waited.
 type moment struct {
 	position eventstore.MessageID
 	at       time.Time
-	key      string               // of one of these orders
+	key      string               // routing key of one of these orders
 	flow     eventstore.MessageID // the middle of a chain of causes
 }
 
-// TestHistory is make history. It prints what questions about the past cost in a long log. It checks their results, but
-// judges no figure.
+// TestHistory implements make history. It prints the cost of historical queries on a long log. It checks their results,
+// but sets no performance threshold.
 func TestHistory(t *testing.T) {
 	t.Parallel()
 	l := newLongLog(t)
@@ -155,7 +155,7 @@ func (l *longLog) number(sql string) (n int64) {
 
 // fill writes the log with two producers, while the broker's background tasks follow it.
 func (l *longLog) fill(events int) {
-	const sampled = 2 * historySamples // batches at each place
+	const sampled = 2 * historySamples // batches per region of the log
 	l.batch = max(min(historyBatch, events/2/(sampled*len(historyPlaces))), 1)
 	batches := max(events/2/l.batch, sampled*len(historyPlaces))
 	l.moments = make([][historySamples]moment, len(historyPlaces))
@@ -232,7 +232,8 @@ func (l *longLog) awaitBackground() {
 	clitest.InDatabase(l, l.postgres.URL(), "vacuum analyze")
 }
 
-// atEachPlace asks a new broker about all moments. So the slowest response is often the first, for which PostgreSQL plans.
+// atEachPlace queries all sample points on a freshly started broker. The slowest response is therefore often the first,
+// which includes query planning.
 func (l *longLog) atEachPlace(operation string, ask func(moment)) {
 	l.restart()
 	for place, name := range historyPlaces {

@@ -21,7 +21,7 @@ import (
 
 type probe struct{ HTTPGet struct{ Path, Port string } }
 
-// pod has the parts of a Deployment that the program has to fit.
+// pod holds the parts of a Deployment that must match the program.
 type pod struct {
 	Spec struct {
 		Template struct {
@@ -135,7 +135,7 @@ func toJSON(t *testing.T, manifest string) []byte {
 	return text
 }
 
-// requirePart requires that a value has all members of a part of it.
+// requirePart requires that part is a recursive subset of whole.
 func requirePart(t *testing.T, part, whole any, at string) {
 	t.Helper()
 	switch part := part.(type) {

@@ -39,7 +39,7 @@ type natsNodes struct {
 	t       *testing.T
 	program string
 	dir     string
-	ports   []string // for clients; then for the other nodes
+	ports   []string // client ports, then cluster ports
 	running []*exec.Cmd
 }
 
@@ -197,7 +197,7 @@ func TestMirrorsKilled(t *testing.T) {
 	}
 	require.Eventually(t, func() bool { return moved() == total+2 }, patience, 20*time.Millisecond)
 
-	require.Eventually(t, func() bool { // only now, the stream is trimmed to one message
+	require.Eventually(t, func() bool { // only now may retention trim the stream to one message
 		return int64(clitest.Value[api.StreamPage](broker, "peek", "prices", "--from", "earliest").First) == clitest.Value[api.Mirror](broker, "mirror", "show", "nats").Next-1
 	}, patience, 20*time.Millisecond)
 }

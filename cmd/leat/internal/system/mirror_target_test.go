@@ -141,7 +141,7 @@ func TestNATSTargetLosesMessages(t *testing.T) {
 	require.Equal(t, numbers(0, 6), copies(), "a refill passes the duplicate window")
 }
 
-// Sequence numbers that NATS or a stranger has used are no copies: the mirror skips no message for them.
+// Sequence numbers used by NATS or another publisher do not count as mirrored messages, so the mirror skips nothing.
 func TestNATSTargetHasOtherMessages(t *testing.T) {
 	t.Parallel()
 	server := startNATS(t, 1)

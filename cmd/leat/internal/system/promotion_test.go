@@ -43,9 +43,9 @@ func eitherOf(t *testing.T, servers ...*pgserver.Server) string {
 	return "postgres:///leat?" + query.Encode()
 }
 
-// G2, F28: the primary dies or hangs again and again in the middle of its work, and its synchronous standby is promoted. Nothing
-// that was answered is lost, nothing that a subscriber has read changes, and brokers and clients go on by themselves.
-// make test-full promotes fifty times.
+// G2, F28: the primary repeatedly crashes or hangs under load, and its synchronous standby is promoted. Nothing
+// confirmed is lost, nothing that a subscriber has read changes, and brokers and clients recover by themselves. make
+// test-full promotes fifty times.
 func TestG2F28Promotions(t *testing.T) {
 	t.Parallel()
 	torturePromotions(t, 1, dbtest.Rounds(2, 50))
@@ -54,7 +54,7 @@ func TestG2F28Promotions(t *testing.T) {
 // torturePromotions is a round of torture in which the primary is lost, by turns through a crash and a hang.
 func torturePromotions(t *testing.T, seed uint64, promotions int) {
 	t.Helper()
-	small := map[string]string{"fsync": "off"} // a kill of processes loses nothing that was written
+	small := map[string]string{"fsync": "off"} // safe: the OS cache survives killed processes
 	primary := dbtest.Cluster(t, small)
 	standby := dbtest.Standby(t, primary, small)
 	require.Contains(t, command(t.Context(), "", "doctor", "--database-url", standby.URL()).Out, "is a standby")

@@ -54,7 +54,7 @@ func subscribeTo(t *testing.T, c *client.Client, stream string, config client.Su
 		defer close(s.ended)
 		s.ended <- c.Subscribe(t.Context(), stream, config, func(ctx context.Context, m client.Message) error {
 			if int(m.Offset) < s.count() && config.Point != "" {
-				return nil // its commit was lost
+				return nil // a redelivery, because the commit was lost
 			}
 			return s.read(ctx, m)
 		})
@@ -135,8 +135,8 @@ func TestRecoveryUnderRunningBroker(t *testing.T) {
 	require.Equal(t, 1, strings.Count(p.Leat("log", "--kind", "log.restored"), "\n"))
 }
 
-// A disk snapshot keeps the database's identity. Messages that SQL callers publish before a broker looks belong to
-// the new epoch.
+// A disk snapshot keeps the database's identity. Messages that SQL callers publish before a broker detects the restore
+// belong to the new epoch.
 func TestRestoredFromSnapshot(t *testing.T) {
 	t.Parallel()
 	server := dbtest.Cluster(t, map[string]string{"fsync": "off"})

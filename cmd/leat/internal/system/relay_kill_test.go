@@ -39,7 +39,7 @@ func TestG2RelayKilled(t *testing.T) {
 	defer enough()
 	writer.Go(func() {
 		for n := int64(0); writing.Err() == nil; n += 10 {
-			batch := &pgx.Batch{} // one transaction
+			batch := &pgx.Batch{} // a batch runs in one transaction
 			for i := range int64(10) {
 				batch.Queue(`insert into watermill_orders (uuid, payload, metadata, transaction_id) values ($1::text, $1::text::json, '{}', pg_current_xact_id())`,
 					strconv.FormatInt(n+i, 10))

@@ -91,7 +91,7 @@ func TestRestoreUntilKeepsCommandsWhole(t *testing.T) {
 	broker.Leat("publish", "jobs", "0")
 	receipt := broker.LeaseOne("jobs").Receipt
 
-	states := map[string]string{} // by --until
+	states := map[string]string{} // expected state for each value of --until
 	for _, do := range []func(){
 		func() { broker.Publishf("shop", `{"payload":1},{"payload":2}`) },
 		func() { broker.Leat("nack", "jobs", receipt, "--action", "deadLetter") },
@@ -176,8 +176,8 @@ func saveManifest(t *testing.T, dir string, m archive.Manifest) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "manifest.json"), text, 0o600))
 }
 
-// Open transactions keep a seal from covering the event of the one before, so an archive of a busy
-// broker lacks several seals.
+// With open transactions, a seal may not cover the previous seal's event, so the archive of a busy broker lacks several
+// seals.
 func TestRestoreWithLaggingSeals(t *testing.T) {
 	t.Parallel()
 	pool, url := dbtest.NewURL(t)

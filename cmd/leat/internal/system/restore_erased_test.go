@@ -15,7 +15,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// An erasure rewrites old events in its own transaction. What lies between them and the erasure is no command.
+// An erasure rewrites old events in its own transaction. A restore must not treat the range between them and the
+// erasure as one atomic command.
 func TestErasureLeavesTheEndOfARestore(t *testing.T) {
 	t.Parallel()
 	broker, dir := serveProcess(t, "--database-url", dbtest.URL(dbtest.New(t))), t.TempDir()

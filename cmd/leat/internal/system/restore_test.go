@@ -66,8 +66,8 @@ func newDatabase(t *testing.T, server, name string) string {
 
 // past is a broker with data of each kind, and the values that the test expects later.
 type past struct {
-	epoch   eventstore.Position // of the stream
-	receipt string              // of a leased message
+	epoch   eventstore.Position // the stream's epoch
+	receipt string              // receipt of a leased message
 	last    eventstore.Position
 }
 

@@ -14,8 +14,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// G2: one of two brokers is killed again and again when a schedule is due. Each time has one message, or the log
-// says that it was skipped.
+// G2: one of two brokers is repeatedly killed when a schedule is due. Each occurrence produces exactly one message, or
+// is logged as skipped.
 func TestG2ScheduleKilled(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)

@@ -101,14 +101,14 @@ func TestService(t *testing.T) {
 
 	require.Equal(t, exitOK, service.broker.Stop(syscall.SIGTERM)) // what systemctl restart does
 	service.start()
-	for range published { // until all are there
+	for range published { // wait until all messages are published
 	}
 	orders, err := broker.Channel(t.Context(), "orders")
 	require.NoError(t, err)
 	require.EqualValues(t, messages, orders.Counts.Ready)
 }
 
-// systemd understands all of the unit, and does not find the service exposed.
+// systemd accepts the whole unit file, and its security analysis does not rate the service as exposed.
 func TestUnitIsHardened(t *testing.T) {
 	t.Parallel()
 	if _, err := exec.LookPath("systemd-analyze"); err != nil {
@@ -117,7 +117,7 @@ func TestUnitIsHardened(t *testing.T) {
 	text, err := os.ReadFile("../../../../docs/systemd/leat.service")
 	require.NoError(t, err)
 	unit := filepath.Join(t.TempDir(), "leat.service")
-	clitest.WriteFile(t, unit, strings.Replace(string(text), "/usr/local/bin/leat", clitest.Program(t), 1)) // it must exist
+	clitest.WriteFile(t, unit, strings.Replace(string(text), "/usr/local/bin/leat", clitest.Program(t), 1)) // the unit's program must exist
 	require.Empty(t, clitest.RunIn(t, ".", "systemd-analyze", "verify", "--man=no", unit))
 	clitest.RunIn(t, ".", "systemd-analyze", "security", "--offline=yes", "--threshold=15", unit)
 }

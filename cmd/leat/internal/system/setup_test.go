@@ -53,7 +53,7 @@ func runWith(t *testing.T, variables []string, args ...string) (output string, c
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), clitest.Program(t), args...)
 	cmd.Env = clitest.Environ(variables...)
-	text, _ := cmd.CombinedOutput() // the state has the exit code
+	text, _ := cmd.CombinedOutput() // the exit code is read from ProcessState
 	return string(text), cmd.ProcessState.ExitCode()
 }
 
@@ -64,12 +64,12 @@ func pauseFor(ctx context.Context, d time.Duration) {
 	}
 }
 
-// sight says, when a wait has failed, what there is then.
+// sight lazily describes the current state, for the message of a failed wait.
 type sight func() string
 
 func (s sight) String() string { return s() }
 
-// left lists the processes whose folder is in dir, where the system tells.
+// left lists the processes whose working directory is in dir, on systems that expose it.
 func left(dir string) []string {
 	links, _ := filepath.Glob("/proc/[0-9]*/cwd")
 	var found []string

@@ -21,11 +21,11 @@ import (
 type soakFigures struct {
 	throughput float64 // messages per second
 	p50, p99   time.Duration
-	cpu        time.Duration // per message
+	cpu        time.Duration // CPU time per message
 	memory     float64       // MiB, on average
 	disk       float64       // MiB of tables, indexes and WAL, on average
-	filled     int64         // partitions since the start
-	partitions int64         // that the log has now
+	filled     int64         // log partitions filled since the start
+	partitions int64         // current number of log partitions
 }
 
 const soakHeader = "messages/s       p50       p99  CPU/message  memory MiB  disk MiB  partitions filled  in the log"

@@ -34,8 +34,8 @@ var (
 
 const (
 	soakPeriods = 6
-	soakBatch   = 5      // messages in a request
-	soakKeys    = 10_000 // their frequencies follow Zipf's law
+	soakBatch   = 5      // messages per request
+	soakKeys    = 10_000 // number of routing keys, drawn from a Zipf distribution
 	stalledKey  = "stalled"
 )
 
@@ -44,7 +44,7 @@ var soakChannels = []string{"jobs", "orders", "events"}
 // soak is a broker under steady load, with a log that rolls over every few seconds and is trimmed by retention.
 type soak struct {
 	*testing.T
-	period   time.Duration // a run has soakPeriods of them
+	period   time.Duration // length of one measurement period; a run has soakPeriods
 	postgres *pgserver.Server
 	pool     *pgxpool.Pool
 	broker   *process
@@ -54,7 +54,7 @@ type soak struct {
 
 	mu        sync.Mutex
 	handled   int64           // messages that consumers are done with
-	latencies []time.Duration // of this period, from the moment when a publish was due until its first delivery
+	latencies []time.Duration // this period's latencies, from the scheduled publish time to the first delivery
 }
 
 // TestSoak shows that a broker does not slow down or swell while it runs. make soak compares the last of six periods with
@@ -103,7 +103,7 @@ func newSoak(t *testing.T, period time.Duration) *soak {
 	require.NoError(t, err)
 	t.Cleanup(s.pool.Close)
 
-	// A partition lasts about 10 s. The broker keeps three ready, and looks after them just as often.
+	// A partition fills in about 10 s. The broker keeps three ready, and checks them at the same interval.
 	size := 20 * *soakRate
 	dbtest.Partitions(t, s.pool, size)
 	clitest.InDatabase(t, s.postgres.URL(), fmt.Sprintf(
@@ -129,7 +129,7 @@ type soakPayload struct {
 }
 
 func soakMessage(key string, due time.Time, f fate) api.Message {
-	payload, _ := json.Marshal(soakPayload{due, f, fmt.Sprintf("%0140d", rand.Int64())}) // it has no value that could fail
+	payload, _ := json.Marshal(soakPayload{due, f, fmt.Sprintf("%0140d", rand.Int64())}) // cannot fail
 	return api.Message{RoutingKey: key, Payload: payload}
 }
 

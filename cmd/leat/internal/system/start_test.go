@@ -13,7 +13,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// While the database does not answer, the log says why the broker does not serve yet.
+// While the database does not respond, the log says why the broker is not serving yet.
 func TestSlowStart(t *testing.T) {
 	t.Parallel()
 	pool, database := dbtest.NewURL(t)

@@ -16,8 +16,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// A stop ends in time while commands wait for a lock, and a request for the rest of its
-// body.
+// Shutdown finishes in time even while commands wait for a lock and a request body is incomplete.
 func TestStopIsBounded(t *testing.T) {
 	t.Parallel()
 	pool, url := dbtest.NewURL(t)
@@ -74,7 +73,7 @@ func TestStopIsBounded(t *testing.T) {
 	began := time.Now()
 	require.Equal(t, exitOK, p.Stop(syscall.SIGTERM))
 	require.Less(t, time.Since(began), 20*time.Second)
-	cancel() // the consumer would connect again
+	cancel() // the consumer would reconnect
 	for range calls {
 		t.Log("a call ended:", <-ended)
 	}

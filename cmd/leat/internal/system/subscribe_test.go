@@ -12,8 +12,7 @@ import (
 	"leat/cmd/leat/internal/clitest"
 )
 
-// A stop of the broker ends subscriptions, and the clients get the reason. Web pages of an
-// allowed origin can subscribe.
+// A shutdown ends subscriptions, and the clients get the reason. Web pages of an allowed origin can subscribe.
 func TestStopEndsSubscriptions(t *testing.T) {
 	t.Parallel()
 	const origin = "https://shop.example"

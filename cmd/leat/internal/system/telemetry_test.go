@@ -43,7 +43,7 @@ func (c *collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
-	body, _ := io.ReadAll(r.Body) // if a part is missing, the test misses it too
+	body, _ := io.ReadAll(r.Body) // a truncated body fails the assertions later
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.sent[r.URL.Path] = append(c.sent[r.URL.Path], body)

@@ -133,7 +133,7 @@ func TestTLS(t *testing.T) {
 		times[file] = info.ModTime()
 	}
 	a.sign("broker", 6, forLoopback)
-	for file, at := range times { // as if all of it was written at once
+	for file, at := range times { // keep the modification times, as if both writes fell into one clock tick
 		require.NoError(t, os.Chtimes(a.path(file), at, at))
 	}
 	require.EqualValues(t, 6, serial())

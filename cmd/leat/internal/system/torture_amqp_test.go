@@ -18,7 +18,7 @@ func (t *torture) dialAMQP(r *rand.Rand) (*rabbit.Connection, *rabbit.Channel, e
 		Heartbeat: 2 * time.Second, Dial: func(network, address string) (net.Conn, error) {
 			conn, err := net.DialTimeout(network, address, callWithin)
 			if err == nil {
-				err = conn.SetDeadline(time.Now().Add(callWithin)) // for the handshake; the library takes it back
+				err = conn.SetDeadline(time.Now().Add(callWithin)) // handshake timeout; the library clears it afterwards
 			}
 			return conn, err
 		},
@@ -33,7 +33,7 @@ func (t *torture) dialAMQP(r *rand.Rand) (*rabbit.Connection, *rabbit.Channel, e
 	return conn, ch, err
 }
 
-// byAMQP publishes to the exchange all. What was not confirmed may be stored, or not.
+// byAMQP publishes to the exchange "all". Unconfirmed messages may or may not be stored.
 func (p *publisher) byAMQP(ctx context.Context) {
 	conn, ch, err := p.dialAMQP(p.r)
 	if err != nil {

@@ -19,12 +19,12 @@ import (
 
 // publication is a message that a publisher sent.
 type publication struct {
-	name         string // its payload
+	name         string // the payload, which identifies the message
 	channel, key string
 	outcome      outcome
-	id           int64 // that was answered, 0 if no answer told it
-	offset       int64 // that was answered, -1 outside of streams
-	logged       int64 // its event, 0 if there is none
+	id           int64 // message id from the publish response; 0 if there was none
+	offset       int64 // offset from the publish response; -1 outside of streams
+	logged       int64 // position of its event; 0 if there is none
 	erased       bool  // an erasure of it was requested
 }
 
@@ -36,13 +36,13 @@ const (
 	outcomeRefused // it is certainly not stored
 )
 
-// answers are what the brokers told their clients.
+// answers records what the brokers told their clients.
 type answers struct {
 	mu       *sync.Mutex
 	sent     map[string]*publication // by payload
-	receipts map[string]bool         // that were handed out
+	receipts map[string]bool         // receipts that consumers received
 	byAMQP   map[[2]string]int       // deliveries by queue and payload, because AMQP shows no receipts
-	fates    map[string]fate         // of receipts, as answered
+	fates    map[string]fate         // confirmed settlements, by receipt
 	stream   map[int64]string        // payloads by offset, as the log has them
 	erased   map[int64]*publication  // by id
 }
@@ -61,7 +61,7 @@ func (a *answers) publishing(m *publication) {
 	a.sent[m.name] = m
 }
 
-// stored notes that messages are stored; through SQL without the rest of the answer.
+// stored records that messages were stored. Publishes through SQL have no further response data.
 func (a *answers) stored(names []string, answered []api.Published) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -93,7 +93,7 @@ func (a *answers) publication(name string) *publication {
 	return a.sent[name]
 }
 
-// erasable returns some messages that are to be erased now: of those with an answered id, one in 20.
+// erasable picks the messages to erase now: one in 20 of those with a confirmed id.
 func (a *answers) erasable() (ids []eventstore.MessageID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -124,7 +124,7 @@ func (a *answers) handedByAMQP(queue, payload string) {
 	a.byAMQP[[2]string{queue, payload}]++
 }
 
-// settled notes the receipts that did what was asked.
+// settled records the receipts that were settled successfully.
 func (a *answers) settled(f fate, receipts []string, result api.SettleResult) {
 	if f == forgotten {
 		return
@@ -138,7 +138,7 @@ func (a *answers) settled(f fate, receipts []string, result api.SettleResult) {
 	}
 }
 
-// check holds the views, the chain and all answers against the log.
+// check verifies the views, the seal chain and all responses against the log.
 func (t *torture) check() {
 	t.Helper()
 	c := t.clients[0]
@@ -174,18 +174,18 @@ type logged struct {
 	channel  string
 	key      string
 	state    string // as in GET /v1/messages/{id}
-	delivery int64  // the last one
+	delivery int64  // log position of the latest delivery
 	unseen   int    // deliveries whose receipt no consumer has reported
 	copies   []string
 }
 
-// logCheck reads the log event by event. It knows what may follow what, and nothing of how
-// the broker does it.
+// logCheck replays the log event by event. It knows the valid state transitions, independently of the broker's
+// implementation.
 type logCheck struct {
 	*torture
 	messages map[int64]*logged
-	lanes    map[string][]int64 // of a FIFO key: its messages that wait or are in flight, in order
-	fates    map[string]fate    // of receipts
+	lanes    map[string][]int64 // waiting and in-flight messages of each FIFO key, in order
+	fates    map[string]fate    // logged settlements, by receipt
 	recorded map[string]bool    // receipts that consumers got, and whose delivery is in the log
 }
 
@@ -204,7 +204,7 @@ var after = map[eventstore.Kind]struct {
 	eventstore.MessageDiscarded:    {[]string{"inFlight"}, "gone"},
 	eventstore.MessageDeadLettered: {[]string{"inFlight", "ready"}, "dead"},
 	eventstore.MessageRecovered:    {[]string{"dead"}, "ready"},
-	eventstore.MessagePurged:       {[]string{"ready", "inFlight", "dead"}, "gone"}, // because it is erased
+	eventstore.MessagePurged:       {[]string{"ready", "inFlight", "dead"}, "gone"}, // in this test, only erasures purge messages
 }
 
 func (l *logCheck) take(e api.Event) {
@@ -280,8 +280,8 @@ func (l *logCheck) copied(e api.Event) {
 	}
 }
 
-// enter takes a new message. Offset is that of the first one of its event, and place its place
-// there.
+// enter records a new message. offset is that of the event's first message, and place is this message's index in the
+// event.
 func (l *logCheck) enter(id int64, m *publication, channel, key string, offset *eventstore.Offset, place int) {
 	l.Helper()
 	one := &logged{publication: m, channel: channel, key: key, state: "ready"}
@@ -302,7 +302,7 @@ func (l *logCheck) enter(id int64, m *publication, channel, key string, offset *
 	}
 }
 
-// changed follows the messages that an event names.
+// changed applies an event's state transition to the messages that it names.
 func (l *logCheck) changed(kind eventstore.Kind, e api.Event) {
 	l.Helper()
 	rule := after[kind]
@@ -312,7 +312,7 @@ func (l *logCheck) changed(kind eventstore.Kind, e api.Event) {
 			ids = append(ids, id)
 		}
 	}
-	given := map[string][]int64{} // by FIFO key
+	given := map[string][]int64{} // delivered message ids, by FIFO key
 	for _, messageID := range ids {
 		id := int64(messageID)
 		m := l.messages[id]
@@ -350,7 +350,7 @@ func (l *logCheck) changed(kind eventstore.Kind, e api.Event) {
 	}
 }
 
-// turn keeps the lane of a FIFO key: what is dead or gone holds nobody up.
+// turn updates the expected order of a FIFO key. Dead and removed messages no longer block it.
 func (l *logCheck) turn(kind eventstore.Kind, key string, id int64) {
 	switch kind {
 	case eventstore.MessageAcked, eventstore.MessageDiscarded, eventstore.MessageDeadLettered, eventstore.MessagePurged:
@@ -361,7 +361,7 @@ func (l *logCheck) turn(kind eventstore.Kind, key string, id int64) {
 	}
 }
 
-// finish holds the answers against what the log has in the end.
+// finish checks the responses against the final state of the log.
 func (l *logCheck) finish() {
 	l.Helper()
 	counts := map[outcome]int{}

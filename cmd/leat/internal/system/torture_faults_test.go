@@ -21,7 +21,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// fault breaks something for a moment, and mends it.
+// fault injects a temporary failure, and then repairs it.
 type fault struct {
 	name string
 	do   func(t *torture, r *rand.Rand)
@@ -40,8 +40,7 @@ var tortureFaults = []fault{
 	{"rebuild the views", (*torture).rebuild},
 }
 
-// silentDatabase leaves connections that never answer. A broker gives each up after 30 s, so
-// only long runs have it.
+// silentDatabase makes connections hang. A broker abandons each only after 30 s, so only long runs include this fault.
 var silentDatabase = fault{"silence the connections to PostgreSQL", func(t *torture, r *rand.Rand) {
 	t.database.Silence()
 	pauseFor(t.Context(), aWhile(r))
@@ -121,7 +120,7 @@ func (t *torture) freezeBroker(r *rand.Rand, d time.Duration) {
 	if p.Ended() {
 		return
 	}
-	_ = p.Cmd.Process.Signal(syscall.SIGSTOP) // it may have ended
+	_ = p.Cmd.Process.Signal(syscall.SIGSTOP) // the process may have exited
 	pauseFor(t.Context(), d)
 	_ = p.Cmd.Process.Signal(syscall.SIGCONT)
 }
@@ -130,7 +129,7 @@ func (t *torture) freezeBroker(r *rand.Rand, d time.Duration) {
 func (t *torture) killPostgres(r *rand.Rand) {
 	t.postgres.Kill()
 	pauseFor(t.Context(), aWhile(r)/4)
-	// A session that is still dying holds the memory that the server wants anew.
+	// Retry, because a backend that is still exiting holds the shared memory that the server needs.
 	for began := time.Now(); t.Context().Err() == nil; pauseFor(t.Context(), 100*time.Millisecond) {
 		err := t.postgres.Restart(t.Context())
 		if err == nil {
@@ -148,7 +147,7 @@ func (t *torture) killPostgres(r *rand.Rand) {
 func (t *torture) freezeSessions(r *rand.Rand) {
 	pids := t.sessions(r, `select pid from pg_stat_activity where backend_type in ('client backend', 'walsender') and pid <> pg_backend_pid()`)
 	for _, pid := range pids {
-		_ = syscall.Kill(pid, syscall.SIGSTOP) // it may have ended
+		_ = syscall.Kill(pid, syscall.SIGSTOP) // the process may have exited
 	}
 	pauseFor(t.Context(), aWhile(r))
 	for _, pid := range pids {
@@ -168,7 +167,7 @@ func (t *torture) terminateSessions(r *rand.Rand) {
 	}
 }
 
-// sessions returns the process ids of a query, or none while PostgreSQL is away.
+// sessions returns the process ids of a query, or none while PostgreSQL is unavailable.
 func (t *torture) sessions(r *rand.Rand, sql string) (pids []int) {
 	ctx, cancel := context.WithTimeout(t.Context(), callWithin)
 	defer cancel()
@@ -204,8 +203,8 @@ func (t *torture) rebuild(r *rand.Rand) {
 
 // node is a broker that is started again whenever it has ended.
 type node struct {
-	way  *dbtest.Proxy // to whatever port it has now
-	amqp *dbtest.Proxy // the same for clients of RabbitMQ
+	way  *dbtest.Proxy // forwards to the broker's current HTTP port
+	amqp *dbtest.Proxy // forwards to the broker's current AMQP port
 
 	mu      sync.Mutex
 	process *process
@@ -241,7 +240,7 @@ func newNode(t *testing.T, database string, flags ...string) *node {
 	return b
 }
 
-// serve leads clients to the current process, and returns when that has ended.
+// serve points the proxies at the current process, and returns when it exits.
 func (b *node) serve(ctx context.Context) {
 	p := b.process
 	for known := false; !p.Ended() && ctx.Err() == nil; pauseFor(ctx, 20*time.Millisecond) {
@@ -266,7 +265,7 @@ func (b *node) current() *process {
 // end sends a signal, and waits for the end of the process.
 func (b *node) end(signal os.Signal) {
 	p := b.current()
-	_ = p.Cmd.Process.Signal(signal) // it may have ended
+	_ = p.Cmd.Process.Signal(signal) // the process may have exited
 	select {
 	case <-p.Done:
 	case <-time.After(patience):

@@ -20,7 +20,7 @@ import (
 	"leat/eventstore"
 )
 
-// declare makes the channels: exchange all has links to the other three.
+// declare creates the channels. The exchange "all" links to the other three.
 func (t *torture) declare() {
 	t.Helper()
 	lease, base, longest := api.Duration(callWithin), api.Duration(20*time.Millisecond), api.Duration(200*time.Millisecond)
@@ -110,7 +110,7 @@ func (p *publisher) publish(ctx context.Context) {
 	}
 }
 
-// message draws a message. Few keys make order matter.
+// message generates a random message. It uses few keys, so that ordering matters.
 func (p *publisher) message(channel string) *publication {
 	p.sent++
 	m := &publication{name: fmt.Sprintf("%q", fmt.Sprint(p.name, "-", p.sent)), channel: channel, key: fmt.Sprint("k", p.r.IntN(6))}
@@ -149,15 +149,15 @@ func (p *publisher) bySQL(ctx context.Context, channel string, hold time.Duratio
 // notCommittedError ends a transaction whose commit was not tried.
 type notCommittedError struct{ error }
 
-// bounded makes a call that has to end in time.
+// bounded makes a call with a timeout.
 func bounded[T any](ctx context.Context, call func(context.Context) (T, error)) (T, error) {
 	ctx, cancel := context.WithTimeout(ctx, callWithin)
 	defer cancel()
 	return call(ctx)
 }
 
-// refused reports whether an error says for certain that nothing was done. The requests are
-// all good, so that a broker may only refuse what will pass later.
+// refused reports whether an error guarantees that the request had no effect. All requests are valid, so only temporary
+// errors are acceptable.
 func (t *torture) refused(err error) (certain bool) {
 	problem, answered := errors.AsType[*api.Problem](err)
 	if !answered {
@@ -233,7 +233,7 @@ const (
 	died      fate = "message.dead_lettered"
 	discarded fate = "message.discarded"
 	released  fate = "message.released"
-	forgotten fate = "" // until the lease runs out
+	forgotten fate = "" // left unsettled until the lease expires
 )
 
 func (t *torture) fate(r *rand.Rand) fate {
@@ -254,7 +254,7 @@ func (t *torture) fate(r *rand.Rand) fate {
 	}
 }
 
-// poll takes messages, and settles them in the ways of consumers.
+// poll receives messages and settles them in random ways.
 func (t *torture) poll(ctx context.Context, queue string, r *rand.Rand) {
 	most := 1 + r.IntN(30)
 	deliveries, err := bounded(ctx, func(ctx context.Context) ([]api.Delivery, error) {
@@ -274,7 +274,7 @@ func (t *torture) poll(ctx context.Context, queue string, r *rand.Rand) {
 		receipts[f] = append(receipts[f], d.Receipt)
 	}
 	for f, list := range receipts {
-		// An answer that was lost is asked for again, at another broker.
+		// After a lost response, retry at another broker.
 		for range 3 {
 			result, err := bounded(t.Context(), func(ctx context.Context) (api.SettleResult, error) {
 				return settle(ctx, t.any(r), queue, f, list)
@@ -302,7 +302,7 @@ func settle(ctx context.Context, c *client.Client, queue string, f fate, receipt
 	}
 }
 
-// delivered holds a message against what was published.
+// delivered checks a delivery against the published message.
 func (t *torture) delivered(queue string, d api.Delivery) {
 	t.answers.handed(t, d)
 	m := t.answers.publication(string(d.Bytes()))
@@ -364,8 +364,8 @@ func (t *torture) recover(ctx context.Context, queue string, r *rand.Rand) {
 	}
 }
 
-// drained waits until the consumers have settled every message. Publishes whose clients gave
-// up may still be under way before.
+// drained waits until the consumers have settled every message. Until then, publishes that their clients abandoned may
+// still be in progress.
 func (t *torture) drained() {
 	t.Helper()
 	now := time.Now()

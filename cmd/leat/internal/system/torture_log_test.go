@@ -51,7 +51,7 @@ func (f *logFollower) follow(ctx context.Context, c *client.Client) {
 	}
 }
 
-// finish waits until the follower has reached the present end of the log.
+// finish waits until the follower has reached the current end of the log.
 func (f *logFollower) finish() {
 	f.Helper()
 	var end int64

@@ -17,13 +17,13 @@ import (
 	"leat/migrations/pgserver"
 )
 
-// randomServer starts PostgreSQL with settings that the seed draws.
+// randomServer starts PostgreSQL with random settings derived from the seed.
 func randomServer(t *testing.T, seed uint64) *pgserver.Server {
 	t.Helper()
 	r := rand.New(rand.NewPCG(seed, 0))
 	oneOf := func(values ...string) string { return values[r.IntN(len(values))] }
 	settings := map[string]string{
-		"fsync":            "off", // a kill of processes loses nothing that was written
+		"fsync":            "off", // safe: the OS cache survives killed processes
 		"wal_level":        oneOf("logical", "logical", "replica"),
 		"wal_writer_delay": oneOf("10ms", "200ms", "2s"), // how long a crash can undo an asynchronous commit
 	}

@@ -24,16 +24,16 @@ import (
 // tailing is `leat tail` with a replication point. It is killed again and again.
 type tailing struct {
 	*torture
-	output string // file of all that all processes printed
+	output string // file with the combined output of all processes
 	lives  []life
 	stop   chan struct{} // closed when everything was read
 	ended  chan struct{}
 }
 
-// life is one process of the tail.
+// life is one run of leat tail.
 type life struct {
 	from int64 // next offset of the point when the process began, -1 before there was a point
-	size int   // of the output then
+	size int   // size of the output when the process began
 }
 
 func (t *torture) startTail(running *sync.WaitGroup) *tailing {
@@ -47,7 +47,7 @@ func (t *torture) startTail(running *sync.WaitGroup) *tailing {
 	return l
 }
 
-// one runs a process, and kills it after a while. While all is calm it may live on.
+// one runs a process and kills it after a while. Once fault injection has ended, the process may keep running.
 func (l *tailing) one(lifetime time.Duration) (again bool) {
 	from, ok := l.committed()
 	if !ok {
@@ -69,7 +69,7 @@ func (l *tailing) one(lifetime time.Duration) (again bool) {
 	}
 	ended := make(chan struct{})
 	go func() {
-		_ = tail.Wait() // it is killed, or gives up while its broker is away
+		_ = tail.Wait() // it is killed, or gives up while its broker is unavailable
 		close(ended)
 	}()
 	again = true
@@ -83,7 +83,7 @@ func (l *tailing) one(lifetime time.Duration) (again bool) {
 	case <-l.stop:
 		again = false
 	}
-	_ = tail.Process.Kill() // it may have ended
+	_ = tail.Process.Kill() // the process may have exited
 	<-ended
 	return again && l.Context().Err() == nil
 }
@@ -133,12 +133,12 @@ func (t *torture) atEnd(point string) {
 	}, 2*patience, 50*time.Millisecond, sight(func() string { return fmt.Sprintf("the point does not come to the end of the stream: %+v", seen) }))
 }
 
-// check holds what was printed against the log, life by life: each goes on at the latest
-// behind what was printed before it, and never with what was committed before it.
+// check verifies the output against the log, run by run: each run must resume without a gap, and must not repeat
+// committed messages.
 func (l *tailing) check() {
 	l.Helper()
 	text := l.printed()
-	next := int64(0) // behind all that was printed
+	next := int64(0) // the offset after everything printed so far
 	for i, life := range l.lives {
 		end := len(text)
 		if i+1 < len(l.lives) {
@@ -147,7 +147,7 @@ func (l *tailing) check() {
 		expected := int64(-1)
 		for line := range bytes.Lines(text[life.size:end]) {
 			if line[len(line)-1] != '\n' {
-				break // a kill tore the line
+				break // a kill truncated the line
 			}
 			var m api.StreamMessage
 			require.NoError(l, json.Unmarshal(line, &m), "%s", line)
@@ -223,7 +223,7 @@ func (g *group) check() {
 	for _, m := range g.handled {
 		offset := int64(m.Offset)
 		if seen[offset] {
-			continue // again after a fault
+			continue // a redelivery after a fault
 		}
 		seen[offset] = true
 		if before, ok := last[m.RoutingKey]; ok && offset < before {

@@ -27,22 +27,21 @@ var (
 	tortureTime = flag.Duration("torture.time", 0, "how long TestTorture begins new rounds; 0 is one short round")
 )
 
-// torture is one round of the proving ground: brokers on one PostgreSQL, clients that load
-// them, faults, and what the brokers told the clients.
+// torture is one round of the fault-injection test: brokers on one PostgreSQL, clients that load them, faults, and a
+// record of the brokers' responses.
 //
 //	clients ─▶ a proxy for each broker ─▶ brokers ─▶ a proxy ─▶ PostgreSQL
 //
-// torture_load_test.go publishes and consumes, torture_streams_test.go reads the stream,
-// torture_topology_test.go declares, binds and deletes, torture_log_test.go follows the log,
-// torture_faults_test.go has the faults, and torture_check_test.go holds all answers
-// against the log.
+// torture_load_test.go publishes and consumes, torture_streams_test.go reads the stream, torture_topology_test.go
+// declares, binds and deletes, torture_log_test.go follows the log, torture_faults_test.go injects the faults, and
+// torture_check_test.go checks all responses against the log.
 type torture struct {
 	*testing.T
 	seed     uint64
 	postgres *pgserver.Server
-	standby  *pgserver.Server // of postgres; nil if there is none
-	pool     *pgxpool.Pool    // past the proxies, for the checks and for SQL clients
-	database *dbtest.Proxy    // between the brokers and PostgreSQL
+	standby  *pgserver.Server // standby of the primary; nil if there is none
+	pool     *pgxpool.Pool    // bypasses the proxies, for the checks and SQL clients
+	database *dbtest.Proxy    // proxy between the brokers and PostgreSQL
 	brokers  []*node
 	clients  []*client.Client // one for each broker
 
@@ -50,21 +49,21 @@ type torture struct {
 	calm    chan struct{} // closed when the faults are over: consumers ack everything from then on
 
 	mu     sync.Mutex
-	faults []string // that were done, in order
+	faults []string // injected so far, in order
 	wrong  int      // violations that were found
 }
 
 const (
 	tortureBrokers = 3
-	// callWithin bounds each call of a client: a frozen broker never answers.
+	// callWithin is the timeout of each client call, because a frozen broker never responds.
 	callWithin = 5 * time.Second
 	// roundWithin turns a hang into a failure, because make torture has no timeout.
 	roundWithin = 10 * time.Minute
 )
 
-// TestTorture holds G1 to G7 and G9 while everything breaks: see type torture. In CI it is one
-// round, with each kind of fault once. make torture SEED=… TIME=… goes on for longer,
-// and adds promotions after a crash and a hang of the primary.
+// TestTorture checks G1 to G7 and G9 under fault injection; see type torture. In CI it runs one round, with each kind
+// of fault once. make torture SEED=… TIME=… runs for longer, and adds promotions after a crash and a hang of the
+// primary.
 func TestTorture(t *testing.T) {
 	t.Parallel()
 	seed, until := *tortureSeed, time.Now().Add(*tortureTime)
@@ -86,7 +85,7 @@ func TestTorture(t *testing.T) {
 				h := newTorture(t, seed, randomServer(t, seed))
 				h.run(h.breakThings)
 			})
-			if passed && *tortureTime > 0 { // short runs have TestG2F28Promotions
+			if passed && *tortureTime > 0 { // in short runs, TestG2F28Promotions covers this
 				t.Run("promotions", func(t *testing.T) { torturePromotions(t, seed, 2) })
 			}
 		}) {
@@ -162,7 +161,7 @@ func (t *torture) run(faults func()) {
 	t.drained()
 	tail.finish()
 	group.finish()
-	t.drained() // nothing came since
+	t.drained() // check that nothing has arrived since
 	log.finish()
 	stopReading()
 	readers.Wait()
@@ -173,14 +172,14 @@ func (t *torture) run(faults func()) {
 	churn.check()
 }
 
-// random is for one worker. It draws the same numbers for the same seed.
+// random returns a worker's random number generator, which is deterministic for a seed.
 func (t *torture) random(worker string) *rand.Rand {
 	var key [32]byte
 	copy(key[:], fmt.Sprintf("%d %s", t.seed, worker))
 	return rand.New(rand.NewChaCha8(key))
 }
 
-// any is the client of any broker.
+// any returns the client of a random broker.
 func (t *torture) any(r *rand.Rand) *client.Client { return t.clients[r.IntN(len(t.clients))] }
 
 // isCalm reports whether the faults are over.
@@ -193,7 +192,7 @@ func (t *torture) isCalm() bool {
 	}
 }
 
-// ready waits until all brokers serve, with whole views.
+// ready waits until all brokers are ready, with their views intact.
 func (t *torture) ready() {
 	t.Helper()
 	for i, c := range t.clients {
@@ -204,7 +203,7 @@ func (t *torture) ready() {
 	}
 }
 
-// violation notes what may not be, with the history of the message if it is about one.
+// violation reports a violated invariant, with the message's history if it concerns one.
 func (t *torture) violation(id int64, format string, args ...any) {
 	t.Helper()
 	t.mu.Lock()
@@ -212,7 +211,7 @@ func (t *torture) violation(id int64, format string, args ...any) {
 	wrong := t.wrong
 	t.mu.Unlock()
 	if wrong > 10 {
-		return // the first ones say enough
+		return // report only the first violations
 	}
 	text := "VIOLATION: " + fmt.Sprintf(format, args...)
 	if id != 0 {

@@ -19,8 +19,8 @@ import (
 // scratchPrefix begins the names of the channels that churn declares and checks.
 const scratchPrefix = "scratch-"
 
-// churn declares, binds and deletes. Names are never reused and every deletion requires an empty queue, so a request
-// that takes effect long after its client gave up cannot excuse, or feign, a loss.
+// churn declares, binds and deletes channels. Names are never reused and every deletion requires an empty queue, so a
+// request that takes effect long after its client gave up can neither mask nor mimic a loss.
 type churn struct {
 	*torture
 	mu     sync.Mutex

@@ -59,12 +59,12 @@ func (r releasedBroker) cli(args ...string) string {
 	return outputOf(r.T, r.program, append(args, "--url", r.URL)...)
 }
 
-// releaseData is what a release stored, and what it said about it.
+// releaseData is the data that an earlier release stored, and its responses about that data.
 type releaseData struct {
 	inFlight  api.Delivery
 	duplicate []byte            // response to dedupMessage
 	responses map[string][]byte // by path
-	digest    string            // of the chain, as an auditor noted it
+	digest    string            // digest of the seal chain, as an auditor recorded it
 	archive   string
 }
 
@@ -85,7 +85,7 @@ func (r releasedBroker) fill() releaseData {
 	for _, queue := range []string{"jobs", "parked", "relayed"} {
 		r.Sendf("PUT /v1/channels/"+queue, `{}`)
 		if queue != "relayed" {
-			r.SQL(`select nextval('leat.channels_id_seq')`) // as a declaration that was rolled back
+			r.SQL(`select nextval('leat.channels_id_seq')`) // skip an id, as a rolled-back declaration does
 		}
 	}
 	r.Sendf("PUT /v1/channels/orders", `{"mode":"fifo"}`)
@@ -182,7 +182,7 @@ func assertWithin(t *testing.T, path string, before, after any, ignored ...strin
 	}
 }
 
-// checkState asserts that a broker has the data, and can go on with it.
+// checkState asserts that a broker has the data, and can continue to work with it.
 func (d releaseData) checkState(p *process, ignored ...string) {
 	t := p.T
 	t.Helper()

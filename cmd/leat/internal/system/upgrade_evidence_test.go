@@ -61,11 +61,11 @@ func TestUpgradeKeepsEvidence(t *testing.T) {
 			old.cli("archive", "--to", early, "--format", "ndjson")
 			verify(early)
 		}
-		for i := 0; signs && i < len(orders); i++ { // of the erased message, and of its neighbours
+		for i := 0; signs && i < len(orders); i++ { // proofs of the erased message and of its neighbours
 			proofs = append(proofs, fileWith(t, old.cli("trace", orders[i].MessageID.String(), "--proof")))
 		}
 
-		if !compacts { // any message would hold retention back
+		if !compacts { // without compaction, any waiting message would block retention
 			old.cli("channel", "delete", "orders", "--force")
 		}
 		old.SQL(`select setval('leat.position_seq', last_value + 8388608) from leat.position_seq`)
@@ -112,7 +112,7 @@ func TestUpgradeKeepsEvidence(t *testing.T) {
 		broker.Leat("archive", "--to", late)
 		verify(early, late)
 		broker.Leat(append([]string{"verify", "--chain"}, auditor...)...)
-		// The restore drops old seals from a message on that was erased in the archive alone.
+		// The restore drops the old seals, starting at a message that was erased only in the archive.
 		if restored, _ = restoreArchive(t, early); signs {
 			verifyRestored(t, restored, auditor...)
 		}

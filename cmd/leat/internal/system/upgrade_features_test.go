@@ -24,7 +24,7 @@ func TestUpgradeKeepsErasures(t *testing.T) {
 		old.Publishf("people", `{"payload":"Ada","routingKey":"a"},{"payload":"Bob","routingKey":"b"},{"payload":"Cy","routingKey":"c"}`)
 		old.cli("archive", "--to", dir)
 		if status, _ := old.Try("POST /v1/erase", `{"routingKey":"a"}`); status == http.StatusNotFound {
-			return // format 1
+			return // not available in schema format 1
 		}
 		old.cli("archive", "--to", dir)
 		digest := clitest.Decode[chainResult](t, []byte(old.cli("verify", "--chain", "-o", "json"))).Digest
@@ -55,7 +55,7 @@ func TestUpgradeKeepsVersionsHostsAndCompactedEvents(t *testing.T) {
 		url, dir := dbtest.URL(dbtest.NewEmpty(t)), t.TempDir()
 		old := serveRelease(t, program, "--database-url", url, "--projections=false")
 		if old.SQL(`select to_regclass('leat.stream_keys')`) == "" {
-			return // formats 1 and 2
+			return // not available in schema formats 1 and 2
 		}
 		old.Stop(syscall.SIGTERM)
 		old = serveRelease(t, program, "--database-url", url, "--projections=false", "--amqp", "127.0.0.1:0")
@@ -109,7 +109,7 @@ func (r releasedBroker) declareOverAMQP(vhost, queue string, arguments rabbit.Ta
 	require.NoError(r.T, err)
 }
 
-// A cron job may go on archiving with the old program.
+// A cron job may keep archiving with the old program.
 func TestArchiveOfOldAndNewPrograms(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, program string) {

@@ -57,7 +57,7 @@ func TestUpgradePause(t *testing.T) {
 
 func measureUpgrade(t *testing.T, release string, messages int) time.Duration {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "leat-upgrade-") // on disk
+	dir, err := os.MkdirTemp("", "leat-upgrade-") // on a real disk, for realistic timings
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, os.RemoveAll(dir)) })
 	postgres, err := pgserver.Start(t.Context(), pgserver.Config{DataDir: dir, Logger: slog.New(slog.DiscardHandler)})
@@ -111,7 +111,7 @@ func fillBacklog(t *testing.T, url string, messages int) {
 type upgradeLoad struct {
 	broker    atomic.Pointer[client.Client]
 	confirmed atomic.Int64
-	rounds    [upgradeWorkers]atomic.Int64 // in which a worker has also acked a message
+	rounds    [upgradeWorkers]atomic.Int64 // per worker: completed rounds that included an ack
 	pauses    [upgradeWorkers]time.Duration
 }
 

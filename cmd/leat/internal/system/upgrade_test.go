@@ -21,7 +21,7 @@ func TestUpgradeCrashedDataFolder(t *testing.T) {
 		folder := clitest.DataFolder(t)
 		old := serveRelease(t, program, "--data", folder)
 		data := old.fill()
-		logsProgress := old.SQL(`select to_regclass('leat.archive_restore')`) != "" // of relays; formats 1 and 2 do not
+		logsProgress := old.SQL(`select to_regclass('leat.archive_restore')`) != "" // formats 1 and 2 do not log relay progress
 		last, hasHome := old.SQL(`select max(position) from leat.events`), old.SQL(`select to_regclass('leat.home')`) != ""
 		unlogged := old.SQL(`select relpersistence from pg_class where oid = 'leat.queue_runs'::regclass`) == "u"
 		killEverything(t, old.Process, folder)
@@ -183,10 +183,10 @@ func TestUpgradeKeepsUsersAndSchedules(t *testing.T) {
 		old.Sendf("PUT /v1/channels/jobs", `{}`)
 		old.Publishf("jobs", `{"payload":1}`)
 		status, _ := old.Try("PUT /v1/schedules/yearly", `{"cron":"0 0 1 1 *","channel":"jobs","payload":"report"}`)
-		hasUsers := status != 404 // format 1 has neither
+		hasUsers := status != 404 // format 1 has neither schedules nor users
 		if hasUsers {
 			require.NoError(t, os.WriteFile(file, []byte(old.cli("user", "create", "ann", "--role", "admin", "--token")), 0o600))
-			old.Try("GET /v1/channels", "") // an access.denied event
+			old.Try("GET /v1/channels", "") // no token, so this logs an access.denied event
 			old.cli("archive", "--to", dir, "--token-file", file)
 		}
 		broker := serveProcess(t, "--database-url", url)
@@ -195,7 +195,7 @@ func TestUpgradeKeepsUsersAndSchedules(t *testing.T) {
 		if !hasUsers {
 			return
 		}
-		// The old broker is not known by its name. Whatever it does must be refused, or be right.
+		// The old broker cannot be recognized by its session name. Its writes must either be rejected or be correct.
 		command(t.Context(), "", "user", "create", "bob", "--token", "--url", old.URL, "--token-file", file)
 		broker.Leat("verify", "--token-file", file)
 		broker.Leat("rebuild", "--token-file", file)

@@ -40,14 +40,14 @@ type keyCall struct {
 	key      string
 	payload  string // of an append; "" for a read
 	expected int64
-	version  int64  // that the broker has reported
-	seen     string // of a read
+	version  int64  // version that the broker reported
+	seen     string // result of a read
 	conflict bool
 	unknown  bool // an append without a response
 }
 
-// keyModel has the payloads of a key as its state, each followed by a comma. An append without a response
-// never returns, so one that was not stored can be placed last.
+// keyModel is the linearizability model of a key. Its state is the key's payloads, each followed by a comma. An append
+// without a response never returns, so one that was not stored can be ordered last.
 var keyModel = porcupine.Model{
 	Init: func() any { return "" },
 	Step: func(state, input, _ any) (bool, any) {

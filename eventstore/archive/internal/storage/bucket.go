@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	patience      = 2 * time.Minute // for a request that transfers little, with its retries
+	patience      = 2 * time.Minute // timeout of a small request, including retries
 	slowestUpload = 64 << 10        // bytes per second
 	largestPut    = 5 << 30         // S3 takes larger objects only in parts
 )
@@ -79,11 +79,11 @@ func (b *bucket) failed(op, name string, err error) error {
 		err = fs.ErrNotExist
 	case code == minio.PreconditionFailed, code == "ConditionalRequestConflict", errors.Is(err, ErrChanged):
 		err = ErrChanged
-	case code == "InvalidRange": // not an outage
+	case code == "InvalidRange": // a bad byte range does not mean that the bucket is unavailable
 		err = fmt.Errorf("it is shorter than the manifest says: %w", io.ErrUnexpectedEOF)
 	case code != "":
 		err = fmt.Errorf("%w: %s: %w", ErrUnavailable, code, err)
-	case errors.Is(err, fs.ErrNotExist): // such as a file with credentials
+	case errors.Is(err, fs.ErrNotExist): // a missing local file, such as the credentials file
 		err = fmt.Errorf("%w: %s", ErrUnavailable, err.Error())
 	default:
 		err = fmt.Errorf("%w: %w", ErrUnavailable, err)
@@ -129,7 +129,7 @@ func (b *bucket) List() (map[string]int64, error) {
 		sizes[strings.TrimPrefix(info.Key, b.prefix)] = info.Size
 		stalled.Reset(patience)
 	}
-	return sizes, b.failed("list", "", ctx.Err()) // the iterator ends silently with its context
+	return sizes, b.failed("list", "", ctx.Err()) // the iterator stops without an error when its context ends
 }
 
 func (b *bucket) Write(name string, write func(*os.File) error) error {
@@ -148,13 +148,14 @@ func (b *bucket) Write(name string, write func(*os.File) error) error {
 func (b *bucket) put(name string, content *io.SectionReader, options minio.PutObjectOptions) (Version, error) {
 	ctx, cancel := context.WithTimeout(b.ctx, patience+time.Duration(content.Size()/slowestUpload)*time.Second)
 	defer cancel()
-	// The server checks the MD5, which buckets with Object Lock require. One request leaves no parts behind after a kill.
+	// Buckets with Object Lock require the MD5. Multipart upload is disabled, so that a killed process leaves no
+	// orphaned parts.
 	options.SendContentMd5, options.DisableContentSha256, options.DisableMultipart = true, true, content.Size() <= largestPut
 	info, err := b.client.Client.PutObject(ctx, b.name, b.prefix+name, content, content.Size(), options)
 	return Version(info.ETag), b.failed("write", name, err)
 }
 
-// putIf writes a file if it has the old version.
+// putIf is a conditional write: it succeeds only if the file still has the old version.
 func (b *bucket) putIf(name string, data []byte, old Version) (Version, error) {
 	options := minio.PutObjectOptions{ContentType: "application/json"}
 	if old == "" {

@@ -8,7 +8,7 @@ import (
 	"slices"
 )
 
-// Bounds of a Cache. The files that were opened last stay in any case, because they may still be in use.
+// Cache size limits. The most recently opened files are never evicted, because they may still be in use.
 const (
 	cachedBytes = 1 << 30
 	cachedFiles = 1000
@@ -23,7 +23,7 @@ type Cache struct {
 }
 
 type copies struct {
-	list  []*download // the last one was opened last
+	list  []*download // in LRU order, most recently opened last
 	bytes int64
 }
 
@@ -37,7 +37,7 @@ type download struct {
 // NewCache returns a Cache, which has to be closed.
 func NewCache(s Store) Cache { return Cache{s, &copies{}} }
 
-// With shares the copies.
+// With returns a Cache with another context that shares the downloaded files.
 func (c Cache) With(ctx context.Context) Store { return Cache{c.Store.With(ctx), c.copies} }
 
 // Open returns a file with its true size.
@@ -77,20 +77,20 @@ func (c Cache) download(name string) (*download, error) {
 	return &download{name: name, file: file, size: size}, nil
 }
 
-// Keep makes the copy of a file outlast the others.
+// Keep marks a cached file to be evicted last.
 func (c Cache) Keep(name string) {
 	for _, d := range c.list {
 		d.kept = d.kept || d.name == name
 	}
 }
 
-// Remove deletes the copy too.
+// Remove deletes the file and its cached copy.
 func (c Cache) Remove(name string) error {
 	c.drop(name)
 	return c.Store.Remove(name)
 }
 
-// Close deletes all copies.
+// Close deletes all cached copies.
 func (c Cache) Close() {
 	for len(c.list) > 0 {
 		c.drop(c.list[0].name)
@@ -109,6 +109,6 @@ func (c *copies) take(name string) *download {
 
 func (c *copies) drop(name string) {
 	if d := c.take(name); d != nil {
-		_ = d.file.Close() // nothing needs its content
+		_ = d.file.Close() // the file is discarded, so the error does not matter
 	}
 }

@@ -42,14 +42,14 @@ func (d directory) List() (map[string]int64, error) {
 	entries, err := os.ReadDir(d.Path("."))
 	sizes := make(map[string]int64, len(entries))
 	for _, entry := range entries {
-		if info, err := os.Stat(d.Path(entry.Name())); err == nil { // it may be a link, or gone by now
+		if info, err := os.Stat(d.Path(entry.Name())); err == nil { // the entry may be a symlink, or already deleted
 			sizes[entry.Name()] = info.Size()
 		}
 	}
 	return sizes, err
 }
 
-// Write gives the file its name after all of it is on the disk.
+// Write is atomic: it renames the file into place after syncing it to disk.
 func (d directory) Write(name string, write func(*os.File) error) (err error) {
 	file, err := os.CreateTemp(string(d), name+".*.tmp")
 	if err != nil {
@@ -58,7 +58,7 @@ func (d directory) Write(name string, write func(*os.File) error) (err error) {
 	defer func() {
 		if err != nil {
 			_ = file.Close()
-			_ = os.Remove(file.Name()) // what is left over does no harm
+			_ = os.Remove(file.Name()) // a leftover temporary file is harmless
 		}
 	}()
 	if err := write(file); err != nil {
@@ -127,14 +127,15 @@ func (d directory) flock(path string, mode int) (unlock func() error, err error)
 		return nil, fmt.Errorf("open the archive: %w", err)
 	}
 	if err := syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		_ = file.Close() // nothing was done with it
+		_ = file.Close() // the file is unused, so the error does not matter
 		if errors.Is(err, syscall.EWOULDBLOCK) {
 			return nil, fmt.Errorf("%s %w", d, ErrLocked)
 		}
 		return nil, fmt.Errorf("lock the archive %s: %w", d, err)
 	}
 	return func() error {
-		// A program that starts at this moment shares the open file for a while, and the lock with it.
+		// Unlock explicitly: a child process that is being started briefly shares the file descriptor, and thus the
+		// lock.
 		return errors.Join(syscall.Flock(int(file.Fd()), syscall.LOCK_UN), file.Close())
 	}, nil
 }

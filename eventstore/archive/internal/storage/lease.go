@@ -12,7 +12,7 @@ import (
 
 const (
 	leaseName = "lock.json"
-	leaseTime = 15 * time.Second // after its last renewal, a lease is free
+	leaseTime = 15 * time.Second // a lease expires this long after its last renewal
 	renewal   = 2 * time.Second
 )
 
@@ -43,7 +43,7 @@ func (b *bucket) Lock() (unlock func() error, err error) {
 	return unlock, nil
 }
 
-// leaseText differs each time, and so does the version of the lease.
+// leaseText returns random content for the lease object, so that each write gives it a new version.
 func leaseText() []byte { return fmt.Appendf(nil, "{\"lease\": %q}\n", rand.Text()) }
 
 // acquire watches an existing lease until it is released, renewed or expired.
@@ -93,7 +93,8 @@ func (b *bucket) hold(version Version, stop <-chan struct{}) {
 	}
 }
 
-// probe tries two writes to the lease that have to fail. Some servers accept conditions and ignore them.
+// probe checks that the server enforces conditional writes, by trying two that must fail. Some servers accept
+// conditions but ignore them.
 func (b *bucket) probe() error {
 	if b.probed.Load() {
 		return nil

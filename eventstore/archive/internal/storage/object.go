@@ -16,11 +16,11 @@ const resumptions = 3
 type object struct {
 	bucket *bucket
 	name   string
-	size   int64 // where Read ends; UnknownSize until the first response
-	offset int64 // of the next Read
+	size   int64 // the object's size; UnknownSize until the first response
+	offset int64 // offset of the next Read
 
 	version Version
-	age     time.Duration // at the time of the response, by the server's clock
+	age     time.Duration // the object's age when the response was sent, by the server's clock
 
 	body   io.ReadCloser // nil: there is no open response
 	cancel context.CancelFunc
@@ -105,7 +105,7 @@ func (o *object) ReadAt(p []byte, offset int64) (int, error) {
 
 func (o *object) Close() error {
 	if o.body != nil {
-		_ = o.body.Close() // it was only read
+		_ = o.body.Close() // errors do not matter after reading
 		o.cancel()
 		o.body = nil
 	}

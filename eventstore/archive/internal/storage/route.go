@@ -15,8 +15,8 @@ import (
 	"github.com/minio/minio-go/v7/pkg/signer"
 )
 
-// router sends the requests of the library to the host that the AWS CLI would use, and follows a bucket to its region. The
-// library replaces each Amazon host by one from a table of its own, and follows no bucket once a region is set.
+// router sends the S3 library's requests to the host that the AWS CLI would use, and follows region redirects. By
+// itself, the library replaces Amazon hosts from its own table, and ignores such redirects once a region is set.
 type router struct {
 	next   http.RoundTripper
 	creds  *credentials.Credentials
@@ -29,7 +29,7 @@ var regionPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,62}$`)
 func (r *router) RoundTrip(req *http.Request) (*http.Response, error) {
 	region, _ := r.region.Load().(string)
 	authorization := req.Header.Get("Authorization")
-	if region == "" || !strings.Contains(authorization, "/s3/aws4_request") { // requests for credentials come this way too
+	if region == "" || !strings.Contains(authorization, "/s3/aws4_request") { // credential requests also use this transport
 		return r.next.RoundTrip(req)
 	}
 	if host := r.host(region); host != req.URL.Host || !strings.Contains(authorization, "/"+region+"/s3/aws4_request") {
@@ -52,13 +52,13 @@ func (r *router) RoundTrip(req *http.Request) (*http.Response, error) {
 	return response, nil
 }
 
-// regionOf returns the region that a refusal names, or "".
+// regionOf returns the region named in an error response, or "".
 func regionOf(response *http.Response) string {
 	refusals := []int{http.StatusMovedPermanently, http.StatusFound, http.StatusTemporaryRedirect, http.StatusBadRequest}
 	if !slices.Contains(refusals, response.StatusCode) {
 		return ""
 	}
-	body, _ := io.ReadAll(io.LimitReader(response.Body, 1<<20)) // the library reports a body that is cut
+	body, _ := io.ReadAll(io.LimitReader(response.Body, 1<<20)) // the S3 library reports a truncated body
 	_ = response.Body.Close()
 	response.Body = io.NopCloser(bytes.NewReader(body))
 	var refusal struct{ Region string }

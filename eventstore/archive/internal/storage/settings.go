@@ -94,7 +94,7 @@ func newTransport(secure bool, bundle string) (*http.Transport, error) {
 
 // readProfile returns the settings of the current profile in both shared files.
 func readProfile() (map[string]string, error) {
-	home, _ := os.UserHomeDir() // without one, there are no default files
+	home, _ := os.UserHomeDir() // without a home directory, there are no default files
 	name := cmp.Or(os.Getenv("AWS_PROFILE"), "default")
 	settings, found := map[string]string{}, name == "default"
 	for _, shared := range [][2]string{{"AWS_CONFIG_FILE", "config"}, {"AWS_SHARED_CREDENTIALS_FILE", "credentials"}} {
@@ -130,7 +130,8 @@ func readProfile() (map[string]string, error) {
 	return settings, nil
 }
 
-// providerOf chooses one source of credentials. The library's chain would hide the errors of each, and go on anonymously.
+// providerOf chooses one credentials provider. The library's provider chain would hide their errors, and fall back to
+// anonymous access.
 func providerOf(profile map[string]string) (credentials.Provider, error) {
 	set := func(name string) bool { return os.Getenv(name) != "" }
 	switch {

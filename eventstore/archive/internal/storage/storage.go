@@ -17,7 +17,7 @@ type Store interface {
 	fmt.Stringer
 	// With returns the same store under another context.
 	With(ctx context.Context) Store
-	// Path returns the location of a file, for messages.
+	// Path returns the location of a file, for error messages.
 	Path(name string) string
 	// Create makes the directory if it is missing. A bucket has to exist.
 	Create() error
@@ -65,11 +65,12 @@ var (
 
 var schemePattern = regexp.MustCompile(`^([A-Za-z][A-Za-z0-9+.-]*)://(.*)$`)
 
-// At returns the store at a location: a directory, or s3://bucket/prefix. It makes no request. ctx bounds all later ones.
+// At returns the store at a location: a directory, or s3://bucket/prefix. It makes no request. ctx applies to all later
+// requests.
 func At(ctx context.Context, location string) (Store, error) {
 	parts := schemePattern.FindStringSubmatch(location)
 	switch {
-	case parts == nil && strings.HasPrefix(strings.ToLower(location), "s3:"): // it would become a local directory
+	case parts == nil && strings.HasPrefix(strings.ToLower(location), "s3:"): // a mistyped S3 URL would otherwise be taken for a local directory
 		return nil, errors.New("a bucket is written s3://bucket/prefix, with two slashes; begin the path of a directory with ./")
 	case parts == nil:
 		return directory(location), nil

@@ -118,6 +118,6 @@ test('a page publishes, consumes and subscribes', { skip }, async () => {
     await ended
     server.closeAllConnections()
     server.close()
-    await rm(profile, { recursive: true, force: true, maxRetries: 20 }) // its other processes may still write
+    await rm(profile, { recursive: true, force: true, maxRetries: 20 }) // retry: the browser's child processes may still be writing
   }
 })

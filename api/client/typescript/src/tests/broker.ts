@@ -83,7 +83,7 @@ export function listen(server: Server): Promise<number> {
   })
 }
 
-/** A client that says nothing of what it survives. */
+/** A client that logs no warnings. */
 export function quiet(url = broker.url, options: ClientOptions = {}): Client {
   return new Client(url, { warn: () => {}, ...options })
 }

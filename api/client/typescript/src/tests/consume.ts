@@ -135,7 +135,7 @@ test('a slow handler keeps its lease, and may finish after the stop', async () =
     { signal: stop.signal },
   )
   assert.equal(handled, 1)
-  // The end of the connection gives the others back. Until the broker sees it, they may be sent once more.
+  // Closing the connection releases the other messages. Until the broker notices, it may send them once more.
   await until(async () => isDeepStrictEqual(await counts('slow'), { ...none, ready: 2 }))
 })
 

@@ -83,7 +83,7 @@ function* breaks(name: string, before: ts.Type, after: ts.Type): Generator<strin
   }
 }
 
-// What does not compile has the type any, which would fit every release.
+// Code that fails to compile gets the type any, which would look compatible with every release.
 const folder = dirname(entries[0] ?? '')
 const sources = program
   .getSourceFiles()

@@ -10,7 +10,7 @@ import { broker, until } from './broker.js'
 const home = join(import.meta.dirname, '../..')
 const run = promisify(execFile)
 
-// A program with types, and without those of Node.js.
+// A TypeScript program that is compiled without the types of Node.js.
 const typed = `import { Client, type Delivery, LeatError } from 'leat-client'
 const leat = new Client('http://127.0.0.1:8080')
 const total = ({ payload }: Delivery<{ price: number }>): number => payload.price
@@ -24,7 +24,7 @@ test('the package works in a new folder, as its README says', async () => {
   const folder = await mkdtemp(join(tmpdir(), 'leat-package-'))
   try {
     const packed = await run('npm', ['pack', '--silent', '--ignore-scripts', '--pack-destination', folder], { cwd: home })
-    await writeFile(join(folder, 'package.json'), '{}') // or else npm looks for one in the folders above
+    await writeFile(join(folder, 'package.json'), '{}') // or npm would use the package.json of a parent folder
     await run('npm', ['install', '--offline', '--no-audit', '--no-fund', `./${packed.stdout.trim()}`], { cwd: folder })
     await writeFile(join(folder, 'typed.mts'), typed)
     const strict = ['--noEmit', '--strict', '--skipLibCheck', '--module', 'nodenext', '--lib', 'es2022,dom', 'typed.mts']

@@ -6,7 +6,7 @@ import { broker, Cutter, quiet, until } from './broker.js'
 // the broker is killed.
 test('broken connections lose nothing and double nothing', async () => {
   const direct = quiet()
-  await direct.declare('torn', { policy: { lease: '2s', maxDeliveries: 0, retry: { maxDelay: '1s' } } }) // a cut counts for the messages in handlers
+  await direct.declare('torn', { policy: { lease: '2s', maxDeliveries: 0, retry: { maxDelay: '1s' } } }) // a disconnect counts an attempt
   await direct.declare('torn.stream', { kind: 'stream' })
   const cutter = await new Cutter().start()
   cutter.bytes = () => Math.round(10 ** (2 + 4 * Math.random()))
