@@ -96,7 +96,7 @@ $$;
 -- the republish with its new progress. If another transaction has locked one of the page's routing keys or streams,
 -- nothing is published and the error is busy; a smaller page may then succeed. timeout_ms is how long to wait for a
 -- stream. If it is null, this is a dry run that only counts the messages.
-create function leat_core.republish(r leat.republishes, actor text, size integer, patience integer) returns leat.republishes
+create function leat_core.republish(r leat.republishes, actor text, size integer, timeout_ms integer) returns leat.republishes
 language plpgsql set search_path = '' set enable_seqscan = off set enable_bitmapscan = off as $$
 declare
     stored leat.republishes;
@@ -107,7 +107,7 @@ declare
     dead   bigint := 0;
     busy   boolean;
 begin
-    if patience is not null then
+    if timeout_ms is not null then
         perform pg_advisory_xact_lock_shared(leat_core.lock_class('erase'), 1);
         select x.* into stored from leat.republishes x where x.id = r.id for update nowait;
         if not found then
@@ -140,17 +140,17 @@ begin
         from listed m
         full join leat_core.contents_at(array(select l.origin from listed l)) with ordinality o on o.ordinality = m.turn -- a full join prevents a nested loop plan
     ) m;
-    if patience is null then
+    if timeout_ms is null then
         places := array(
             select m.n from unnest(page.messages) m where m.mode in ('standard', 'fifo', 'stream')
             union all
-            select unnest((leat_core.route(entry.id, array_agg(m.routing_key), array_agg(m.headers), array_agg(m.origin_id))).ns)
+            select unnest((leat_core.route(entry.id, array_agg(m.routing_key), array_agg(m.headers), array_agg(m.origin_id))).msg_indexes)
             from unnest(page.messages) m
             having count(*) > 0);
     else
         select coalesce(array_agg(i.n) filter (where i.status = 'stored'), '{}'), count(*) filter (where i.dead), bool_or(i.status = 'busy')
         into places, dead, busy
-        from leat_core.write_copies(page.messages, 'republish', false, patience) i;
+        from leat_core.write_copies(page.messages, 'republish', false, timeout_ms) i;
         if busy then
             raise exception 'somebody publishes to where messages from % on go', page.messages[1].parent_id using errcode = '55P03';
         end if;
@@ -170,7 +170,7 @@ begin
     end if;
     r.finished := r.next > r.last;
     r.changed_at := clock_timestamp();
-    if patience is not null then
+    if timeout_ms is not null then
         perform leat_core.append(case when r.finished then 'republish.finished' else 'republish.advanced' end::leat.event_kind, r.target_id,
             actor, null, jsonb_strip_nulls(to_jsonb(r)));
         update leat.republishes x

@@ -95,7 +95,7 @@ $$;
 -- Returns the publish result that leat.dedup stores for each message: an object per copy, plus one without a target if
 -- the message itself was dead-lettered on arrival.
 create function leat_core.answers(
-    size integer, targets leat.channels[], home integer, ns integer[], channels integer[], dead boolean[] default null, out answers jsonb[]
+    size integer, targets leat.channels[], published_to integer, msg_indexes integer[], channels integer[], dead boolean[] default null, out answers jsonb[]
 )
 language plpgsql as $$
 declare
@@ -106,10 +106,10 @@ declare
 begin
     answers := array_fill(null::jsonb, array[size]);
     foreach target in array targets loop
-        alive := case when target.id <> home then leat_core.answer(target.name) end;
+        alive := case when target.id <> published_to then leat_core.answer(target.name) end;
         while channels[i] = target.id loop
             one := case when dead[i] then jsonb_set(coalesce(alive, '[{}]'), '{0,dead}', 'true') else alive end;
-            answers[ns[i]] := coalesce(answers[ns[i]] || one, one);
+            answers[msg_indexes[i]] := coalesce(answers[msg_indexes[i]] || one, one);
             i := i + 1;
         end loop;
     end loop;
@@ -124,10 +124,10 @@ declare
     answers jsonb[];
 begin
     if w.dead is not null then
-        answers := leat_core.answers(cardinality(w.ids), targets, channel, w.ns, w.channels, w.dead);
+        answers := leat_core.answers(cardinality(w.ids), targets, channel, w.msg_indexes, w.channels, w.dead);
         update leat.dedup d
         set answer = answers[array_position(w.ids, d.message_id)]
-        where d.channel_id = channel and d.dedup_id = any (array(select dedup_ids[a.n] from unnest(w.ns, w.dead) a (n, dead) where a.dead));
+        where d.channel_id = channel and d.dedup_id = any (array(select dedup_ids[a.n] from unnest(w.msg_indexes, w.dead) a (n, dead) where a.dead));
     end if;
     select array_agg(case when m.status = 'duplicate' then (
             select d.answer::text from leat.dedup d where d.channel_id = channel and d.dedup_id = m.dedup_id) else m.note end),

@@ -9,11 +9,11 @@
 -- queues in an earlier statement.
 --
 -- With separately, a queue rejects only its own copy, and the message is stored if it has another destination. Rejected
--- copies are removed from the results ns, channels and keys, except those in bounced, which are to be dead-lettered.
+-- copies are removed from the results msg_indexes, channels and keys, except those in bounced, which are to be dead-lettered.
 -- bounced maps queue ids to lists of messages.
 create function leat_core.check_limits(
-    targets leat.channels[], alive boolean, wait boolean, oversized boolean, separately boolean, home integer,
-    inout ns integer[], inout channels integer[], inout keys text[], requests integer[], payloads bytea[],
+    targets leat.channels[], alive boolean, wait boolean, oversized boolean, separately boolean, published_to integer,
+    inout msg_indexes integer[], inout channels integer[], inout keys text[], requests integer[], payloads bytea[],
     inout statuses leat.write_status[], out refusers text[], out bounced jsonb
 )
 language plpgsql as $$ -- runs under its callers' settings
@@ -37,9 +37,9 @@ begin
         merged := false; -- another transaction may hold the queue: then all its messages are busy
         stopped := null;
         for request in
-            select array_agg(a.n) as ns, count(*) as messages, sum(octet_length(payloads[a.n])) as bytes,
+            select array_agg(a.n) as msg_indexes, count(*) as messages, sum(octet_length(payloads[a.n])) as bytes,
                 case when count(*) = 1 and queue.limit_bytes > 0 and queue.amqp is null and not separately then min(a.key) end as key
-            from (select ns[i] as n, keys[i] as key from unnest(array_positions(channels, queue.id)) i) a
+            from (select msg_indexes[i] as n, keys[i] as key from unnest(array_positions(channels, queue.id)) i) a
             where coalesce(statuses[a.n], 'stored') = 'stored'
             group by requests[a.n]
             order by requests[a.n]
@@ -81,7 +81,7 @@ begin
                 refusers := array_fill(null::text, array[cardinality(payloads)]);
                 statuses := coalesce(statuses, leat_core.statuses(cardinality(payloads)));
             end if;
-            foreach n in array request.ns loop
+            foreach n in array request.msg_indexes loop
                 refusers[n] := queue.name;
                 if separately and status = 'queue_full' then
                     refused := refused || n;
@@ -97,11 +97,11 @@ begin
         then
             bounced := coalesce(bounced, '{}') || jsonb_build_object(queue.id, refused);
         else
-            select array_agg(a.n), array_agg(a.channel), array_agg(a.key) into ns, channels, keys
-            from unnest(ns, channels, keys) a (n, channel, key)
+            select array_agg(a.n), array_agg(a.channel), array_agg(a.key) into msg_indexes, channels, keys
+            from unnest(msg_indexes, channels, keys) a (n, channel, key)
             where a.channel <> queue.id or a.n <> all (refused);
             foreach n in array refused loop
-                if queue.id = home or (n = any (ns)) is not true then
+                if queue.id = published_to or (n = any (msg_indexes)) is not true then
                     statuses[n] := 'queue_full';
                 end if;
             end loop;
@@ -114,7 +114,7 @@ $$;
 -- Adds the arrivals that are not dead to the sizes of the targets that have a limit. Older messages make room
 -- for publishes if the overflow policy says so, and in queues of AMQP clients also for dead letters.
 create function leat_core.grow_queues(
-    now_ timestamptz, targets leat.channels[], ns integer[], channels integer[], dead boolean[], origins bigint[],
+    now_ timestamptz, targets leat.channels[], msg_indexes integer[], channels integer[], dead boolean[], origins bigint[],
     ids bigint[], cause text, bounced jsonb
 ) returns void
 language plpgsql as $$ -- runs under its callers' settings
@@ -124,13 +124,13 @@ begin
     foreach queue in array targets loop
         continue when queue.limit_messages + queue.limit_bytes = 0 or queue.id <> all (channels);
         perform leat_core.add_size(queue.id, 1, array(
-            select origins[ns[i]] from unnest(array_positions(channels, queue.id)) i where dead[i] is not true));
+            select origins[msg_indexes[i]] from unnest(array_positions(channels, queue.id)) i where dead[i] is not true));
         if queue.overflow = 'reject' then
             continue when (bounced ? queue.id::text) is not true;
             perform leat_core.bounce(queue, now_, (select min(i) from unnest(ids) i), (
                 select coalesce(range_agg(int8range(ids[i], ids[i], '[]')), '{}')
                 from unnest(array_positions(channels, queue.id)) i
-                where bounced -> queue.id::text @> to_jsonb(ns[i])));
+                where bounced -> queue.id::text @> to_jsonb(msg_indexes[i])));
         elsif cause is null then
             perform leat_core.drop_oldest(queue.id, now_, ids[1]);
         elsif cause = 'dead_letter' and queue.amqp is not null then

@@ -3,7 +3,7 @@
 -- Returns the routes of messages that enter a channel, as leat_core.write_messages takes them. The headers
 -- of a copy are laid over those of its origin.
 create function leat_core.route(
-    channel integer, routing_keys text[], headers jsonb[], origins bigint[], out ns integer[], out channels integer[], out keys text[]
+    channel integer, routing_keys text[], headers jsonb[], origins bigint[], out msg_indexes integer[], out channels integer[], out keys text[]
 )
 language plpgsql stable as $$ -- runs under its callers' settings
 #variable_conflict use_variable
@@ -13,7 +13,7 @@ begin
             select coalesce(m.headers, '{}') || coalesce(m.own, '{}')
             from rows from (unnest(headers), leat_core.contents_at(origins)) m (own));
     end if;
-    select array_agg(r.n), array_agg(r.target_id), array_agg(r.routing_key) into ns, channels, keys
+    select array_agg(r.n), array_agg(r.target_id), array_agg(r.routing_key) into msg_indexes, channels, keys
     from (select * from leat_core.routes_of(array_fill(channel, array[cardinality(routing_keys)]), routing_keys, headers) order by 2, 1) r;
 end
 $$;
@@ -73,10 +73,10 @@ declare
     -- The frontier of the search: the channels that messages reached in the last step, and their keys there. A message
     -- with the header amqp-keys has an element for each key. These are variables, because PostgreSQL can index an array
     -- variable in constant time.
-    at_ns       integer[];
+    at_indexes  integer[];
     at_channels integer[];
     at_keys     text[];
-    own_keys    text[]; -- the keys that copies keep
+    own_keys    text[];  -- the keys that copies keep
     keyed       boolean; -- some message has the header amqp-keys
     -- The links that these messages follow. found_at has indexes of the arrays above.
     found_at    integer[];
@@ -92,26 +92,26 @@ declare
     keys_       text[];
     lengths     integer[];
     -- The messages, and the channels that they have reached in all steps.
-    seen_ns     integer[];
-    seen        integer[];
-    hit         record;
+    seen_indexes integer[];
+    seen         integer[];
+    hit          record;
 begin
     select array_agg(u.n::integer), array_agg(u.channel), array_agg(u.key),
         exists (select from unnest(routes_of.headers) h (headers) where h.headers ? 'amqp-keys')
-    into at_ns, at_channels, own_keys, keyed
+    into at_indexes, at_channels, own_keys, keyed
     from unnest(channels, keys) with ordinality u (channel, key, n)
     join leat.channels c on c.id = u.channel and c.linked;
 
-    while at_ns is not null loop
+    while at_indexes is not null loop
         at_keys := own_keys;
         if keyed then
             select array_agg(k.n), array_agg(k.channel), array_agg(k.key), array_agg(k.own)
-            into at_ns, at_channels, at_keys, own_keys
+            into at_indexes, at_channels, at_keys, own_keys
             from (
-                select a.n, a.channel, a.own as key, a.own from unnest(at_ns, at_channels, own_keys) a (n, channel, own)
+                select a.n, a.channel, a.own as key, a.own from unnest(at_indexes, at_channels, own_keys) a (n, channel, own)
                 union all
                 select a.n, a.channel, k.key #>> '{}', a.own
-                from unnest(at_ns, at_channels, own_keys) a (n, channel, own)
+                from unnest(at_indexes, at_channels, own_keys) a (n, channel, own)
                 cross join lateral jsonb_path_query(routes_of.headers[a.n], '$."amqp-keys"[*] ? (@.type() == "string")') k (key)
             ) k;
         end if;
@@ -200,7 +200,7 @@ begin
             from (
                 select h.channel, h.headers, l.id, l.target_id, l.rewrite_key
                 from (
-                    select distinct u.channel, coalesce(routes_of.headers[u.n], '{}') as headers from unnest(at_ns, at_channels) u (n, channel)
+                    select distinct u.channel, coalesce(routes_of.headers[u.n], '{}') as headers from unnest(at_indexes, at_channels) u (n, channel)
                 ) h
                 join leat.links l on l.source_id = h.channel and l.match = 'headers' and l.enabled
                 -- A cheap prefilter that eliminates most links.
@@ -220,7 +220,7 @@ begin
                           end)
                 offset 0
             ) l
-            join unnest(at_ns, at_channels) with ordinality a (n, channel, i)
+            join unnest(at_indexes, at_channels) with ordinality a (n, channel, i)
                 on a.channel = l.channel and coalesce(routes_of.headers[a.n], '{}') = l.headers;
         end if;
 
@@ -228,41 +228,41 @@ begin
             select found_at || array_agg(a.i::integer), found_links || array_agg(l.id), found_ends || array_agg(l.target_id),
                 found_keys || array_agg(l.rewrite_key)
             into found_at, found_links, found_ends, found_keys
-            from unnest(at_ns, at_channels) with ordinality a (n, channel, i)
+            from unnest(at_indexes, at_channels) with ordinality a (n, channel, i)
             cross join lateral (
                 select l.id, l.target_id, l.rewrite_key
                 from leat.links l
                 where l.source_id = a.channel and l.match = 'unmatched' and l.enabled
                 offset 0
             ) l
-            where (a.n, a.channel) not in (select at_ns[f.i], at_channels[f.i] from unnest(found_at) f (i));
+            where (a.n, a.channel) not in (select at_indexes[f.i], at_channels[f.i] from unnest(found_at) f (i));
         end if;
 
-        select array_agg(m.n) as ns, array_agg(m.target_id) as targets, array_agg(m.key) as keys,
+        select array_agg(m.n) as msg_indexes, array_agg(m.target_id) as targets, array_agg(m.key) as keys,
             array_agg(c.kind <> 'exchange') as keeps, array_agg(c.linked) as linked, bool_or(c.linked) as goes_on
         into hit
         from (
             select distinct on (f.n, f.target_id) f.n, f.target_id, coalesce(f.rewrite_key, own_keys[f.i]) as key
             from (
-                select at_ns[f.i] as n, f.*
+                select at_indexes[f.i] as n, f.*
                 from unnest(found_at, found_links, found_ends, found_keys) f (i, id, target_id, rewrite_key)
             ) f
             order by f.n, f.target_id, f.id
         ) m
         join leat.channels c on c.id = m.target_id and c.deleted_at is null
-        where not exists (select from unnest(seen_ns, seen) s (n, channel) where s.n = m.n and s.channel = m.target_id);
+        where not exists (select from unnest(seen_indexes, seen) s (n, channel) where s.n = m.n and s.channel = m.target_id);
 
         return query
         select h.n, h.target, h.key
-        from unnest(hit.ns, hit.targets, hit.keys, hit.keeps) h (n, target, key, keeps)
+        from unnest(hit.msg_indexes, hit.targets, hit.keys, hit.keeps) h (n, target, key, keeps)
         where h.keeps;
         exit when hit.goes_on is not true;
 
-        seen_ns := seen_ns || hit.ns;
+        seen_indexes := seen_indexes || hit.msg_indexes;
         seen := seen || hit.targets;
         select array_agg(h.n), array_agg(h.target), array_agg(h.key)
-        into at_ns, at_channels, own_keys
-        from unnest(hit.ns, hit.targets, hit.keys, hit.linked) h (n, target, key, linked)
+        into at_indexes, at_channels, own_keys
+        from unnest(hit.msg_indexes, hit.targets, hit.keys, hit.linked) h (n, target, key, linked)
         where h.linked;
     end loop;
 end

@@ -20,9 +20,9 @@ create function leat_core.write_messages(
     channel       integer,
     wait          boolean,
     routing_keys  text[],
-    payloads      bytea[],                    -- null: the messages are copies, see cause
+    payloads      bytea[],                -- null: the messages are copies, see cause
     actors        text[] default null,
-    headers       jsonb[] default null,       -- for copies: overrides of the origin's headers
+    headers       jsonb[] default null,   -- for copies: overrides of the origin's headers
     content_types text[] default null,
     priorities    smallint[] default null,
     due_ats       timestamptz[] default null,
@@ -30,26 +30,26 @@ create function leat_core.write_messages(
     dedup_ids     text[] default null,
     delays        interval[] default null,
     ttls          interval[] default null,
-    requests      integer[] default null,     -- request number; each request is atomic. Null: all form one request
-    patience      integer default 0,
+    requests      integer[] default null, -- request number; each request is atomic. Null: all form one request
+    timeout_ms    integer default 0,
     version       bigint default null,
-    ns            integer[] default null,     -- per route: the index of its message
-    channels      integer[] default null,     -- per route: the target queue or stream
-    keys          text[] default null,        -- per route: the routing key in the target
-    cause         text default null,          -- for copies: dead_letter, redrive or republish
-    source        integer default null,       -- for copies: the source channel
-    parents       bigint[] default null,      -- for copies: their ids in the source channel
-    origins       bigint[] default null,      -- for copies: the messages that hold the payloads
-    expected      bigint[] default null,      -- the version that the message's key must have
-    unchanged     jsonb[] default null,       -- on a request's first message: expected versions by key
-    oversized     boolean default false,      -- a request may be larger than a queue's limit
-    separately    boolean default false,      -- a full queue refuses only its own copy, and is named in the notes
-    sole          integer default null,       -- the target of all messages, in place of the route arrays
-    drained       bigint default null,        -- the id that the broker's claims have reached; null: no consumer waits
+    msg_indexes   integer[] default null, -- per route: the index of its message
+    channels      integer[] default null, -- per route: the target queue or stream
+    keys          text[] default null,    -- per route: the routing key in the target
+    cause         text default null,      -- for copies: dead_letter, redrive or republish
+    source        integer default null,   -- for copies: the source channel
+    parents       bigint[] default null,  -- for copies: their ids in the source channel
+    origins       bigint[] default null,  -- for copies: the messages that hold the payloads
+    expected      bigint[] default null,  -- the version that the message's key must have
+    unchanged     jsonb[] default null,   -- on a request's first message: expected versions by key
+    oversized     boolean default false,  -- a request may be larger than a queue's limit
+    separately    boolean default false,  -- a full queue refuses only its own copy, and is named in the notes
+    sole          integer default null,   -- the target of all messages, in place of the route arrays
+    drained       bigint default null,    -- the id that the broker's claims have reached; null: no consumer waits
     consumer      text default null,
-    lease         interval default null,      -- null: the queue's lease
-    latest_cause  bigint default null,        -- the greatest cause in extras; null: unknown
-    extras        jsonb[] default null        -- further data of the events: causedBy, in ascending order, and what a message corrects
+    lease         interval default null,  -- null: the queue's lease
+    latest_cause  bigint default null,    -- the greatest cause in extras; null: unknown
+    extras        jsonb[] default null    -- further data of the events: causedBy, in ascending order, and what a message corrects
 ) returns leat.written
 language plpgsql
 set search_path = ''
@@ -59,23 +59,27 @@ set enable_seqscan = off
 set enable_bitmapscan = off as $$
 #variable_conflict use_variable
 declare
-    size     integer := cardinality(routing_keys);
-    w        leat.written;
-    step     record;
-    lost     boolean;             -- the queue views are lost or being rebuilt
-    entry    leat.channels;
-    target   leat.channels;       -- the single target, or else the channel published to
-    r        leat.routing;        -- unset if all messages go to target, which then needs no locks
-    ids      bigint[];
-    statuses leat.write_status[]; -- null: all messages are stored
-    offsets  bigint[];
-    data     jsonb[];
-    arrived  bigint[];            -- the id of each arrival
-    alike    boolean;             -- the messages arrive only in target, as one parcel
-    parcels  leat.parcel[];
-    bounced  jsonb;               -- see leat_core.check_limits
-    now_     timestamptz;
-    done     text;
+    -- Brokers of earlier releases pass these two by name, and have to reach leat_core.fence to get a retryable error.
+    single_target alias for sole;
+    claimed_upto  alias for drained;
+
+    size        integer := cardinality(routing_keys);
+    w           leat.written;
+    step        record;
+    views_lost  boolean;             -- the queue views are lost or being rebuilt
+    entry       leat.channels;
+    target      leat.channels;       -- the single target, or else the channel published to
+    r           leat.routing;        -- unset if all messages go to target, which then needs no locks
+    ids         bigint[];
+    statuses    leat.write_status[]; -- null: all messages are stored
+    offsets     bigint[];
+    data        jsonb[];
+    arrival_ids bigint[];            -- the id of each arrival
+    one_parcel  boolean;             -- the messages arrive only in target, as one parcel
+    parcels     leat.parcel[];
+    bounced     jsonb;               -- see leat_core.check_limits
+    now_        timestamptz;
+    done        text;
 begin
     -- 1. Find the channel. The lock keeps it, and every channel that its links reach, from being deleted.
     -- The next statement sees any deletion that the lock has waited for.
@@ -87,13 +91,13 @@ begin
         w.statuses := leat_core.statuses(size, 'busy');
         return w;
     end if;
-    if sole is null then -- fetching a whole row is cheaper than fetching its columns
+    if single_target is null then -- fetching a whole row is cheaper than fetching its columns
         select c as entry, c as target into step from leat.channels c
         where c.id = channel and c.deleted_at is null and exists (select from leat.views_alive v where v.low_until is null);
     else
         select c as entry, (
             select t from leat.channels t
-            where t.id = sole and exists (select from leat.route_versions v where v.channel_id = channel and v.version = version)) as target
+            where t.id = single_target and exists (select from leat.route_versions v where v.channel_id = channel and v.version = version)) as target
         into step from leat.channels c
         where c.id = channel and c.deleted_at is null and exists (select from leat.views_alive v where v.low_until is null);
     end if;
@@ -106,23 +110,23 @@ begin
             w.statuses := leat_core.statuses(size, 'no_channel');
             return w;
         end if;
-        lost := leat_core.check_views(publishing => cause is null);
+        views_lost := leat_core.check_views(publishing => cause is null);
     end if;
 
     -- 2. Route and lock. Ids are drawn afterwards, so they follow the commit order within a key or stream.
     -- A single standard queue without a limit needs neither a list of arrivals nor locks.
     if (target.mode = 'standard' and target.limit_messages + target.limit_bytes = 0
-        and (sole is not null or not entry.linked and version is null)) is not true
+        and (single_target is not null or not entry.linked and version is null)) is not true
     then
-        r := leat_core.find_arrivals(entry, routing_keys, headers, origins, version, sole, target, ns, channels, keys);
-        sole := null;
+        r := leat_core.find_arrivals(entry, routing_keys, headers, origins, version, single_target, target, msg_indexes, channels, keys);
+        single_target := null;
         target := entry;
         if coalesce(r.fifos, r.streams, r.limited) is not null then
-            statuses := leat_core.hold_keys(size, r.ns, r.channels, r.keys, r.fifos, r.streams || case when cause is null then r.limited end,
-                wait, patience);
+            statuses := leat_core.hold_keys(size, r.msg_indexes, r.channels, r.keys, r.fifos, r.streams || case when cause is null then r.limited end,
+                wait, timeout_ms);
         end if;
-    elsif sole is not null then
-        r.linked := array[sole];
+    elsif single_target is not null then
+        r.linked := array[single_target];
         r.names := array[target.name];
     end if;
     if current_setting('transaction_isolation') <> 'read committed' then
@@ -148,23 +152,23 @@ begin
             end if;
             step := leat_core.deduplicate(entry, now_, wait, dedup_ids, routing_keys, payloads, content_types, headers,
                 case
-                    when sole is not null then array_fill(leat_core.answer(target.name), array[size])
-                    when r.names is not null then leat_core.answers(size, r.targets, channel, r.ns, r.channels) end,
+                    when single_target is not null then array_fill(leat_core.answer(target.name), array[size])
+                    when r.names is not null then leat_core.answers(size, r.targets, channel, r.msg_indexes, r.channels) end,
                 ids, statuses);
             ids := step.ids;
             statuses := step.statuses;
         end if;
         if r.limited is not null then
-            if wait and lost then -- a caller that waits for locks has no way to retry a busy message
+            if wait and views_lost then -- a caller that waits for locks has no way to retry a busy message
                 perform leat_core.need_views();
-                lost := false;
+                views_lost := false;
             end if;
-            step := leat_core.check_limits(r.targets, lost is not true, wait, oversized, separately, channel, r.ns, r.channels, r.keys,
+            step := leat_core.check_limits(r.targets, views_lost is not true, wait, oversized, separately, channel, r.msg_indexes, r.channels, r.keys,
                 requests, payloads, leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses));
             statuses := step.statuses;
             if step.refusers is not null then
                 w.notes := step.refusers;
-                r.ns := step.ns;
+                r.msg_indexes := step.msg_indexes;
                 r.channels := step.channels;
                 r.keys := step.keys;
                 bounced := step.bounced;
@@ -180,39 +184,39 @@ begin
     end if;
 
     -- 4. Pack into parcels. New messages that share their attributes and go to one queue already form a single parcel.
-    alike := cause is null and statuses is null and size <= 1000 and case
-        when sole is null then r.names is null and entry.kind = 'queue'
+    one_parcel := cause is null and statuses is null and size <= 1000 and case
+        when single_target is null then r.names is null and entry.kind = 'queue'
         else actors is null or (actors[1] = all (actors)) is true end; -- a message.copied event has a single actor
-    if alike and sole is null then
+    if one_parcel and single_target is null then
         parcels := array[leat_core.parcel(channel, target.mode, target.key_concurrency, routing_keys, ids)];
-    elsif alike then
+    elsif one_parcel then
         for n in 1 .. size loop
-            arrived[n] := nextval('leat.position_seq');
+            arrival_ids[n] := nextval('leat.position_seq');
         end loop;
-        parcels := array[leat_core.parcel(sole, 'standard', target.key_concurrency, routing_keys, arrived, ids, null, actors[1])];
+        parcels := array[leat_core.parcel(single_target, 'standard', target.key_concurrency, routing_keys, arrival_ids, ids, null, actors[1])];
     end if;
     if num_nonnulls(priorities, due_ats, expires_ats, delays, ttls) > 0 or target.message_ttl > '0' then
         for n in 1 .. case when coalesce(delays, ttls) is null then 0 else size end loop
             due_ats[n] := coalesce(due_ats[n], now_ + delays[n]);
             expires_ats[n] := coalesce(expires_ats[n], now_ + ttls[n]);
         end loop;
-        if alike then
+        if one_parcel then
             parcels := leat_core.time_parcel(now_, target, parcels[1], priorities, due_ats, expires_ats);
-            alike := parcels is not null;
+            one_parcel := parcels is not null;
         end if;
     end if;
-    if not alike then
+    if not one_parcel then
         if r.targets is null then
-            r.ns := leat_core.series(size);
+            r.msg_indexes := leat_core.series(size);
             r.channels := array_fill(target.id, array[size]);
             r.keys := routing_keys;
             r.targets := array[target];
-            sole := null;
+            single_target := null;
         end if;
         if statuses is not null then
             statuses := leat_core.refuse_requests(channel, requests, dedup_ids, ids, statuses);
-            select array_agg(a.n), array_agg(a.channel), array_agg(a.key) into r.ns, r.channels, r.keys
-            from unnest(r.ns, r.channels, r.keys) a (n, channel, key)
+            select array_agg(a.n), array_agg(a.channel), array_agg(a.key) into r.msg_indexes, r.channels, r.keys
+            from unnest(r.msg_indexes, r.channels, r.keys) a (n, channel, key)
             where statuses[a.n] = 'stored';
         end if;
         if entry.kind = 'stream' and cause is null then
@@ -221,12 +225,12 @@ begin
                 data := leat_core.index_messages(channel, routing_keys, w.versions, offsets, ids, dedup_ids);
             end if;
         end if;
-        arrived := null;
-        if r.ns is not null and (offsets is null or r.names is not null) then
-            step := leat_core.pack(now_, r.targets, case when cause is null then channel end, r.ns, r.channels, r.keys, coalesce(origins, ids),
+        arrival_ids := null;
+        if r.msg_indexes is not null and (offsets is null or r.names is not null) then
+            step := leat_core.pack(now_, r.targets, case when cause is null then channel end, r.msg_indexes, r.channels, r.keys, coalesce(origins, ids),
                 parents, actors, case when cause is not null then headers end, priorities, due_ats, expires_ats, payloads);
             parcels := step.parcels;
-            arrived := step.ids;
+            arrival_ids := step.ids;
         end if;
     end if;
 
@@ -241,7 +245,7 @@ begin
     if extras is not null then
         data := case when data is null and dedup_ids is null then extras else leat_core.add_extras(size, extras, dedup_ids, data) end;
     end if;
-    if coalesce(ids[1], arrived[1]) % 65536 + size + coalesce(cardinality(arrived), 0) >= 65536 then
+    if coalesce(ids[1], arrival_ids[1]) % 65536 + size + coalesce(cardinality(arrival_ids), 0) >= 65536 then
         perform leat_core.make_partitions(ahead => 2); -- brokers create partitions further ahead, but none may be running
     end if;
     insert into leat.events (position, at, kind, channel_id, stream_offset, routing_key, payload, content_type, headers,
@@ -256,9 +260,9 @@ begin
     end if;
 
     -- 6. Project: deliver directly to a waiting consumer, or else add the messages to the queues.
-    if drained is not null and alike and r.limited is null and lost is not true then
+    if claimed_upto is not null and one_parcel and r.limited is null and views_lost is not true then
         lease := least(coalesce(lease, target.lease), nullif(target.processing_timeout, '0'));
-        w.delivery := leat_core.deliver_parcel(now_, target, parcels[1], consumer, now_ + lease, drained);
+        w.delivery := leat_core.deliver_parcel(now_, target, parcels[1], consumer, now_ + lease, claimed_upto);
     end if;
     if w.delivery is not null then
         w.delivered_at := now_;
@@ -269,16 +273,16 @@ begin
         done := leat_core.place_standard(now_, parcels, true);
     elsif parcels is not null then
         if r.fifos is not null then
-            w.dead := leat_core.place_fifo(now_, parcels, r.fifos, coalesce(arrived, ids), lost is not true, wait);
+            w.dead := leat_core.place_fifo(now_, parcels, r.fifos, coalesce(arrival_ids, ids), views_lost is not true, wait);
         end if;
         if coalesce(cardinality(r.fifos || r.streams), 0) < cardinality(r.targets) then
-            done := leat_core.place_standard(now_, parcels, lost is not true);
+            done := leat_core.place_standard(now_, parcels, views_lost is not true);
         end if;
         if r.limited is not null then
-            done := leat_core.grow_queues(now_, r.targets, r.ns, r.channels, w.dead, coalesce(origins, ids), coalesce(arrived, ids), cause, bounced);
+            done := leat_core.grow_queues(now_, r.targets, r.msg_indexes, r.channels, w.dead, coalesce(origins, ids), coalesce(arrival_ids, ids), cause, bounced);
         end if;
     end if;
-    if (wait or cause is not null) and (r.targets is null or r.ns is not null) then -- brokers send the wake-ups for their own publishes
+    if (wait or cause is not null) and (r.targets is null or r.msg_indexes is not null) then -- brokers send the wake-ups for their own publishes
         if exists (select from leat.listeners) then
             done := leat_core.wake(coalesce(r.channels, array[target.id]));
         end if;
@@ -289,12 +293,12 @@ begin
     if r.names is not null then
         w.target_ids := r.linked;
         w.names := r.names;
-        w.copies := case when sole is not null then arrived end;
+        w.copies := case when single_target is not null then arrival_ids end;
     end if;
     if r.targets is not null then
         w.statuses := statuses;
         w.offsets := offsets;
-        w.ns := r.ns;
+        w.msg_indexes := r.msg_indexes;
         w.channels := r.channels;
         w.stale := r.stale;
         if dedup_ids is not null and (w.dead is not null or 'duplicate' = any (statuses)) then
@@ -307,7 +311,7 @@ $$;
 
 -- Writes copies of messages that share their source and their channel. Returns a row for each arrival,
 -- and one for each message that was not stored.
-create function leat_core.write_copies(messages leat.arrival[], cause text, wait boolean, patience integer default 0)
+create function leat_core.write_copies(messages leat.arrival[], cause text, wait boolean, timeout_ms integer default 0)
 returns table (n integer, status leat.write_status, dead boolean)
 language plpgsql set search_path = '' as $$
 declare
@@ -315,12 +319,12 @@ declare
 begin
     w := (
         select leat_core.write_messages(messages[1].channel_id, wait, array_agg(m.routing_key), null, array_agg(m.actor), array_agg(m.headers),
-            priorities => array_agg(m.priority), expires_ats => array_agg(m.expires_at), requests => array_agg(m.request), patience => patience,
+            priorities => array_agg(m.priority), expires_ats => array_agg(m.expires_at), requests => array_agg(m.request), timeout_ms => timeout_ms,
             cause => cause, source => messages[1].source_id, parents => array_agg(m.parent_id), origins => array_agg(m.origin_id))
         from unnest(messages) m
         having count(*) > 0);
     return query
-    select a.n, 'stored'::leat.write_status, a.dead is true from unnest(w.ns, w.dead) a (n, dead)
+    select a.n, 'stored'::leat.write_status, a.dead is true from unnest(w.msg_indexes, w.dead) a (n, dead)
     union all
     select s.n::integer, s.status, false from unnest(w.statuses) with ordinality s (status, n) where s.status <> 'stored';
 end

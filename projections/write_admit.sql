@@ -8,14 +8,14 @@ language sql immutable as $$
 $$;
 
 -- Reports whether the queue views are lost. Refuses a publish while the disk is almost full.
-create function leat_core.check_views(publishing boolean, out lost boolean)
+create function leat_core.check_views(publishing boolean, out views_lost boolean)
 language plpgsql as $$
 begin
     if publishing and exists (select from leat.views_alive v where v.low_until > clock_timestamp()) then
         raise exception 'The disk of the database is almost full, so publishes are refused. Acks and recoveries go on. leat status tells how much space is missing.' using errcode = 'LE080',
             hint = 'Give the database more space, or set a retention of the log.';
     end if;
-    lost := not exists (select from leat.views_alive);
+    views_lost := not exists (select from leat.views_alive);
 end
 $$;
 
@@ -23,8 +23,8 @@ $$;
 -- parameters are those of leat_core.write_messages. target is the row of single_target, if the caller found the routes
 -- to be current.
 create function leat_core.find_arrivals(
-    entry leat.channels, routing_keys text[], headers jsonb[], origins bigint[], version bigint, sole integer, target leat.channels,
-    ns integer[], channels integer[], keys text[]
+    entry leat.channels, routing_keys text[], headers jsonb[], origins bigint[], version bigint, single_target integer, target leat.channels,
+    msg_indexes integer[], channels integer[], keys text[]
 ) returns leat.routing
 language plpgsql as $$
 #variable_conflict use_variable
@@ -39,12 +39,12 @@ declare
     names     text[];
     stale     boolean;
 begin
-    if sole is not null then
-        ns := leat_core.series(size);
-        channels := array_fill(sole, array[size]);
+    if single_target is not null then
+        msg_indexes := leat_core.series(size);
+        channels := array_fill(single_target, array[size]);
         keys := routing_keys;
     end if;
-    if target.id = sole then
+    if target.id = single_target then
         targets := array[target];
     elsif entry.linked or version is not null then
         select array(select c from leat.channels c where c.id = any (channels) order by c.id) into targets
@@ -52,13 +52,13 @@ begin
         where v.channel_id = entry.id and v.version = version;
         if not found then
             stale := true;
-            select f.ns, f.channels, f.keys, array(select c from leat.channels c where c.id = any (f.channels) order by c.id)
-            into ns, channels, keys, targets
+            select f.msg_indexes, f.channels, f.keys, array(select c from leat.channels c where c.id = any (f.channels) order by c.id)
+            into msg_indexes, channels, keys, targets
             from leat_core.route(entry.id, routing_keys, headers, origins) f;
         end if;
     end if;
     if entry.kind <> 'exchange' then
-        ns := leat_core.series(size) || ns;
+        msg_indexes := leat_core.series(size) || msg_indexes;
         channels := array_fill(entry.id, array[size]) || channels;
         keys := routing_keys || keys;
         targets := entry || targets;
@@ -80,7 +80,7 @@ begin
             limited := limited || target.id;
         end if;
     end loop;
-    return row(ns, channels, keys, targets, fifos, streams, versioned, limited, linked, names, stale)::leat.routing;
+    return row(msg_indexes, channels, keys, targets, fifos, streams, versioned, limited, linked, names, stale)::leat.routing;
 end
 $$;
 
@@ -102,21 +102,21 @@ $$;
 -- Takes the append locks for all destinations: per routing key for the queues in fifos, and per channel for those in
 -- serial. A message gets the status busy if another transaction holds any of its locks.
 create function leat_core.hold_keys(
-    size integer, ns integer[], channels integer[], keys text[], fifos integer[], serial integer[], wait boolean, patience integer
+    size integer, msg_indexes integer[], channels integer[], keys text[], fifos integer[], serial integer[], wait boolean, timeout_ms integer
 ) returns leat.write_status[]
 language plpgsql as $$
 declare
-    locks   integer[];
-    refused integer[];
-    before  text;
-    one     integer;
-    room    boolean;
+    locks      integer[];
+    refused    integer[];
+    before     text;
+    channel_id integer;
+    room       boolean;
 begin
-    foreach one in array coalesce(serial, '{}') loop
-        locks := locks || leat_core.append_lock(one, '');
+    foreach channel_id in array coalesce(serial, '{}') loop
+        locks := locks || leat_core.append_lock(channel_id, '');
     end loop;
     if fifos is not null then
-        for i in 1 .. cardinality(ns) loop
+        for i in 1 .. cardinality(msg_indexes) loop
             if channels[i] = any (fifos) then
                 locks := locks || leat_core.append_lock(channels[i], keys[i]);
             end if;
@@ -132,13 +132,13 @@ begin
     refused := leat_core.take_append_locks(locks, wait, room);
     if refused is null then
         return null;
-    elsif patience > 0 then
+    elsif timeout_ms > 0 then
         -- Wait in PostgreSQL's lock queue. Repeated try-locks would starve behind the other publishers of a busy
         -- stream.
         locks := array(select leat_core.append_lock(s, '') from unnest(serial) s intersect select unnest(refused) order by 1);
         before := current_setting('lock_timeout');
         begin
-            perform set_config('lock_timeout', patience || 'ms', true);
+            perform set_config('lock_timeout', timeout_ms || 'ms', true);
             perform leat_core.take_append_locks(locks, true, room);
             perform set_config('lock_timeout', before, true);
             refused := array(select unnest(refused) except select unnest(locks));
@@ -149,7 +149,7 @@ begin
     return array(
         select case when m.n in (
             select a.n
-            from unnest(ns, channels, keys) a (n, channel, key)
+            from unnest(msg_indexes, channels, keys) a (n, channel, key)
             where (a.channel = any (fifos) and leat_core.append_lock(a.channel, a.key) in (select unnest(refused)))
                or (a.channel = any (serial) and leat_core.append_lock(a.channel, '') in (select unnest(refused)))
         ) then 'busy' else 'stored' end::leat.write_status

@@ -52,8 +52,8 @@ $$;
 -- Assigns ids and offsets to arrivals, applies their channels' TTL and maximum priority, and groups them into parcels.
 -- Arrivals in the channel published_to are the messages themselves; all others are copies.
 create function leat_core.pack(
-    now_ timestamptz, targets leat.channels[], home integer,
-    ns integer[], channels integer[], keys text[], -- indexed by arrival; the other arrays are indexed by message
+    now_ timestamptz, targets leat.channels[], published_to integer,
+    msg_indexes integer[], channels integer[], keys text[], -- indexed by arrival; the other arrays are indexed by message
     origins bigint[], parents bigint[], actors text[], headers jsonb[], priorities smallint[], due_ats timestamptz[],
     expires_ats timestamptz[], payloads bytea[],
     out parcels leat.parcel[],
@@ -61,46 +61,46 @@ create function leat_core.pack(
 )
 language plpgsql as $$
 declare
-    target    leat.channels;
-    p         leat.parcel;
-    varied    boolean := num_nonnulls(priorities, due_ats, expires_ats, headers) > 0;
-    copies    boolean;
-    low       integer;      -- index of the target's first arrival
-    high      integer := 0; -- index of its last arrival
-    turns     integer[];    -- the target's arrivals sorted by priority; null: in their given order
-    head      bigint;       -- the offset of the next parcel
-    i         integer;
-    n         integer;
-    m         integer;      -- the message after n
-    p_ids     bigint[];     -- variables grow in place, fields of p would not
-    p_keys    text[];
-    p_origins bigint[];
-    p_parents bigint[];
-    handed    record;
+    target      leat.channels;
+    p           leat.parcel;
+    has_options boolean := num_nonnulls(priorities, due_ats, expires_ats, headers) > 0;
+    copies      boolean;
+    low         integer;      -- index of the target's first arrival
+    high        integer := 0; -- index of its last arrival
+    by_priority integer[];    -- the target's arrivals sorted by priority; null: in their given order
+    head        bigint;       -- the offset of the next parcel
+    i           integer;
+    n           integer;
+    m           integer;      -- the message after n
+    p_ids       bigint[];     -- variables grow in place, fields of p would not
+    p_keys      text[];
+    p_origins   bigint[];
+    p_parents   bigint[];
+    handed      record;
 begin
     foreach target in array targets loop
         low := high + 1;
-        copies := target.id is distinct from home;
+        copies := target.id is distinct from published_to;
         while channels[high + 1] = target.id loop
             high := high + 1;
             if copies then
                 ids[high] := nextval('leat.position_seq');
             else
-                ids[high] := origins[ns[high]];
+                ids[high] := origins[msg_indexes[high]];
             end if;
         end loop;
         continue when high < low or (target.mode = 'stream' and not copies); -- messages published directly to a stream need no parcel
         head := null;
-        turns := null;
+        by_priority := null;
         if target.mode = 'stream' then
-            head := leat_core.take_offset(target.id, high - low + 1, leat_core.payload_bytes(ns[low:high], payloads, origins));
+            head := leat_core.take_offset(target.id, high - low + 1, leat_core.payload_bytes(msg_indexes[low:high], payloads, origins));
         elsif priorities is not null and high > low and target.mode = 'standard' then
-            turns := array(select a from generate_series(low, high) a order by least(coalesce(priorities[ns[a]], 0), target.max_priority), a);
+            by_priority := array(select a from generate_series(low, high) a order by least(coalesce(priorities[msg_indexes[a]], 0), target.max_priority), a);
         end if;
 
         for k in low .. high loop
-            i := coalesce(turns[k - low + 1], k);
-            n := ns[i];
+            i := coalesce(by_priority[k - low + 1], k);
+            n := msg_indexes[i];
             p_ids := p_ids || ids[i];
             p_keys := p_keys || keys[i];
             if copies then
@@ -110,9 +110,9 @@ begin
                 end if;
             end if;
             if k < high and cardinality(p_ids) < 1000 then
-                continue when not (copies or varied);
-                m := ns[coalesce(turns[k - low + 2], k + 1)];
-                continue when (not copies or actors[m] is not distinct from actors[n]) and (not varied or
+                continue when not (copies or has_options);
+                m := msg_indexes[coalesce(by_priority[k - low + 2], k + 1)];
+                continue when (not copies or actors[m] is not distinct from actors[n]) and (not has_options or
                     (priorities[m], due_ats[m], expires_ats[m], headers[m]) is not distinct from (priorities[n], due_ats[n], expires_ats[n], headers[n]));
             end if;
 
@@ -121,7 +121,7 @@ begin
             if head is not null then
                 p.first_offset := head;
                 head := head + cardinality(p_ids);
-            elsif varied or target.message_ttl > '0' then
+            elsif has_options or target.message_ttl > '0' then
                 p.due_at := due_ats[n];
                 p.expires_at := leat_core.expiry(now_, due_ats[n], expires_ats[n], target.message_ttl);
                 p.priority := leat_core.priority(priorities[n], target.mode, target.max_priority);
@@ -132,7 +132,7 @@ begin
                 end if;
             end if;
             parcels := parcels || p;
-            exit when k = cardinality(ns);
+            exit when k = cardinality(msg_indexes);
             p_ids := null;
             p_keys := null;
             p_origins := null;
@@ -183,17 +183,17 @@ $$;
 
 -- Returns the total payload size of the messages with the given indexes. For copies, it reads the payloads from the
 -- log.
-create function leat_core.payload_bytes(ns integer[], payloads bytea[], origins bigint[], out bytes bigint)
+create function leat_core.payload_bytes(msg_indexes integer[], payloads bytea[], origins bigint[], out bytes bigint)
 language plpgsql stable as $$
 declare
     n integer;
 begin
     if payloads is null then
-        select coalesce(sum(octet_length(e.payload)), 0) into bytes from leat_core.contents_at(array(select origins[u] from unnest(ns) u)) e;
+        select coalesce(sum(octet_length(e.payload)), 0) into bytes from leat_core.contents_at(array(select origins[u] from unnest(msg_indexes) u)) e;
         return;
     end if;
     bytes := 0;
-    foreach n in array ns loop
+    foreach n in array msg_indexes loop
         bytes := bytes + octet_length(payloads[n]);
     end loop;
 end
@@ -248,48 +248,48 @@ $$;
 create function leat_core.log_copies(now_ timestamptz, cause text, source integer, parcels leat.parcel[], versioned integer[]) returns void
 language plpgsql as $$
 declare
-    one    leat.parcel;
-    actors text[];
-    routed bigint[]; -- per actor: the position of its message.routed event
-    copies leat.parcel[];
-    froms  bigint[]; -- per parcel: the position of its actor's message.routed event
-    places bigint[]; -- per parcel: the position of its message.copied event
-    numbers jsonb[]; -- per parcel: the key versions of its copies
+    parcel           leat.parcel;
+    actors           text[];
+    routed           bigint[]; -- per actor: the position of its message.routed event
+    copies           leat.parcel[];
+    routed_positions bigint[]; -- per parcel: the position of its actor's message.routed event
+    positions        bigint[]; -- per parcel: the position of its message.copied event
+    key_versions     jsonb[];  -- per parcel: the key versions of its copies
 begin
-    one := parcels[cardinality(parcels)];
-    if cause = 'link' and versioned is null and one.origins is not null and parcels[cardinality(parcels) - 1].origins is null then
+    parcel := parcels[cardinality(parcels)];
+    if cause = 'link' and versioned is null and parcel.origins is not null and parcels[cardinality(parcels) - 1].origins is null then
         -- A single parcel of copies needs no grouping.
-        places := array[nextval('leat.position_seq'), nextval('leat.position_seq')];
+        positions := array[nextval('leat.position_seq'), nextval('leat.position_seq')];
         insert into leat.events (position, at, kind, channel_id, actor, message_ids, data,
             stream_offset, routing_key, priority, due_at, expires_at, origin_ids)
-        values (places[1], now_, 'message.routed', source, one.actor, one.origins, jsonb_build_object('cause', cause, 'to', places[2:]),
+        values (positions[1], now_, 'message.routed', source, parcel.actor, parcel.origins, jsonb_build_object('cause', cause, 'to', positions[2:]),
                 null, null, null, null, null, null),
-            (places[2], now_, 'message.copied', one.channel_id, one.actor, one.ids, leat_core.copied_data(places[1], null, one.routing_key, one.keys),
-                one.first_offset, one.routing_key, one.priority, one.due_at, one.expires_at, one.origins);
+            (positions[2], now_, 'message.copied', parcel.channel_id, parcel.actor, parcel.ids, leat_core.copied_data(positions[1], null, parcel.routing_key, parcel.keys),
+                parcel.first_offset, parcel.routing_key, parcel.priority, parcel.due_at, parcel.expires_at, parcel.origins);
         return;
     end if;
-    foreach one in array parcels loop
-        continue when one.origins is null;
-        if array_position(actors, one.actor) is null then
-            actors := actors || one.actor;
+    foreach parcel in array parcels loop
+        continue when parcel.origins is null;
+        if array_position(actors, parcel.actor) is null then
+            actors := actors || parcel.actor;
             routed := routed || nextval('leat.position_seq');
         end if;
-        copies := copies || one;
-        froms := froms || routed[array_position(actors, one.actor)];
-        places := places || nextval('leat.position_seq');
-        if one.channel_id = any (versioned) then
-            numbers[cardinality(places)] := jsonb_build_object('keyVersions', leat_core.index_copies(one, places[cardinality(places)]));
+        copies := copies || parcel;
+        routed_positions := routed_positions || routed[array_position(actors, parcel.actor)];
+        positions := positions || nextval('leat.position_seq');
+        if parcel.channel_id = any (versioned) then
+            key_versions[cardinality(positions)] := jsonb_build_object('keyVersions', leat_core.index_copies(parcel, positions[cardinality(positions)]));
         end if;
     end loop;
     insert into leat.events (position, at, kind, channel_id, actor, message_ids, data,
         stream_offset, routing_key, priority, due_at, expires_at, headers, origin_ids)
     select routed[a], now_, 'message.routed'::leat.event_kind, source, actors[a],
         array(select distinct unnest(coalesce(copies[i].parents, copies[i].origins)) from (select unnest(r.own) as i) o order by 1),
-        jsonb_build_object('cause', cause, 'to', array(select places[unnest(r.own)])), null, null, null, null, null, null, null
-    from (select a, array_positions(froms, routed[a]) as own from (select generate_subscripts(routed, 1) as a) s) r
+        jsonb_build_object('cause', cause, 'to', array(select positions[unnest(r.own)])), null, null, null, null, null, null, null
+    from (select a, array_positions(routed_positions, routed[a]) as own from (select generate_subscripts(routed, 1) as a) s) r
     union all
-    select places[p.ordinality], now_, 'message.copied', p.channel_id, p.actor, p.ids,
-        leat_core.copied_data(froms[p.ordinality], p.parents, p.routing_key, p.keys) || coalesce(numbers[p.ordinality], '{}'),
+    select positions[p.ordinality], now_, 'message.copied', p.channel_id, p.actor, p.ids,
+        leat_core.copied_data(routed_positions[p.ordinality], p.parents, p.routing_key, p.keys) || coalesce(key_versions[p.ordinality], '{}'),
         p.first_offset, p.routing_key, p.priority, p.due_at, p.expires_at, p.headers, p.origins
     from unnest(copies) with ordinality p;
 end

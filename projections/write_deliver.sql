@@ -2,9 +2,9 @@
 -- ready. The events and the read models are those of a publish followed by a claim.
 
 -- Leases a parcel to a consumer, and returns the delivery. Returns null and changes nothing if a claim could deliver
--- other messages first, or could not deliver these yet. drained is the message id that the broker's claims have
+-- other messages first, or could not deliver these yet. claimed_upto is the message id that the broker's claims have
 -- reached.
-create function leat_core.deliver_parcel(now_ timestamptz, queue leat.channels, p leat.parcel, consumer text, until timestamptz, drained bigint)
+create function leat_core.deliver_parcel(now_ timestamptz, queue leat.channels, p leat.parcel, consumer text, until timestamptz, claimed_upto bigint)
 returns bigint
 language plpgsql as $$ -- runs under its callers' settings
 declare
@@ -23,7 +23,7 @@ begin
             p.expires_at, p.ids, p.origins, drawn, 1, until, consumer
         where ( -- with the ranks listed, the scan skips the index entries of messages that left long ago
             select r.first_id from leat.queue_runs r
-            where r.channel_id = queue.id and r.state = 0 and not r.fifo and r.rank = any ('{0,1,2,3,4,5,6,7,8,9}') and r.first_id > drained
+            where r.channel_id = queue.id and r.state = 0 and not r.fifo and r.rank = any ('{0,1,2,3,4,5,6,7,8,9}') and r.first_id > claimed_upto
             order by r.rank, r.first_id
             limit 1) is null;
     else
