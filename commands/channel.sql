@@ -138,13 +138,13 @@ begin
     return (
         select coalesce(sum(cardinality(r.ids)), 0)
         from (
-            select r.ids from leat.queue_runs r where r.channel_id = channel.id and r.state <= 1
+            select r.ids from leat.queue_runs r where r.channel_id = channel.id and r.state <= $DELAYED
             union all
             select r.ids from leat_core.leased_runs(channel.id, null) r
             union all
-            select r.ids from leat.queue_runs r where r.channel_id = channel.id and r.state = 3 and dead
+            select r.ids from leat.queue_runs r where r.channel_id = channel.id and r.state = $DEAD and dead
             union all -- another transaction may be moving these into the queue
-            select u.ids from leat.unplaced u where u.channel_id = channel.id and (u.state < 3 or dead)
+            select u.ids from leat.unplaced u where u.channel_id = channel.id and (u.state < $DEAD or dead)
         ) r);
 end
 $$;
@@ -224,7 +224,7 @@ begin
         perform leat_core.drop_oldest(channel.id, clock_timestamp());
         if channel.key_concurrency > 0 then
             perform leat_core.unmix_runs(array(
-                select r.ctid from leat.queue_runs r where r.channel_id = channel.id and r.routing_key is null and r.state <= 1 for update));
+                select r.ctid from leat.queue_runs r where r.channel_id = channel.id and r.routing_key is null and r.state <= $DELAYED for update));
         end if;
     end if;
     perform leat_core.record_use(array[channel.id], '0');

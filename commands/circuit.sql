@@ -38,7 +38,7 @@ begin
         end if;
         select coalesce(sum(cardinality(r.ids)), 0) into remaining
         from leat.queue_runs r
-        where r.channel_id = channel.id and r.routing_key = set_circuit.routing_key and r.state = 3 and r.fifo;
+        where r.channel_id = channel.id and r.routing_key = set_circuit.routing_key and r.state = $DEAD and r.fifo;
     elsif changed then
         messages := leat_core.trip_circuit(channel, now_, actor, set_circuit.routing_key, null, 'by hand', '{}');
     end if;

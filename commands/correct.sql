@@ -41,7 +41,7 @@ begin
         coalesce(r.origins[array_position(r.ids, message_id)], message_id) as origin
     into dead
     from leat.queue_runs r
-    where r.channel_id = queue and r.state = 3 and r.first_id <= message_id and message_id = any (r.ids)
+    where r.channel_id = queue and r.state = $DEAD and r.first_id <= message_id and message_id = any (r.ids)
     order by r.first_id desc
     limit 1
     for update nowait;

@@ -42,7 +42,7 @@ func (b Broker) Declared(ctx context.Context, name string) (d Declared, err erro
 const expiringSQL = `-- commands.expiring
 select exists (
     select from leat.queue_runs r
-    where r.expires_at is not null and r.state <= 1 and r.expires_at <= now() and r.channel_id = $1)
+    where r.expires_at is not null and r.state <= ` + stmt.Delayed + ` and r.expires_at <= now() and r.channel_id = $1)
     and exists (select from leat.channels c where c.id = $1 and (c.dead_letter_expired or $2))`
 
 // Expiring reports whether a queue has expired messages that no sweep has dead-lettered yet. With dropped, it also

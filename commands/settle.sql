@@ -162,15 +162,15 @@ begin
     perform leat_core.need_views();
     -- Routing keys that appear after this statement keep their messages: a transaction takes runs
     -- only from lanes that it has locked.
-    lanes := array(select l.routing_key from leat.lanes l where l.channel_id = queue and l.state <> 3 order by l.routing_key for update);
+    lanes := array(select l.routing_key from leat.lanes l where l.channel_id = queue and l.state <> $LANE_GONE order by l.routing_key for update);
     loop
         purged := purged + (leat_core.move_runs(clock_timestamp(), 'message.purged', queue, actor, array(
             select r.ctid from leat.queue_runs r
-            where r.channel_id = queue and r.state <= 1
+            where r.channel_id = queue and r.state <= $DELAYED
               and (not r.fifo or r.routing_key in (select u.key from unnest(lanes) u (key)))
             for update))).size;
         -- A transaction that the statement has waited for may have split runs into new rows.
-        exit when not exists (select from leat.queue_runs r where r.channel_id = queue and r.state <= 1 and not r.fifo and r.first_id <= upto);
+        exit when not exists (select from leat.queue_runs r where r.channel_id = queue and r.state <= $DELAYED and not r.fifo and r.first_id <= upto);
     end loop;
     return purged;
 end

@@ -190,6 +190,6 @@ begin
     -- Messages that expired before the queue did are dead-lettered first, however far behind the sweep is.
     return not leat_core.idle_for(used, span) or channel.dead_letter_expired and exists (
         select from leat.queue_runs r
-        where r.expires_at is not null and r.state <= 1 and r.expires_at <= least(used + span, clock_timestamp()) and r.channel_id = channel.id);
+        where r.expires_at is not null and r.state <= $DELAYED and r.expires_at <= least(used + span, clock_timestamp()) and r.channel_id = channel.id);
 end
 $$;

@@ -208,7 +208,7 @@ func readFunctions(folders []fs.FS) ([]sqlFile, error) {
 			if err != nil {
 				return nil, err
 			}
-			out = append(out, sqlFile{name: p, text: string(text)})
+			out = append(out, sqlFile{name: p, text: stateNames.Replace(string(text))})
 		}
 	}
 	return out, nil

@@ -151,9 +151,9 @@ begin
         from (
             select r.ctid as tid, r.ids
             from generate_series(least(0, 9 - queue.max_priority), 9) k (rank)
-            join leat.queue_runs r on r.channel_id = queue.id and r.state = 0 and not r.fifo and r.rank = k.rank and r.first_id >= first
+            join leat.queue_runs r on r.channel_id = queue.id and r.state = $READY and not r.fifo and r.rank = k.rank and r.first_id >= first
             union all
-            select r.ctid, r.ids from leat.queue_runs r where r.channel_id = queue.id and r.state = 1 and r.first_id > 0 and r.first_id >= first
+            select r.ctid, r.ids from leat.queue_runs r where r.channel_id = queue.id and r.state = $DELAYED and r.first_id > 0 and r.first_id >= first
         ) r
         where refused @> any (r.ids)), refused));
 end

@@ -23,11 +23,11 @@ begin
         order by 1), true);
     if exists (select from leat.unplaced) then
         with gone as (
-            delete from leat.unplaced u where u.channel_id = queue and u.state <= 1 and (u.routing_key = key or key = any (u.keys)) returning u.*
+            delete from leat.unplaced u where u.channel_id = queue and u.state <= $DELAYED and (u.routing_key = key or key = any (u.keys)) returning u.*
         )
         insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, keys, due_at, expires_at, ids, origins, headers, returned)
         select queue, g.fifo, g.first_id, g.state, g.rank, g.routing_key, g.keys, g.due_at, g.expires_at, g.ids, g.origins, g.headers,
-            case when g.state = 0 then leat_core.return_position() end
+            case when g.state = $READY then leat_core.return_position() end
         from gone g;
     end if;
     if channel.mode = 'fifo' then
@@ -70,7 +70,7 @@ begin
         cross join lateral (
             select r.ctid as tid, r.first_id, r.ids[cardinality(r.ids)] as last_id
             from leat.queue_runs r
-            where r.channel_id = channel.id and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = d.delayed and r.routing_key = key
+            where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = d.delayed and r.routing_key = key
               and r.rank = k.rank and r.first_id between coalesce(low, 0) and coalesce(high, 9223372036854775807)
             offset 0
         ) r
@@ -81,7 +81,7 @@ begin
         cross join lateral (
             select r.ctid, r.first_id, r.ids[cardinality(r.ids)]
             from leat.queue_runs r
-            where r.channel_id = channel.id and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = f.delayed and r.routing_key is null
+            where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = f.delayed and r.routing_key is null
               and r.rank = f.rank and r.first_id >= lower(g.ids) and r.first_id < coalesce(upper(g.ids), 9223372036854775807) and key = any (r.keys)
             offset 0
         ) r

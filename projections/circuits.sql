@@ -105,7 +105,7 @@ begin
         from leat.circuits c
         cross join lateral (
             select r.ctid as tid from leat.queue_runs r
-            where r.channel_id = channel and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key = c.routing_key
+            where r.channel_id = channel and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key = c.routing_key
               and r.rank = 9 and not r.ids <@ c.admitted
             offset 0
         ) r
@@ -174,18 +174,18 @@ begin
     while recover and circuit.state <> 'closed' loop
         dead := array(
             select r.ctid from leat.queue_runs r
-            where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = 3 and r.fifo
+            where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo
             for update skip locked);
         exit when cardinality(dead) = (
             select count(*) from leat.queue_runs r
-            where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = 3 and r.fifo);
+            where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo);
         if by <> 'hand' then
             return null;
         end if;
         -- The other transactions may have split these runs. The next pass finds the parts that
         -- are left.
         perform from leat.queue_runs r
-        where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = 3 and r.fifo
+        where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo
         order by r.first_id
         for update;
     end loop;

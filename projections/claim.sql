@@ -25,7 +25,7 @@ language sql stable as $$
     select width_bucket(r.delivery, delivered.deliveries), i.id, coalesce(i.origin, i.id), r.headers, coalesce(r.routing_key, i.key), r.rank, r.deliveries
     from leat.queue_runs r
     cross join lateral (select unnest(r.ids) as id, unnest(r.origins) as origin, unnest(r.keys) as key) i
-    where r.delivery = any (delivered.deliveries) and r.state = 2
+    where r.delivery = any (delivered.deliveries) and r.state = $IN_FLIGHT
     order by 1, r.rank, i.id
 $$;
 
@@ -165,13 +165,13 @@ begin
         -- If all messages come from one run, simple statements are enough.
         if parts = 0 then
             update leat.queue_runs r
-            set state = 2, delivery = drawn[1], deliveries = r.deliveries + 1, due_at = ends[1], owner = consumers[1], returned = null
+            set state = $IN_FLIGHT, delivery = drawn[1], deliveries = r.deliveries + 1, due_at = ends[1], owner = consumers[1], returned = null
             where r.ctid = pick.tid
             returning r.* into run;
         else
             insert into leat.queue_runs as n (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins, headers,
                 delivery, due_at, owner, deliveries, keys)
-            select r.channel_id, r.fifo, r.first_id, 2, r.rank, r.routing_key, r.expires_at, r.ids[:pick.upto], r.origins[:pick.upto],
+            select r.channel_id, r.fifo, r.first_id, $IN_FLIGHT, r.rank, r.routing_key, r.expires_at, r.ids[:pick.upto], r.origins[:pick.upto],
                 r.headers, drawn[1], ends[1], consumers[1], r.deliveries + 1, r.keys[:pick.upto]
             from leat.queue_runs r
             where r.ctid = pick.tid
@@ -192,7 +192,7 @@ begin
         if parts > 0 then
             insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins, headers,
                 delivery, due_at, owner, deliveries, keys)
-            select r.channel_id, r.fifo, r.ids[p.start], 2, r.rank, r.routing_key, r.expires_at, r.ids[p.start:p.upto], r.origins[p.start:p.upto],
+            select r.channel_id, r.fifo, r.ids[p.start], $IN_FLIGHT, r.rank, r.routing_key, r.expires_at, r.ids[p.start:p.upto], r.origins[p.start:p.upto],
                 r.headers, drawn[p.request], ends[p.request], consumers[p.request], r.deliveries + 1, r.keys[p.start:p.upto]
             from unnest(picks) p
             join leat.queue_runs r on r.ctid = p.tid
@@ -200,7 +200,7 @@ begin
         end if;
         if parts < cardinality(picks) then
             update leat.queue_runs r
-            set ids = r.ids[p.start:], origins = r.origins[p.start:], keys = r.keys[p.start:], first_id = r.ids[p.start], state = 2,
+            set ids = r.ids[p.start:], origins = r.origins[p.start:], keys = r.keys[p.start:], first_id = r.ids[p.start], state = $IN_FLIGHT,
                 delivery = drawn[p.request], deliveries = r.deliveries + 1, due_at = ends[p.request], owner = consumers[p.request], returned = null
             from unnest(picks) p
             where r.ctid = p.tid and p.upto = p.size;

@@ -48,9 +48,9 @@ begin
             select r.ids from leat_core.leased_runs(channel.id, floor.delivery) r
             union all
             select r.ids from leat.queue_runs r
-            where r.channel_id = channel.id and r.state = 1 and r.first_id > 0 and coalesce(r.due_at > now_, false) and (r.expires_at <= now_) is not true
+            where r.channel_id = channel.id and r.state = $DELAYED and r.first_id > 0 and coalesce(r.due_at > now_, false) and (r.expires_at <= now_) is not true
             union all
-            select r.ids from leat.queue_runs r where r.expires_at <= now_ and r.state <= 1 and coalesce(r.channel_id = channel.id, false)
+            select r.ids from leat.queue_runs r where r.expires_at <= now_ and r.state <= $DELAYED and coalesce(r.channel_id = channel.id, false)
         ) r;
     end if;
     -- Use the cached count if it belongs to this queue, and if reading the new events is cheaper than recounting.
@@ -69,11 +69,11 @@ begin
         select r.ids, r.expires_at from leat_core.ready_runs(channel.id, channel.max_priority, floor.ids) r where channel.mode = 'standard'
         union all -- due, but not swept yet
         select r.ids, r.expires_at from leat.queue_runs r
-        where (r.state = 2 or (r.state = 1 and not r.fifo)) and r.due_at <= now_ and coalesce(r.state = 1 and r.channel_id = channel.id, false)
-          and (select d.first_id from leat.queue_runs d where d.channel_id = channel.id and d.state = 1 and d.first_id > 0 order by 1 limit 1) > 0
+        where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.due_at <= now_ and coalesce(r.state = $DELAYED and r.channel_id = channel.id, false)
+          and (select d.first_id from leat.queue_runs d where d.channel_id = channel.id and d.state = $DELAYED and d.first_id > 0 order by 1 limit 1) > 0
         union all
         select r.ids, r.expires_at from leat.queue_runs r
-        where r.channel_id = channel.id and r.state <= 1 and (r.state = 0 or r.due_at <= now_) and channel.mode = 'fifo'
+        where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $READY or r.due_at <= now_) and channel.mode = 'fifo'
     ) r;
     since := case when runs > short then 0 end;
     held := null;

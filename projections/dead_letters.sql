@@ -50,7 +50,7 @@ begin
     from (
         select r.first_id, sum(cardinality(r.ids)) over (order by r.first_id rows unbounded preceding) as size
         from leat.queue_runs r
-        where r.channel_id = queue and r.state = 3 and r.first_id > after and leat_core.is_chosen(r, filter)
+        where r.channel_id = queue and r.state = $DEAD and r.first_id > after and leat_core.is_chosen(r, filter)
     ) d
     where d.size >= page
     limit 1;
@@ -60,12 +60,12 @@ begin
         held := leat_core.hold_lanes(queue, array(
             select distinct r.routing_key
             from leat.queue_runs r
-            where r.channel_id = queue and r.state = 3 and r.first_id > after and r.first_id <= upto and leat_core.is_chosen(r, filter)));
+            where r.channel_id = queue and r.state = $DEAD and r.first_id > after and r.first_id <= upto and leat_core.is_chosen(r, filter)));
     end if;
     runs := leat_core.split_runs(array(
         select r.ctid
         from leat.queue_runs r
-        where r.channel_id = queue and r.state = 3 and leat_core.is_chosen(r, filter)
+        where r.channel_id = queue and r.state = $DEAD and leat_core.is_chosen(r, filter)
           and r.first_id > case when held is null then after else 0 end
           and r.first_id <= case when held is null then upto else 9223372036854775807 end
           -- With coalesce, PostgreSQL hashes the keys once instead of joining them.
@@ -92,7 +92,7 @@ begin
                 select from leat.circuits c
                 where c.channel_id = queue and c.routing_key = r.routing_key and c.state <> 'closed') as behind
         from leat.queue_runs r
-        where r.channel_id = queue and r.state = 3 and r.first_id > after and r.first_id <= upto and leat_core.is_chosen(r, filter)
+        where r.channel_id = queue and r.state = $DEAD and r.first_id > after and r.first_id <= upto and leat_core.is_chosen(r, filter)
     ) s;
     busy := remaining - circuit_open;
     if kind = 'message.redriven' then
@@ -127,7 +127,7 @@ begin
     ), found as materialized (
         select r.first_id, r.routing_key, (select range_agg(int8range(i.id, i.id, '[]')) from unnest(r.ids) i (id) where w.ids @> i.id) as ids
         from wanted w
-        join leat.queue_runs r on r.channel_id = queue and r.state = 3 and r.first_id = any (message_ids)
+        join leat.queue_runs r on r.channel_id = queue and r.state = $DEAD and r.first_id = any (message_ids)
     ), missing as materialized (
         select w.ids - coalesce((select range_agg(f.ids) from found f), '{}') as ids from wanted w
     )
@@ -139,7 +139,7 @@ begin
         union all
         select r.first_id, r.routing_key, i.ids
         from missing m
-        join leat.queue_runs r on r.channel_id = queue and r.state = 3 and r.first_id < upper(m.ids)
+        join leat.queue_runs r on r.channel_id = queue and r.state = $DEAD and r.first_id < upper(m.ids)
             and m.ids && int8range(r.first_id, r.ids[cardinality(r.ids)], '[]')
         cross join lateral (select range_agg(int8range(i.id, i.id, '[]')) as ids from unnest(r.ids) i (id) where m.ids @> i.id) i
         where i.ids is not null
@@ -150,7 +150,7 @@ begin
     runs := leat_core.split_runs(array(
         select r.ctid
         from leat.queue_runs r
-        where r.channel_id = queue and r.state = 3 and r.first_id = any (dead.firsts) and (held is null or r.routing_key = any (held))
+        where r.channel_id = queue and r.state = $DEAD and r.first_id = any (dead.firsts) and (held is null or r.routing_key = any (held))
         for update skip locked), dead.ids);
     if kind = 'message.redriven' then
         select r.ids, r.unroutable into done, unroutable from leat_core.copy_dead(channel, now_, actor, leat_core.live_channel(target, 'to'), runs, expires_at => now_ + ttl) r;
@@ -268,7 +268,7 @@ begin
         from (
             select r.ctid as tid
             from leat.queue_runs r
-            where r.channel_id = channel.id and r.state = 3 and r.died_at < channel.kept_from
+            where r.channel_id = channel.id and r.state = $DEAD and r.died_at < channel.kept_from
               and r.died_at >= channel.looked_from
             order by r.died_at
             limit page

@@ -24,7 +24,7 @@ begin
     perform from (
         select distinct r.channel_id, r.routing_key
         from leat.queue_runs r
-        where r.ctid = any (array(select leat_core.runs_of(wanted))) and r.fifo and r.state < 3
+        where r.ctid = any (array(select leat_core.runs_of(wanted))) and r.fifo and r.state < $DEAD
         order by r.channel_id, r.routing_key
     ) k
     cross join lateral (
@@ -171,7 +171,7 @@ begin
             perform leat_core.end_circuit(circuit, now_, actor, false, 'erasure');
         end loop;
         perform leat_core.free_lanes(now_, array[queue.id], locked) where locked <> '{}';
-        delete from leat.lanes l where l.channel_id = queue.id and l.routing_key = any (locked) and l.state = 3;
+        delete from leat.lanes l where l.channel_id = queue.id and l.routing_key = any (locked) and l.state = $LANE_GONE;
         return query select queue.id, unnest(held);
     end loop;
 end
@@ -194,11 +194,11 @@ begin
     -- Other dead letters may share the reason of an erased one.
     if causes is not null then
         update leat.queue_runs q set cause = causes -> q.delivery::text
-        where q.ctid = any (array(select x.ctid from leat.queue_runs x where x.state = 3 and x.cause <> causes -> x.delivery::text for update nowait));
-        if exists (select from leat.queue_runs q where q.state = 3 and q.cause <> causes -> q.delivery::text) then
+        where q.ctid = any (array(select x.ctid from leat.queue_runs x where x.state = $DEAD and x.cause <> causes -> x.delivery::text for update nowait));
+        if exists (select from leat.queue_runs q where q.state = $DEAD and q.cause <> causes -> q.delivery::text) then
             raise exception 'another transaction moves messages whose reason is being erased' using errcode = '55P03';
         end if;
-        update leat.checkpoint_runs q set cause = causes -> q.delivery::text where q.state = 3 and q.cause <> causes -> q.delivery::text;
+        update leat.checkpoint_runs q set cause = causes -> q.delivery::text where q.state = $DEAD and q.cause <> causes -> q.delivery::text;
     end if;
 
     select array_agg(d.channel_id), array_agg(d.dedup_id), array_agg(leat_core.pseudonym(d.dedup_id)) into channels, olds, news

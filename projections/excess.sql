@@ -18,7 +18,7 @@ begin
                     select octet_length(e.payload) from leat_core.event(coalesce(i.origin, i.id)) e) end) over newest as bytes
             from leat.queue_runs r
             cross join lateral unnest(r.ids, r.origins) i (id, origin)
-            where r.channel_id = channel.id and r.state <= 1
+            where r.channel_id = channel.id and r.state <= $DELAYED
             window newest as (order by r.state desc, i.id desc)
         ) m
         where leat_core.excess(m.messages, channel.limit_messages, channel.amqp, 'x-max-length') > 0
@@ -40,7 +40,7 @@ begin
         return (
             select coalesce(sum(cardinality(r.ids)), 0)
             from leat.queue_runs r
-            where r.channel_id = channel.id and r.state = 3 and r.died_at < now_ - channel.dead_letter_retention);
+            where r.channel_id = channel.id and r.state = $DEAD and r.died_at < now_ - channel.dead_letter_retention);
     elsif channel.kind <> 'stream' then
         return 0;
     end if;

@@ -54,7 +54,7 @@ language sql stable as $$
     from generate_series(least(0, 9 - max_priority), 9) k (rank)
     cross join lateral (
         select * from leat.queue_runs r
-        where r.channel_id = queue and r.state = 0 and not r.fifo and r.rank = k.rank and r.first_id >= coalesce(from_ids[k.rank + 1], 0)
+        where r.channel_id = queue and r.state = $READY and not r.fifo and r.rank = k.rank and r.first_id >= coalesce(from_ids[k.rank + 1], 0)
         order by r.first_id
     ) r
 $$;
@@ -62,7 +62,7 @@ $$;
 -- Returns the runs that a queue has in flight. from_delivery is that of a floor, or null.
 create function leat_core.leased_runs(queue integer, from_delivery bigint) returns setof leat.queue_runs
 language sql stable as $$
-    select * from leat.queue_runs r where r.channel_id = queue and r.state = 2 and r.first_id > 0 and r.delivery >= coalesce(from_delivery, 0)
+    select * from leat.queue_runs r where r.channel_id = queue and r.state = $IN_FLIGHT and r.first_id > 0 and r.delivery >= coalesce(from_delivery, 0)
 $$;
 
 -- Counts the dead entries that this session has read from an index. Only the difference between two calls in one
@@ -110,7 +110,7 @@ begin
     elsif channel.mode = 'fifo' then
         select l.head_id into first
         from leat.lanes l
-        where l.channel_id = channel.id and l.state = 0 and l.head_id between coalesce(known.ids[1], 0) and raised.position
+        where l.channel_id = channel.id and l.state = $LANE_READY and l.head_id between coalesce(known.ids[1], 0) and raised.position
         order by l.head_id
         limit 1;
         raised.ids[1] := coalesce(first, raised.position + 1);
@@ -118,7 +118,7 @@ begin
         for place in least(0, 9 - channel.max_priority) + 1 .. 10 loop
             select r.first_id into first
             from leat.queue_runs r
-            where r.channel_id = channel.id and r.state = 0 and not r.fifo and r.rank = place - 1
+            where r.channel_id = channel.id and r.state = $READY and not r.fifo and r.rank = place - 1
               and r.first_id between coalesce(known.ids[place], 0) and raised.position
             order by r.first_id
             limit 1;

@@ -53,7 +53,7 @@ begin
         select e.*
         from leat_core.walk($q$
             select e.position, x.state, x.attempts, e.kind = 'message.delivered', e.due_at, e.expires_at, e.actor, e.at,
-                case when x.state = 3 then e.data - 'stack' end, e.priority, e.message_ids, e.message_ranges
+                case when x.state = $DEAD then e.data - 'stack' end, e.priority, e.message_ids, e.message_ranges
             from leat.events e
             join leat.effects x on x.kind = e.kind
             where e.message_ids is not null $q$ || chosen, parts, fold.channels)
@@ -119,15 +119,15 @@ begin
           and (fold.channels is null or r.channel_id = any (fold.channels))
     )
     select k.id, k.channel_id, c.mode = 'fifo',
-        (case when b.position is null then coalesce(k.state, 0) else b.state end)::smallint,
+        (case when b.position is null then coalesce(k.state, $READY) else b.state end)::smallint,
         coalesce(9 - a.priority, k.rank)::smallint, k.routing_key,
         case when t.recovered is null then k.deliveries else 0 end + coalesce(t.deliveries, 0)::integer,
-        case when b.state = 3 then b.position when coalesce(b.state, 2) = 2 then coalesce(d.position, k.delivery) end,
+        case when b.state = $DEAD then b.position when coalesce(b.state, $IN_FLIGHT) = $IN_FLIGHT then coalesce(d.position, k.delivery) end,
         case when b.position is null then k.due_at else b.due_at end,
-        case when b.state = 3 then null when t.recovered is null then k.expires_at else r.expires_at end,
-        case when coalesce(b.state, 2) = 2 then case when d.position is null then k.owner else d.actor end end,
+        case when b.state = $DEAD then null when t.recovered is null then k.expires_at else r.expires_at end,
+        case when coalesce(b.state, $IN_FLIGHT) = $IN_FLIGHT then case when d.position is null then k.owner else d.actor end end,
         case when b.position is null then k.cause else b.cause end,
-        case when b.position is null then k.died_at when b.state = 3 then b.at end,
+        case when b.position is null then k.died_at when b.state = $DEAD then b.at end,
         k.origin, k.headers
     from known k
     join leat.channels c on c.id = k.channel_id and (c.deleted_at is null or c.id = any (fold.channels)) and c.kind = 'queue'

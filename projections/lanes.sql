@@ -3,9 +3,9 @@
 create function leat_core.lane_runs(queue integer, key text, head bigint)
 returns table (tid tid, first_id bigint, size integer, ids bigint[], due_at timestamptz, expires_at timestamptz)
 language sql stable as $$
-    select r.ctid, r.first_id, cardinality(r.ids), r.ids, case when r.state = 1 then r.due_at end, r.expires_at
+    select r.ctid, r.first_id, cardinality(r.ids), r.ids, case when r.state = $DELAYED then r.due_at end, r.expires_at
     from leat.queue_runs r
-    where r.channel_id = queue and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key = key and r.rank = 9
+    where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key = key and r.rank = 9
       and r.first_id >= case when head = 9223372036854775807 then 0 else head end
     order by r.first_id
 $$;
@@ -56,12 +56,12 @@ begin
         order by l.turn desc
         limit 1
     ) l
-    where l.state <> 3;
+    where l.state <> $LANE_GONE;
 
     with changed as (
         update leat.lanes l
         set turn = default, in_flight = s.in_flight, (state, due_at, head_id, returned) = (
-            select case when s.in_flight > 0 then 2 when h.first_id is null and s.locked then 3 when h.until is not null then 1 else 0 end,
+            select case when s.in_flight > 0 then $LANE_IN_FLIGHT when h.first_id is null and s.locked then $LANE_GONE when h.until is not null then $LANE_WAITING else $LANE_READY end,
                 case when h.first_id is null and s.locked then now_ + interval '1 minute' else h.until end,
                 case when s.in_flight > 0 then s.head else coalesce(h.first_id, 9223372036854775807) end,
                 case when h.first_id is not null and h.until is null then (select leat_core.return_position()) end
@@ -82,7 +82,7 @@ begin
         where l.ctid = s.tid
         returning l.state
     )
-    select exists (select from changed c where c.state <= 1) into ready;
+    select exists (select from changed c where c.state <= $LANE_WAITING) into ready;
 end
 $$;
 
@@ -94,7 +94,7 @@ begin
     perform from (
         select distinct r.channel_id, r.routing_key
         from leat.queue_runs r
-        where r.delivery = any (lock_lanes.deliveries) and r.state = 2 and r.fifo
+        where r.delivery = any (lock_lanes.deliveries) and r.state = $IN_FLIGHT and r.fifo
           -- For many messages, it is cheaper to lock all lanes of the deliveries than to find the
           -- right ones.
           and (cardinality(lock_lanes.message_ids) > 100 or r.ids && lock_lanes.message_ids)
@@ -125,7 +125,7 @@ begin
         left join lateral (
             select l.state from leat.lanes l where l.channel_id = queue and l.routing_key = k.key order by l.turn desc limit 1
         ) l on true
-        where coalesce(l.state, 3) = 3 and leat_core.try_append_lock(leat_core.append_lock(queue, k.key)));
+        where coalesce(l.state, $LANE_GONE) = $LANE_GONE and leat_core.try_append_lock(leat_core.append_lock(queue, k.key)));
     if missing <> '{}' then
         perform leat_core.make_lanes(queue, missing);
     end if;
@@ -139,7 +139,7 @@ begin
             limit 1
             for update skip locked
         ) l
-        where l.state <> 3);
+        where l.state <> $LANE_GONE);
 end
 $$;
 
@@ -150,19 +150,19 @@ create function leat_core.make_lanes(
     queue integer,
     keys  text[],
     head  bigint default 9223372036854775807,
-    state smallint default 0,
+    state smallint default $LANE_READY,
     due   timestamptz default null
 ) returns void
 language plpgsql as $$ -- runs under its callers' settings
 begin
     perform leat_core.need_read_committed('Changing a routing key of a FIFO queue');
     insert into leat.lanes (channel_id, routing_key, head_id, state, due_at, returned)
-    select queue, k.key, head, make_lanes.state, due, case when head < 9223372036854775807 and make_lanes.state = 0 then leat_core.return_position() end
+    select queue, k.key, head, make_lanes.state, due, case when head < 9223372036854775807 and make_lanes.state = $LANE_READY then leat_core.return_position() end
     from unnest(keys) k (key)
     left join lateral (
         select l.state from leat.lanes l where l.channel_id = queue and l.routing_key = k.key order by l.turn desc limit 1
     ) l on true
-    where coalesce(l.state, 3) = 3;
+    where coalesce(l.state, $LANE_GONE) = $LANE_GONE;
 end
 $$;
 
@@ -183,7 +183,7 @@ begin
             limit 1
             for update
         ) l
-        where l.state <> 3;
+        where l.state <> $LANE_GONE;
         exit when found;
         perform leat_core.take_append_locks(array[leat_core.append_lock(queue.id, key)], true);
         perform leat_core.make_lanes(queue.id, array[key]);
@@ -203,11 +203,11 @@ begin
     perform from leat.lanes l where l.channel_id = channel order by l.routing_key for update;
     loop
         runs := array( -- each branch has its own index, so the runs of other queues are not read
-            select r.ctid from leat.queue_runs r where r.channel_id = channel and r.state <= 1
+            select r.ctid from leat.queue_runs r where r.channel_id = channel and r.state <= $DELAYED
             union all
-            select r.ctid from leat.queue_runs r where r.channel_id = channel and r.state = 2 and r.first_id > 0
+            select r.ctid from leat.queue_runs r where r.channel_id = channel and r.state = $IN_FLIGHT and r.first_id > 0
             union all
-            select r.ctid from leat.queue_runs r where r.channel_id = channel and r.state = 3);
+            select r.ctid from leat.queue_runs r where r.channel_id = channel and r.state = $DEAD);
         exit when runs = '{}';
         delete from leat.queue_runs r where r.ctid = any (runs);
     end loop;

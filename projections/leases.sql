@@ -24,7 +24,7 @@ begin
     -- A row lock would make this commit wait for the disk, too. So only late deliveries are locked.
     select array_agg(distinct r.delivery) as deliveries, array_agg(i.id) as ids into late
     from unnest(restart_leases.deliveries, leases) d (delivery, lease)
-    join leat.queue_runs r on r.delivery = d.delivery and r.state = 2
+    join leat.queue_runs r on r.delivery = d.delivery and r.state = $IN_FLIGHT
     cross join lateral unnest(r.ids) i (id)
     where coalesce(r.due_at < now_ + 0.9 * d.lease, false); -- coalesce keeps the planner off the index runs_due
     if late.deliveries is not null then
@@ -37,14 +37,14 @@ begin
             where d.delivery = any (late.deliveries)
         loop
             perform leat_core.move_runs(now_, 'message.extended', queue, 'leat',
-                array(select r.ctid from leat.queue_runs r where r.delivery = one.delivery and r.state = 2), now_ + one.lease + allowance);
+                array(select r.ctid from leat.queue_runs r where r.delivery = one.delivery and r.state = $IN_FLIGHT), now_ + one.lease + allowance);
         end loop;
     end if;
     return query
     select r.delivery, array_agg(i.id), min(r.due_at)
     from leat.queue_runs r
     cross join lateral unnest(r.ids) i (id)
-    where r.delivery = any (restart_leases.deliveries) and r.state = 2
+    where r.delivery = any (restart_leases.deliveries) and r.state = $IN_FLIGHT
     group by r.delivery;
 end
 $$;

@@ -222,7 +222,7 @@ begin
             cross join lateral (
                 select r.ctid as tid, r.first_id
                 from leat.queue_runs r
-                where r.channel_id = queue and r.state = 0 and not r.fifo and r.rank = k.rank and r.first_id < before
+                where r.channel_id = queue and r.state = $READY and not r.fifo and r.rank = k.rank and r.first_id < before
                 order by r.first_id
                 limit most
                 for update skip locked
@@ -233,7 +233,7 @@ begin
             runs := array(
                 select r.ctid
                 from leat.queue_runs r
-                where r.channel_id = queue and r.state = 1 and r.first_id > 0
+                where r.channel_id = queue and r.state = $DELAYED and r.first_id > 0
                 order by r.first_id
                 limit most
                 for update skip locked);
@@ -285,9 +285,9 @@ language sql stable as $$
             coalesce(sum(case when c.limit_bytes > 0 then (
                 select sum(octet_length(e.payload)) from leat_core.contents_at(coalesce(r.origins, r.ids)) e) end), 0)::bigint as bytes
         from (
-            select q.ids, q.origins from leat.queue_runs q where q.channel_id = c.id and q.state <= 1
+            select q.ids, q.origins from leat.queue_runs q where q.channel_id = c.id and q.state <= $DELAYED
             union all
-            select u.ids, u.origins from leat.unplaced u where u.channel_id = c.id and u.state <= 1
+            select u.ids, u.origins from leat.unplaced u where u.channel_id = c.id and u.state <= $DELAYED
         ) r
     ) w
     cross join lateral (

@@ -50,7 +50,7 @@ language sql stable as $$
         from fronts f
         cross join lateral (
             select r.rank, r.first_id from leat.queue_runs r
-            where r.channel_id = queue and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = f.delayed and r.routing_key is null
+            where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = f.delayed and r.routing_key is null
               and r.rank > f.rank
             order by r.routing_key, r.rank, r.first_id
             limit 1
@@ -110,7 +110,7 @@ begin
         perform from generate_series(0, 1) d (delayed)
         cross join lateral (
             select from leat.queue_runs r
-            where r.channel_id = queue and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = d.delayed and r.routing_key is null
+            where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = d.delayed and r.routing_key is null
             offset 0
         ) r
         offset 16 * most limit 1;

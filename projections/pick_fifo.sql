@@ -22,7 +22,7 @@ declare
         select l.ctid as tid, l.routing_key, l.head_id, case when most = 1 then 1 else (
             select sum(r.size) from (select w.size from leat_core.lane_runs(queue, l.routing_key, l.head_id) w limit most) r) end as likely
         from leat.lanes l
-        where l.channel_id = queue and l.state = 0 and l.head_id >= from_id
+        where l.channel_id = queue and l.state = $LANE_READY and l.head_id >= from_id
         order by l.head_id
         for update skip locked;
     keyed cursor for
@@ -36,7 +36,7 @@ declare
             limit 1
             for update skip locked
         ) l
-        where l.state = 0 or (l.state = 1 and l.due_at <= now_);
+        where l.state = $LANE_READY or (l.state = $LANE_WAITING and l.due_at <= now_);
     source  refcursor;
     lane    record;
     run     leat.lane_run;
@@ -176,7 +176,7 @@ begin
     close source;
     if served is not null then
         update leat.lanes l
-        set turn = default, state = 2, in_flight = s.count, due_at = null, returned = null
+        set turn = default, state = $LANE_IN_FLIGHT, in_flight = s.count, due_at = null, returned = null
         from (select unnest(served) as tid, unnest(counts) as count) s
         where l.ctid = s.tid;
     end if;

@@ -17,7 +17,7 @@ begin
             cross join lateral (
                 select r.ctid as tid
                 from leat.queue_runs r
-                where r.channel_id = channel.id and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key is null
+                where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key is null
                   and r.rank = k.rank and r.first_id >= coalesce(from_ids[k.rank + 1], 0) and (any_key or r.keys && routing_keys)
                 order by r.routing_key, r.first_id
                 for update skip locked
@@ -56,7 +56,7 @@ begin
     from generate_series(least(0, 9 - channel.max_priority), 9) k (rank)
     cross join lateral (
         select r.first_id from leat.queue_runs r
-        where r.channel_id = channel.id and r.state = 0 and not r.fifo and r.rank = k.rank and r.first_id >= coalesce(from_ids[k.rank + 1], 0)
+        where r.channel_id = channel.id and r.state = $READY and not r.fifo and r.rank = k.rank and r.first_id >= coalesce(from_ids[k.rank + 1], 0)
         order by r.first_id
         limit 1
     ) f;
@@ -86,12 +86,12 @@ begin
             key := (select min(k) from unnest(few) k where k > key or key is null);
         elsif key is null then
             select r.routing_key into key from leat.queue_runs r
-            where r.channel_id = channel.id and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key is not null and r.first_id >= lowest
+            where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key is not null and r.first_id >= lowest
             order by r.routing_key
             limit 1;
         else
             select r.routing_key into key from leat.queue_runs r
-            where r.channel_id = channel.id and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key > key and r.first_id >= lowest
+            where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key > key and r.first_id >= lowest
             order by r.routing_key
             limit 1;
         end if;
@@ -117,7 +117,7 @@ begin
             cross join lateral (
                 select r.ctid as tid, cardinality(r.ids) as size, r.rank, r.first_id
                 from leat.queue_runs r
-                where r.channel_id = channel.id and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key = k.key
+                where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key = k.key
                   and r.rank = p.rank and r.first_id >= coalesce(from_ids[p.rank + 1], 0) and (r.expires_at is null or r.expires_at > now_)
                 order by r.first_id
                 for update skip locked
@@ -172,7 +172,7 @@ begin
         select r.routing_key from leat_core.ready_runs(queue, channel.max_priority, from_ids) r where channel.mode <> 'fifo'
         union all
         select l.routing_key from leat.lanes l
-        where l.channel_id = queue and l.state = 0 and l.head_id >= coalesce(from_ids[1], 0) and channel.mode = 'fifo'
+        where l.channel_id = queue and l.state = $LANE_READY and l.head_id >= coalesce(from_ids[1], 0) and channel.mode = 'fifo'
         limit cardinality(routing_keys)
     ) f;
     if front.rows < cardinality(routing_keys) then
@@ -185,12 +185,12 @@ begin
     elsif channel.mode = 'fifo' then
         return array(
             select k from unnest(routing_keys) k
-            where (select l.state from leat.lanes l where l.channel_id = queue and l.routing_key = k order by l.turn desc limit 1) = 0);
-    elsif exists (select from leat.queue_runs r where r.channel_id = queue and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key is null) then
+            where (select l.state from leat.lanes l where l.channel_id = queue and l.routing_key = k order by l.turn desc limit 1) = $LANE_READY);
+    elsif exists (select from leat.queue_runs r where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key is null) then
         return routing_keys; -- the claims for these keys will split the mixed runs
     end if;
     return array(
         select k from unnest(routing_keys) k
-        where (select r.first_id from leat.queue_runs r where r.channel_id = queue and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key = k limit 1) > 0);
+        where (select r.first_id from leat.queue_runs r where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key = k limit 1) > 0);
 end
 $$;

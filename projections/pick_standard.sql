@@ -19,7 +19,7 @@ declare
         cross join lateral (
             select r.ctid as tid, cardinality(r.ids) as size
             from leat.queue_runs r
-            where r.channel_id = channel.id and r.state = 0 and not r.fifo and r.rank = k.rank
+            where r.channel_id = channel.id and r.state = $READY and not r.fifo and r.rank = k.rank
               and r.first_id >= coalesce(from_ids[k.rank + 1], 0)
               and (r.expires_at is null or r.expires_at > now_)
             order by r.first_id
@@ -33,7 +33,7 @@ declare
             cross join lateral (
                 select r.first_id
                 from leat.queue_runs r
-                where r.channel_id = channel.id and r.state = 0 and not r.fifo and r.rank = k.rank
+                where r.channel_id = channel.id and r.state = $READY and not r.fifo and r.rank = k.rank
                   and r.first_id >= coalesce(from_ids[k.rank + 1], 0)
                 order by r.first_id
                 limit 1
@@ -46,7 +46,7 @@ declare
         cross join lateral (
             select r.ctid as tid, cardinality(r.ids) as size
             from leat.queue_runs r
-            where r.channel_id = channel.id and r.state = 0 and not r.fifo and r.rank = k.rank and r.first_id >= k.first_id
+            where r.channel_id = channel.id and r.state = $READY and not r.fifo and r.rank = k.rank and r.first_id >= k.first_id
               and (r.expires_at is null or r.expires_at > now_)
             order by r.first_id
             for update skip locked
@@ -60,7 +60,7 @@ declare
         cross join lateral (
             select r.ctid as tid, cardinality(r.ids) as size
             from leat.queue_runs r
-            where r.channel_id = channel.id and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key = k.key
+            where r.channel_id = channel.id and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0 and r.routing_key = k.key
               and r.rank = k.rank and r.first_id >= coalesce(from_ids[k.rank + 1], 0)
               and (r.expires_at is null or r.expires_at > now_)
             order by r.first_id
@@ -81,7 +81,7 @@ begin
         cross join lateral (
             select r.ctid as tid, cardinality(r.ids) as size
             from leat.queue_runs r
-            where r.channel_id = channel.id and r.state = 0 and not r.fifo and r.rank = k.rank
+            where r.channel_id = channel.id and r.state = $READY and not r.fifo and r.rank = k.rank
               and r.first_id >= coalesce(from_ids[k.rank + 1], 0)
               and (r.expires_at is null or r.expires_at > now_)
             order by r.first_id

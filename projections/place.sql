@@ -16,7 +16,7 @@ create function leat_core.standard_runs(now_ timestamptz, parcels leat.parcel[])
 returns table (channel_id integer, fifo boolean, first_id bigint, state integer, rank integer, routing_key text, keys text[],
     due_at timestamptz, expires_at timestamptz, ids bigint[], origins bigint[], headers jsonb)
 language sql immutable as $$
-    select p.channel_id, false, p.ids[low], case when p.due_at > now_ then 1 else 0 end, 9 - coalesce(p.priority, 0),
+    select p.channel_id, false, p.ids[low], case when p.due_at > now_ then $DELAYED else $READY end, 9 - coalesce(p.priority, 0),
         case when p.run_size = 1 then p.keys[low] else p.routing_key end,
         case when p.run_size > 1 and p.routing_key is null then p.keys[low:low + p.run_size - 1] end,
         case when p.due_at > now_ then p.due_at end, p.expires_at, p.ids[low:low + p.run_size - 1], p.origins[low:low + p.run_size - 1], p.headers
@@ -28,7 +28,7 @@ create function leat_core.fifo_runs(now_ timestamptz, parcels leat.parcel[])
 returns table (channel_id integer, fifo boolean, first_id bigint, state integer, rank integer, routing_key text,
     due_at timestamptz, expires_at timestamptz, ids bigint[], origins bigint[], headers jsonb, delivery bigint, cause jsonb, died_at timestamptz)
 language sql immutable as $$
-    select p.channel_id, true, r.ids[1], case when p.death is not null then 3 when p.due_at > now_ then 1 else 0 end, 9, r.key collate "default",
+    select p.channel_id, true, r.ids[1], case when p.death is not null then $DEAD when p.due_at > now_ then $DELAYED else $READY end, 9, r.key collate "default",
         case when p.due_at > now_ then p.due_at end, p.expires_at, r.ids, case when p.origins is not null then r.origins end, p.headers,
         p.death, case when p.death is not null then '{"reason": "circuit_open"}'::jsonb end, case when p.death is not null then now_ end
     from unnest(parcels) p
@@ -51,7 +51,7 @@ declare
 begin
     if alive and cardinality(parcels) = 1 and p.mode = 'standard' and cardinality(p.ids) <= p.run_size and p.due_at is null then -- fast path for a single ready run
         insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, keys, expires_at, ids, origins, headers)
-        values (p.channel_id, false, p.ids[1], 0, 9 - coalesce(p.priority, 0), p.routing_key, case when p.routing_key is null then p.keys end,
+        values (p.channel_id, false, p.ids[1], $READY, 9 - coalesce(p.priority, 0), p.routing_key, case when p.routing_key is null then p.keys end,
             p.expires_at, p.ids, p.origins, p.headers);
     elsif alive then
         insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, keys, due_at, expires_at, ids, origins, headers)
@@ -105,8 +105,8 @@ begin
         insert into leat.lanes (channel_id, routing_key, head_id, state, due_at)
         select distinct on (r.channel_id, r.routing_key) r.*
         from runs r
-        where r.state <= 1 and coalesce((
-            select l.state from leat.lanes l where l.channel_id = r.channel_id and l.routing_key = r.routing_key order by l.turn desc limit 1), 3) = 3
+        where r.state <= $DELAYED and coalesce((
+            select l.state from leat.lanes l where l.channel_id = r.channel_id and l.routing_key = r.routing_key order by l.turn desc limit 1), $LANE_GONE) = $LANE_GONE
         order by r.channel_id, r.routing_key, r.first_id;
     else
         insert into leat.unplaced (channel_id, fifo, first_id, state, rank, routing_key, due_at, expires_at, ids, origins,
@@ -189,7 +189,7 @@ begin
         insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, due_at, expires_at, ids, origins,
             headers, delivery, cause, died_at, keys, returned)
         select g.channel_id, g.fifo, g.first_id, g.state, g.rank, g.routing_key, g.due_at, g.expires_at, g.ids, g.origins,
-            g.headers, g.delivery, g.cause, g.died_at, g.keys, case when g.state = 0 then leat_core.return_position() end
+            g.headers, g.delivery, g.cause, g.died_at, g.keys, case when g.state = $READY then leat_core.return_position() end
         from gone g
         join leat.channels c on c.id = g.channel_id and c.deleted_at is null
         returning 1
@@ -213,7 +213,7 @@ begin
                 headers, delivery, cause, died_at)
             select waiting.channel_id, true, waiting.first_id, waiting.state, waiting.rank, waiting.routing_key, waiting.due_at,
                 waiting.expires_at, waiting.ids, waiting.origins, waiting.headers, waiting.delivery, waiting.cause, waiting.died_at;
-            if waiting.state <= 1 then
+            if waiting.state <= $DELAYED then
                 perform leat_core.make_lanes(waiting.channel_id, array[waiting.routing_key], waiting.first_id, waiting.state, waiting.due_at);
                 -- The circuit of the key may have opened after the publish. Then the sweeper
                 -- looks for these messages.

@@ -15,7 +15,7 @@ declare
 begin
     select r.ctid as tid, r.first_id as id, r.cause ->> 'reason' = 'non_retryable' as final into first
     from leat.queue_runs r
-    where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = 3 and r.fifo
+    where r.channel_id = circuit.channel_id and r.routing_key = circuit.routing_key and r.state = $DEAD and r.fifo
       and (r.cause ->> 'reason' <> 'non_retryable' or r.ids[cardinality(r.ids)] >= circuit.message_id)
     order by r.first_id
     limit 1;
@@ -26,7 +26,7 @@ begin
         return true;
     end if;
     perform from leat.queue_runs r
-    where r.ctid = first.tid and r.state = 3 and r.channel_id = circuit.channel_id and r.first_id = first.id
+    where r.ctid = first.tid and r.state = $DEAD and r.channel_id = circuit.channel_id and r.first_id = first.id
     for update skip locked;
     if not found then
         return false;
@@ -60,7 +60,7 @@ declare
 begin
     select r.ctid into dead
     from leat.queue_runs r
-    where r.channel_id = queue and r.routing_key = key and r.state = 3 and r.fifo and r.first_id <= probe and probe = any (r.ids)
+    where r.channel_id = queue and r.routing_key = key and r.state = $DEAD and r.fifo and r.first_id <= probe and probe = any (r.ids)
     limit 1;
     if not found then
         if idle then
@@ -68,7 +68,7 @@ begin
         end if;
         return false;
     end if;
-    perform from leat.queue_runs r where r.ctid = dead and r.state = 3 and probe = any (r.ids) for update skip locked;
+    perform from leat.queue_runs r where r.ctid = dead and r.state = $DEAD and probe = any (r.ids) for update skip locked;
     if not found then
         return false;
     end if;

@@ -76,7 +76,7 @@ begin
                 cross join lateral (
                     select o.ctid as tid
                     from leat.queue_runs o
-                    where o.delivery = r.delivery and o.state = 2 and (o.routing_key = r.routing_key and o.due_at > now_) is true
+                    where o.delivery = r.delivery and o.state = $IN_FLIGHT and (o.routing_key = r.routing_key and o.due_at > now_) is true
                     for update
                 ) later
                 where r.ctid = any (overdue)));

@@ -21,7 +21,7 @@ begin
     with placed as (
         delete from leat.unplaced
     ), keyed as ( -- the key that all messages of a run must share; null where keys may be mixed
-        select f.*, case when f.fifo or f.state = 3 or f.channel_id = any (by_key) then f.routing_key end as own_key
+        select f.*, case when f.fifo or f.state = $DEAD or f.channel_id = any (by_key) then f.routing_key end as own_key
         from leat_core.fold(count => true) f
     ), folded as (
         -- An island is a sequence of neighbouring messages that can share a run: of a FIFO key, or of a
@@ -36,11 +36,11 @@ begin
             select case when f.origin is null then 8 else 16 end
                 + case when f.own_key is null and f.routing_key <> '' then 4 + octet_length(f.routing_key) else 0 end
         ) b (bytes)
-        window w as (partition by f.channel_id, case when f.fifo or f.state = 3 then f.routing_key end, f.rank order by f.id rows unbounded preceding)
+        window w as (partition by f.channel_id, case when f.fifo or f.state = $DEAD then f.routing_key end, f.rank order by f.id rows unbounded preceding)
     ), numbered as (
         select f.*, max(case when f.begins then f.before end) over w as island
         from folded f
-        window w as (partition by f.channel_id, case when f.fifo or f.state = 3 then f.routing_key end, f.rank order by f.id rows unbounded preceding)
+        window w as (partition by f.channel_id, case when f.fifo or f.state = $DEAD then f.routing_key end, f.rank order by f.id rows unbounded preceding)
     ), filled as (
         -- All messages of an island have the same values, and min() returns this value.
         insert into leat.queue_runs (channel_id, routing_key, keys, rank, fifo, state, deliveries, delivery, due_at, expires_at,
@@ -50,13 +50,13 @@ begin
             case when min(n.routing_key collate "C") <> max(n.routing_key collate "C") then array_agg(n.routing_key order by n.id) end,
             n.rank, bool_and(n.fifo),
             -- A message that has become due meanwhile is ready at once, without a sweep.
-            case when min(n.state) = 1 and min(n.due_at) <= clock_timestamp() and not bool_and(n.fifo) then 0 else min(n.state) end,
+            case when min(n.state) = $DELAYED and min(n.due_at) <= clock_timestamp() and not bool_and(n.fifo) then $READY else min(n.state) end,
             min(n.deliveries), min(n.delivery), min(n.due_at), min(n.expires_at), min(n.owner), (array_agg(n.cause))[1], min(n.died_at),
             min(n.id), array_agg(n.id order by n.id),
             case when bool_or(n.origin is not null) then array_agg(coalesce(n.origin, n.id) order by n.id) end,
             (array_agg(n.headers))[1]
         from numbered n
-        group by n.channel_id, n.own_key, n.rank, n.state = 3, n.island, (n.before - n.island) / 1600, -- the same run sizes as a publish creates
+        group by n.channel_id, n.own_key, n.rank, n.state = $DEAD, n.island, (n.before - n.island) / 1600, -- the same run sizes as a publish creates
             case when n.own_key is null then n.id / leat_core.mixed_width() end
         returning cardinality(ids) as size
     )
@@ -64,14 +64,14 @@ begin
 
     insert into leat.lanes (channel_id, routing_key, head_id, in_flight, state, due_at)
     select l.channel_id, l.routing_key, l.head_id, l.in_flight,
-        case when l.in_flight > 0 then 2 when l.head_due > clock_timestamp() then 1 else 0 end,
+        case when l.in_flight > 0 then $LANE_IN_FLIGHT when l.head_due > clock_timestamp() then $LANE_WAITING else $LANE_READY end,
         case when l.in_flight = 0 and l.head_due > clock_timestamp() then l.head_due end
     from (
         select r.channel_id, r.routing_key, min(r.first_id) as head_id,
-            coalesce(sum(cardinality(r.ids)) filter (where r.state = 2), 0) as in_flight,
-            (array_agg(case when r.state = 1 then r.due_at end order by r.first_id) filter (where r.state <= 1))[1] as head_due
+            coalesce(sum(cardinality(r.ids)) filter (where r.state = $IN_FLIGHT), 0) as in_flight,
+            (array_agg(case when r.state = $DELAYED then r.due_at end order by r.first_id) filter (where r.state <= $DELAYED))[1] as head_due
         from leat.queue_runs r
-        where r.fifo and r.state <= 2
+        where r.fifo and r.state <= $IN_FLIGHT
         group by r.channel_id, r.routing_key
     ) l;
 
@@ -96,7 +96,7 @@ begin
             admitted = case when excluded.message_id = any (c.admitted) then c.admitted else c.admitted || excluded.admitted end
         where c.state not in ('closing', excluded.state);
     insert into leat.lanes (channel_id, routing_key, head_id, state) -- for the probes that are still dead letters
-    select c.channel_id, c.routing_key, c.message_id, 0
+    select c.channel_id, c.routing_key, c.message_id, $LANE_READY
     from leat.circuits c
     where c.state = 'half_open' and not exists (select from leat.lanes l where l.channel_id = c.channel_id and l.routing_key = c.routing_key);
     perform leat_core.mend_sizes();

@@ -21,7 +21,7 @@ begin
             array_agg(p.key order by p.n) filter (where p.key is not null) as keys
         from (
             select r.ctid as tid, i.id, i.n, r.origins[i.n] as origin, r.keys[i.n] as key, wanted @> i.id as wanted,
-                case when r.fifo or r.state < 3 then i.n - row_number() over (partition by r.ctid, wanted @> i.id order by i.n) end as island
+                case when r.fifo or r.state < $DEAD then i.n - row_number() over (partition by r.ctid, wanted @> i.id order by i.n) end as island
             from leat.queue_runs r
             cross join lateral unnest(r.ids) with ordinality i (id, n)
             where r.ctid = any (runs) and not wanted @> int8range(r.first_id, r.ids[cardinality(r.ids)], '[]')
@@ -115,7 +115,7 @@ begin
         return;
     end if;
     perform leat_core.fence();
-    select x.state, x.attempts, coalesce(x.state <= 1, false) as waits, c.limit_messages + c.limit_bytes > 0 as limited,
+    select x.state, x.attempts, coalesce(x.state <= $DELAYED, false) as waits, c.limit_messages + c.limit_bytes > 0 as limited,
         c.message_ttl
     into effect
     from leat.effects x
@@ -129,7 +129,7 @@ begin
             select o.id
             from leat.queue_runs r
             cross join lateral unnest(coalesce(r.origins, r.ids)) o (id)
-            where r.ctid = any (runs) and (r.state <= 1) <> effect.waits));
+            where r.ctid = any (runs) and (r.state <= $DELAYED) <> effect.waits));
     end if;
     for part in
         select array_agg(r.tid) as runs, range_agg(r.span) as ids, sum(r.size) as size,
@@ -141,8 +141,8 @@ begin
         from (
             select r.ctid as tid, r.routing_key, r.first_id, cardinality(r.ids) as size,
                 -- Dead letters are in no lane, unless this event recovers them.
-                r.fifo and (r.state < 3 or effect.attempts is null) as in_lane, r.fifo and r.state = 3 as dead,
-                case when r.state = 2 then r.delivery end as delivery,
+                r.fifo and (r.state < $DEAD or effect.attempts is null) as in_lane, r.fifo and r.state = $DEAD as dead,
+                case when r.state = $IN_FLIGHT then r.delivery end as delivery,
                 case
                     when r.ids[cardinality(r.ids)] - r.first_id < cardinality(r.ids)
                     then int8multirange(int8range(r.first_id, r.ids[cardinality(r.ids)], '[]'))
@@ -166,16 +166,16 @@ begin
         elsif not stay then
             with changed as (
                 update leat.queue_runs r
-                set state = case when effect.state = 1 and due <= now_ and not r.fifo then 0 else effect.state end, -- if already due, make it ready without a sweep
+                set state = case when effect.state = $DELAYED and due <= now_ and not r.fifo then $READY else effect.state end, -- if already due, make it ready without a sweep
                     deliveries = coalesce(r.deliveries + effect.attempts, 0), due_at = due,
-                    returned = case when not r.fifo and (effect.state = 0 or (effect.state = 1 and due <= now_))
+                    returned = case when not r.fifo and (effect.state = $READY or (effect.state = $DELAYED and due <= now_))
                         then (select leat_core.return_position()) end,
                     rank = coalesce(9 - priority, r.rank),
-                    delivery = case effect.state when 2 then r.delivery when 3 then event end,
-                    owner = case when effect.state = 2 then r.owner end,
-                    expires_at = case when effect.attempts is null then expires when effect.state < 3 then r.expires_at end,
-                    cause = case when effect.state = 3 then data - 'stack' end, -- omit the stack trace, which would slow down every scan of dead letters
-                    died_at = case when effect.state = 3 then now_ end
+                    delivery = case effect.state when $IN_FLIGHT then r.delivery when $DEAD then event end,
+                    owner = case when effect.state = $IN_FLIGHT then r.owner end,
+                    expires_at = case when effect.attempts is null then expires when effect.state < $DEAD then r.expires_at end,
+                    cause = case when effect.state = $DEAD then data - 'stack' end, -- omit the stack trace, which would slow down every scan of dead letters
+                    died_at = case when effect.state = $DEAD then now_ end
                 where r.ctid = any (part.runs)
                 returning r.ctid as tid
             )
@@ -195,8 +195,8 @@ begin
     if dead <> '{}' then
         perform leat_core.resume_probes(channel, dead, ids, now_, actor);
     end if;
-    if keys <> '{}' and effect.state is distinct from 2 then
-        if (effect.state is null or (effect.state <= 1 and effect.attempts is not null))
+    if keys <> '{}' and effect.state is distinct from $IN_FLIGHT then
+        if (effect.state is null or (effect.state <= $DELAYED and effect.attempts is not null))
             and exists (select from leat.circuits c where c.channel_id = channel and c.state <> 'closed')
         then
             if effect.state is null then
@@ -205,7 +205,7 @@ begin
                 perform leat_core.kill_waiting(channel, now_, actor, keys);
             end if;
         end if;
-        perform leat_core.free_lanes(now_, array[channel], keys, counts, case when effect.state <= 1 then heads end);
+        perform leat_core.free_lanes(now_, array[channel], keys, counts, case when effect.state <= $DELAYED then heads end);
     end if;
 end
 $$;

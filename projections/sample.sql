@@ -97,7 +97,7 @@ language sql stable as $$
         from (select distinct c.position from candidates c where c.names) c
         cross join lateral (select * from leat_core.active_events() e where e.position = c.position offset 0) e
     ), steps as ( -- a row for each event of each message; that of its arrival has a routing key
-        select e.position as id, e.position, 1 as state, 0 as attempts, coalesce((e.data ->> 'priority')::integer, e.priority, 0) as priority,
+        select e.position as id, e.position, $DELAYED as state, 0 as attempts, coalesce((e.data ->> 'priority')::integer, e.priority, 0) as priority,
             coalesce(e.routing_key, '') as routing_key, case when e.due_at > e.at then e.due_at end as due_at, null::bigint as delivery
         from leat_core.active_events() e
         where e.position >= low and e.position < high and e.kind = 'message.published' and e.channel_id = queue
@@ -108,7 +108,7 @@ language sql stable as $$
         cross join lateral unnest(b.message_ids) with ordinality i (id, place)
         where b.kind = 'message.copied' and i.id >= low and i.id < high
         union all
-        select i.id, b.position, case when x.state = 0 then 1 else x.state end, x.attempts, b.priority, null, b.due_at,
+        select i.id, b.position, case when x.state = $READY then $DELAYED else x.state end, x.attempts, b.priority, null, b.due_at,
             case when b.kind = 'message.delivered' then b.position end
         from batches b
         join leat.effects x on x.kind = b.kind
@@ -151,28 +151,28 @@ begin
                 from (select distinct l.rank, case when is_fifo then l.routing_key end as routing_key from logged l) k
                 cross join lateral (
                     (select r.* from leat.queue_runs r
-                    where not is_fifo and r.channel_id = queue and r.state = 0 and not r.fifo and r.rank = k.rank::smallint
+                    where not is_fifo and r.channel_id = queue and r.state = $READY and not r.fifo and r.rank = k.rank::smallint
                       and r.first_id >= w.low and r.first_id < w.high
                     order by r.first_id desc limit w.most)
                     union all
                     (select r.* from leat.queue_runs r
-                    where is_fifo and r.channel_id = queue and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0
+                    where is_fifo and r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = 0
                       and r.routing_key = k.routing_key and r.rank = k.rank::smallint and r.first_id >= w.low and r.first_id < w.high
                     order by r.first_id desc limit w.most)
                 ) r
                 union all
                 (select r.* from leat.queue_runs r
-                where not is_fifo and r.channel_id = queue and r.state = 1 and r.first_id > 0 and r.first_id >= w.low and r.first_id < w.high
+                where not is_fifo and r.channel_id = queue and r.state = $DELAYED and r.first_id > 0 and r.first_id >= w.low and r.first_id < w.high
                 order by r.first_id desc limit w.most)
                 union all
                 (select r.* from leat.queue_runs r
-                where r.channel_id = queue and r.state = 3 and r.first_id >= w.low and r.first_id < w.high
+                where r.channel_id = queue and r.state = $DEAD and r.first_id >= w.low and r.first_id < w.high
                 order by r.first_id desc limit w.most)
             ) r
             union all
             select r.*
             from (select distinct l.delivery from logged l where l.delivery is not null) l
-            cross join lateral (select r.* from leat.queue_runs r where r.state = 2 and r.delivery = l.delivery offset 0) r
+            cross join lateral (select r.* from leat.queue_runs r where r.state = $IN_FLIGHT and r.delivery = l.delivery offset 0) r
         ) r
         cross join lateral unnest(r.ids, r.keys) i (id, key)
         where r.channel_id = queue and r.ids[cardinality(r.ids)] >= low and i.id >= low and i.id < high
@@ -189,15 +189,15 @@ begin
         where exists (select from lost) and i.id >= low and i.id < high
     ), compared as (
         select coalesce(l.id, v.id) as id, l.state, l.routing_key,
-            (l.state is null and v.id is null) or (l.state, l.rank, l.routing_key, l.deliveries, case when l.state = 2 then l.delivery end, l.due_at)
+            (l.state is null and v.id is null) or (l.state, l.rank, l.routing_key, l.deliveries, case when l.state = $IN_FLIGHT then l.delivery end, l.due_at)
                 is not distinct from
-                (greatest(v.state, 1), v.rank, coalesce(v.routing_key, ''), v.deliveries, case when v.state = 2 then v.delivery end, v.due_at)
+                (greatest(v.state, $DELAYED), v.rank, coalesce(v.routing_key, ''), v.deliveries, case when v.state = $IN_FLIGHT then v.delivery end, v.due_at)
                 and count(*) over (partition by coalesce(l.id, v.id)) = 1 as same
         from logged l
         full join live v on v.id = l.id
     )
-    select c.id, c.same and (not is_fifo or c.state is null or c.state = 3 or coalesce((
-        select true from leat.lanes n where n.channel_id = queue and n.routing_key = c.routing_key and n.state <> 3
+    select c.id, c.same and (not is_fifo or c.state is null or c.state = $DEAD or coalesce((
+        select true from leat.lanes n where n.channel_id = queue and n.routing_key = c.routing_key and n.state <> $LANE_GONE
         order by n.turn desc limit 1), false))
     from compared c
     where not exists (select from logged l where l.id is null)
@@ -205,7 +205,7 @@ begin
     select i.id, false
     from unnest(picked.ids) i (id)
     where picked.channel_id = queue and i.id >= low and i.id < high
-      and not exists (select from logged l where l.id is null or (l.id = i.id and l.state = greatest(picked.state, 1)));
+      and not exists (select from logged l where l.id is null or (l.id = i.id and l.state = greatest(picked.state, $DELAYED)));
 end
 $$;
 

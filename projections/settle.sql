@@ -48,7 +48,7 @@ begin
     if not fifo and cardinality(message_ids) = 1 then
         -- If the message is a whole run, simple statements are enough.
         delete from leat.queue_runs r
-        where r.delivery = ack_many.deliveries[1] and r.state = 2 and r.channel_id = channels[1] and not r.fifo and r.ids = message_ids
+        where r.delivery = ack_many.deliveries[1] and r.state = $IN_FLIGHT and r.channel_id = channels[1] and not r.fifo and r.ids = message_ids
           and coalesce(r.due_at > clock_timestamp(), false); -- coalesce keeps the planner off the index runs_due
         if found then
             done := leat_core.fence();
@@ -73,7 +73,7 @@ begin
     ), deleted as (
         delete from leat.queue_runs r
         using leat_core.ack_groups(channels, ack_many.deliveries, starts, message_ids) a
-        where r.delivery = any (ack_many.deliveries) and r.state = 2 and coalesce(r.due_at > clock_timestamp(), false)
+        where r.delivery = any (ack_many.deliveries) and r.state = $IN_FLIGHT and coalesce(r.due_at > clock_timestamp(), false)
           and r.delivery = a.delivery and r.channel_id = a.channel
           -- The runs of FIFO keys interleave. For the others, comparing a slice is cheaper.
           and (r.ids = a.ids[width_bucket(r.first_id, a.ids):width_bucket(r.first_id, a.ids) + cardinality(r.ids) - 1] or r.fifo and r.ids <@ a.ids)
@@ -96,12 +96,12 @@ begin
             cross join lateral (
                 select o.ctid as tid, cardinality(a.ids) + 1 - width_bucket(o.first_id, a.ids) as size, a.ids[width_bucket(o.first_id, a.ids):] as ids
                 from leat.queue_runs o
-                where o.delivery = a.delivery and o.state = 2 and o.channel_id = a.channel and coalesce(o.due_at > clock_timestamp(), false)
+                where o.delivery = a.delivery and o.state = $IN_FLIGHT and o.channel_id = a.channel and coalesce(o.due_at > clock_timestamp(), false)
                   and o.first_id <= message_ids[a.upto] and o.ids[cardinality(o.ids)] > message_ids[a.upto]
                 offset 0
             ) p
             -- After a wait for its lock, the run may have changed.
-            where r.ctid = p.tid and r.ids[:p.size] = p.ids and cardinality(r.ids) > p.size and coalesce(r.state = 2 and r.delivery = a.delivery, false)
+            where r.ctid = p.tid and r.ids[:p.size] = p.ids and cardinality(r.ids) > p.size and coalesce(r.state = $IN_FLIGHT and r.delivery = a.delivery, false)
             returning p.size, array(select generate_series(a.upto - p.size + 1, a.upto)) as places, r.fifo, r.channel_id, r.routing_key
         loop
             whole.missing := whole.missing - cut.size;
@@ -170,7 +170,7 @@ begin
     with held as materialized (
         select r.ctid as tid, r.*
         from leat.queue_runs r
-        where r.delivery = any (ack_rest.deliveries) and r.state = 2 and coalesce(r.due_at > now_, false) and r.channel_id = any (channels)
+        where r.delivery = any (ack_rest.deliveries) and r.state = $IN_FLIGHT and coalesce(r.due_at > now_, false) and r.channel_id = any (channels)
           and (cardinality(message_ids) > 100 or r.ids && message_ids)
     ), asked as materialized (
         select min(u.n) as n, channels[groups[u.n]] as channel, deliveries[groups[u.n]] as delivery, message_ids[u.n] as id
@@ -236,7 +236,7 @@ begin
         locked := array(
             select r.ctid
             from leat.queue_runs r
-            where r.delivery = any (lock_receipts.deliveries) and r.state = 2 and r.channel_id = any (channels)
+            where r.delivery = any (lock_receipts.deliveries) and r.state = $IN_FLIGHT and r.channel_id = any (channels)
               and (many or r.ids && message_ids)
             order by r.delivery, r.first_id
             for update);
@@ -244,7 +244,7 @@ begin
         -- into other runs.
         exit when not exists (
             select from leat.queue_runs r
-            where r.delivery = any (lock_receipts.deliveries) and r.state = 2 and r.channel_id = any (channels)
+            where r.delivery = any (lock_receipts.deliveries) and r.state = $IN_FLIGHT and r.channel_id = any (channels)
               and (many or r.ids && message_ids) and (r.ctid in (select unnest(locked))) is not true);
     end loop;
 end
@@ -276,7 +276,7 @@ begin
     into found_
     from leat.queue_runs r
     cross join lateral unnest(r.ids) i (id)
-    where r.delivery = any (hold_receipts.deliveries) and r.state = 2 and r.channel_id = queue
+    where r.delivery = any (hold_receipts.deliveries) and r.state = $IN_FLIGHT and r.channel_id = queue
       and (cardinality(hold_receipts.message_ids) > 100 or r.ids && hold_receipts.message_ids)
       and coalesce(r.due_at > now_, false) -- coalesce keeps the planner off the index runs_due
       and ((r.delivery, i.id) in (select u.* from unnest(hold_receipts.deliveries, hold_receipts.message_ids) u)) is true;

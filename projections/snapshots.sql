@@ -141,11 +141,11 @@ begin
             array_agg(x.id - x.origin) filter (where x.origin is not null) as origins,
             array_agg(x.copied) filter (where x.origin is not null) as copied,
             array_agg(x.changed) filter (where x.changed is not null) as changed,
-            array_agg(x.delivered) filter (where x.state = 2) as delivered,
+            array_agg(x.delivered) filter (where x.state = $IN_FLIGHT) as delivered,
             array_agg(x.recovered) filter (where x.recovered is not null) as recovered,
             array_agg(x.attempts) filter (where x.changed is not null) as attempts,
             array_agg(x.priority) filter (where x.priority is not null) as priorities,
-            array_agg(x.due_at) filter (where x.state = 1) as due_ats
+            array_agg(x.due_at) filter (where x.state = $DELAYED) as due_ats
         from (select * from changes x where x.state is not null order by x.id) x
         group by x.channel_id, x.state, x.id >> 30, x.origin is null, x.changed is null, x.recovered is null, x.priority is null
         union all

@@ -33,7 +33,7 @@ begin
     end if;
     return query
     with replayed as materialized (
-        select * from leat_core.replay(base, upto, queues, states => '{1,2}')
+        select * from leat_core.replay(base, upto, queues, states => '{$DELAYED,$IN_FLIGHT}')
     ), changed as materialized (
         select r.chunk, array_agg(r.id order by r.id) as ids from replayed r where r.chunk is not null group by r.chunk
     )
@@ -49,14 +49,14 @@ begin
         from leat_core.unpack(c) m
         where (c.untils is not null or x.ids is not null) and m.until > base and x.ids[width_bucket(m.id, x.ids)] is distinct from m.id
     ) n
-    where c.ctid = any (array(select k.tid from unnest(queues) q (id), leat_core.chunks_at(base, q.id, '(,)') k where k.state in (0, 3)));
+    where c.ctid = any (array(select k.tid from unnest(queues) q (id), leat_core.chunks_at(base, q.id, '(,)') k where k.state in ($READY, $DEAD)));
 end
 $$;
 
 -- Returns the states whose messages may be shown in a state: a delayed message is ready once it is due.
 create function leat_core.states_shown_as(shown smallint) returns smallint[]
 language sql immutable as $$
-    select case when shown is null then '{0,1,2,3}' when shown = 0 then '{0,1}' else array[shown] end
+    select case when shown is null then '{$READY,$DELAYED,$IN_FLIGHT,$DEAD}' when shown = $READY then '{$READY,$DELAYED}' else array[shown] end
 $$;
 
 -- Estimates where a page ends: the id up to which the queue held the wanted number of messages after the cursor, or
@@ -111,7 +111,7 @@ begin
         select f.id, f.channel_id, f.state, f.rank, f.routing_key, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner, f.cause, f.died_at,
             f.origin, f.headers, s.shown, false
         from leat_core.fold(true, false, upto, queues) f,
-            lateral (select case when f.state = 1 and f.due_at <= moment then 0::smallint else f.state end) s (shown)
+            lateral (select case when f.state = $DELAYED and f.due_at <= moment then $READY::smallint else f.state end) s (shown)
         where f.id <@ ids and s.shown = coalesce(shown_as, s.shown);
         return;
     end if;
@@ -119,7 +119,7 @@ begin
     with held as materialized (
         select r.*, s.shown
         from leat_core.replay(base, upto, queues, ids, leat_core.states_shown_as(shown_as)) r,
-            lateral (select case when r.state = 1 and r.due_at <= moment then 0::smallint else r.state end) s (shown)
+            lateral (select case when r.state = $DELAYED and r.due_at <= moment then $READY::smallint else r.state end) s (shown)
         where s.shown = coalesce(shown_as, s.shown)
         order by r.id
         limit most
@@ -150,9 +150,9 @@ begin
         select e.position, e.at, e.due_at, e.expires_at, e.actor, e.cause from events e
     )
     select h.id, h.channel_id, h.state, (9 - coalesce(h.priority, a.priority, 0))::smallint, coalesce(a.routing_key, ''), h.attempts,
-        case when h.state = 3 then h.changed else h.delivered end, coalesce(h.due_at, c.due_at),
-        case when h.state = 3 then null when h.recovered is null then a.expires_at else r.expires_at end,
-        d.actor, c.cause, case when h.state = 3 then c.at end, h.origin, a.headers, h.shown,
+        case when h.state = $DEAD then h.changed else h.delivered end, coalesce(h.due_at, c.due_at),
+        case when h.state = $DEAD then null when h.recovered is null then a.expires_at else r.expires_at end,
+        d.actor, c.cause, case when h.state = $DEAD then c.at end, h.origin, a.headers, h.shown,
         a.id is null or num_nulls(c.position, d.position, r.position) > num_nulls(h.changed, h.delivered, h.recovered)
     from held h
     left join arrivals a on a.id = h.id

@@ -51,7 +51,7 @@ $$;
 --   - those of the snapshot that are in one of the states. This needs channels;
 --   - those of the snapshot that the events have changed, also if they have left their queue;
 --   - those that came later, and are still there.
-create function leat_core.replay(base bigint, upto bigint, channels integer[] default null, ids int8range default '(,)', states smallint[] default '{0,1,2,3}')
+create function leat_core.replay(base bigint, upto bigint, channels integer[] default null, ids int8range default '(,)', states smallint[] default '{$READY,$DELAYED,$IN_FLIGHT,$DEAD}')
 returns setof leat.snapshot_message
 language plpgsql stable set search_path = '' set work_mem = '8MB' set plan_cache_mode = force_custom_plan
 set enable_seqscan = off set enable_bitmapscan = off set enable_nestloop = off set enable_mergejoin = off as $$
@@ -97,7 +97,7 @@ begin
         select c.tid from unnest(channels) q (id), leat_core.chunks_at(base, q.id, ids) c where states <> '{}' and c.state = any (states)
         union
         select c.tid
-        from (select distinct t.channel_id, t.id >> 10 << 10 as first from touched t where t.id <= base and not states @> '{0,1,2,3}') t,
+        from (select distinct t.channel_id, t.id >> 10 << 10 as first from touched t where t.id <= base and not states @> '{$READY,$DELAYED,$IN_FLIGHT,$DEAD}') t,
             leat_core.chunks_at(base, t.channel_id, int8range(t.first, t.first + 1024)) c
     ), known as (
         select m.id, m.origin, m.copied, m.changed, m.delivered, m.recovered, m.due_at, c.channel_id, m.attempts, c.state, m.priority, c.ctid as chunk, m.until
@@ -117,8 +117,8 @@ begin
         select t.channel_id, t.id from touched t where t.torn and base > 0
     )
     select k.id, k.origin, k.copied, coalesce(t.changed, k.changed),
-        case when coalesce(t.state, k.state) = 2 then coalesce(t.delivered, k.delivered) end, coalesce(t.recovered, k.recovered),
-        case when t.id is null then k.due_at when t.state = 1 then t.due_at end, k.channel_id,
+        case when coalesce(t.state, k.state) = $IN_FLIGHT then coalesce(t.delivered, k.delivered) end, coalesce(t.recovered, k.recovered),
+        case when t.id is null then k.due_at when t.state = $DELAYED then t.due_at end, k.channel_id,
         case when t.recovered is null then k.attempts else 0 end + coalesce(t.attempts, 0),
         case when t.id is null then k.state else t.state end, coalesce(t.priority, k.priority), k.chunk, k.until
     from known k

@@ -168,11 +168,11 @@ language sql stable set search_path = '' set work_mem = '4MB' as $$
         where not exists (select from leat.log_gaps)
           and not exists (select from leat.log_begin b where c.upto < coalesce((leat_core.snapshot_before(c.upto)).known_from, b.event))
     ), logged as (
-        select m.id, m.channel_id, m.gone, greatest(m.state, 1) as state, m.rank, m.routing_key, m.deliveries, m.delivery, m.due_at, m.expires_at,
+        select m.id, m.channel_id, m.gone, greatest(m.state, $DELAYED) as state, m.rank, m.routing_key, m.deliveries, m.delivery, m.due_at, m.expires_at,
             m.owner, m.cause, m.died_at, coalesce(m.origin, m.id) as origin, m.headers
         from queues q, leat_core.messages_at(q.upto, null, q.ids, base => coalesce((leat_core.snapshot_before(q.upto)).position, 0)) m
     ), copied as (
-        select f.id, f.channel_id, false as gone, greatest(f.state, 1) as state, f.rank, f.routing_key, f.deliveries, f.delivery, f.due_at, f.expires_at,
+        select f.id, f.channel_id, false as gone, greatest(f.state, $DELAYED) as state, f.rank, f.routing_key, f.deliveries, f.delivery, f.due_at, f.expires_at,
             f.owner, f.cause, f.died_at, coalesce(f.origin, f.id) as origin, f.headers
         from queues q, leat_core.fold(true, false, q.upto, q.ids) f
     )

@@ -75,10 +75,10 @@ language plpgsql as $$ -- runs under its callers' settings
 begin
     return least(
         (select r.due_at from leat.queue_runs r
-         where (r.state = 2 or (r.state = 1 and not r.fifo)) and r.due_at between low and high order by r.due_at limit 1),
+         where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.due_at between low and high order by r.due_at limit 1),
         (select l.due_at from leat.lanes l where l.due_at between low and high order by l.due_at limit 1),
         (select r.expires_at from leat.queue_runs r
-         where r.expires_at is not null and r.state <= 1 and r.expires_at between low and high order by r.expires_at limit 1),
+         where r.expires_at is not null and r.state <= $DELAYED and r.expires_at between low and high order by r.expires_at limit 1),
         (select c.probe_at from leat.circuits c where c.state = 'open' and c.probe_at is not null order by c.probe_at limit 1),
         -- A circuit has work left, which may have to wait for its lane or its append lock.
         (select retry_at from leat.circuits c where c.state = 'closing' or c.late_arrivals limit 1));
@@ -96,12 +96,12 @@ begin
     more := false;
     with due as (
         select r.ctid as tid from leat.queue_runs r
-        where (r.state = 2 or (r.state = 1 and not r.fifo)) and r.state = 1 and r.due_at >= low and r.due_at <= now_
+        where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.state = $DELAYED and r.due_at >= low and r.due_at <= now_
         order by r.due_at
         limit page
         for update skip locked
     ), moved as (
-        update leat.queue_runs r set state = 0, returned = (select leat_core.return_position())
+        update leat.queue_runs r set state = $READY, returned = (select leat_core.return_position())
         from due d
         where r.ctid = d.tid
         returning r.channel_id
@@ -117,11 +117,11 @@ begin
         limit page
         for update skip locked
     ), gone as (
-        delete from leat.lanes l using due d where l.ctid = d.tid and d.state = 3
+        delete from leat.lanes l using due d where l.ctid = d.tid and d.state = $LANE_GONE
     ), moved as (
-        update leat.lanes l set state = 0, due_at = null, returned = (select leat_core.return_position())
+        update leat.lanes l set state = $LANE_READY, due_at = null, returned = (select leat_core.return_position())
         from due d
-        where l.ctid = d.tid and d.state = 1
+        where l.ctid = d.tid and d.state = $LANE_WAITING
         returning l.channel_id
     )
     select count(*), array_agg(distinct m.channel_id) into n, changed from moved m;
@@ -163,7 +163,7 @@ begin
     with leased as materialized (
         select r.ctid as tid, r.channel_id, r.routing_key
         from leat.queue_runs r
-        where (r.state = 2 or (r.state = 1 and not r.fifo)) and r.state = 2 and r.due_at >= low and r.due_at <= now_
+        where (r.state = $IN_FLIGHT or (r.state = $DELAYED and not r.fifo)) and r.state = $IN_FLIGHT and r.due_at >= low and r.due_at <= now_
           and r.fifo = sweep_runs.fifo
           -- The consumer may not have these messages yet, see leat_core.restart_leases.
           and coalesce(r.due_at < (select min(s.began) from leat.slow_commits s where s.channel_id = r.channel_id and s.until > now_), true)
@@ -173,7 +173,7 @@ begin
     ), mortal as materialized (
         select r.ctid as tid, r.channel_id, r.routing_key
         from leat.queue_runs r
-        where r.expires_at is not null and r.state <= 1 and r.expires_at >= low and r.expires_at <= now_
+        where r.expires_at is not null and r.state <= $DELAYED and r.expires_at >= low and r.expires_at <= now_
           and r.fifo = sweep_runs.fifo
         order by r.expires_at
         limit page
@@ -195,12 +195,12 @@ begin
             limit 1
             for update skip locked
         ) l
-        where l.state <> 3;
+        where l.state <> $LANE_GONE;
     else
         select due.channels, due.keys into lanes;
     end if;
     for over in
-        select r.channel_id, r.state = 2 as leased, array_agg(r.ctid) as runs
+        select r.channel_id, r.state = $IN_FLIGHT as leased, array_agg(r.ctid) as runs
         from leat.queue_runs r
         where r.ctid = any (due.runs) and r.channel_id <> all (shut)
           and (not r.fifo or (r.channel_id, r.routing_key) in (select u.c, u.k from unnest(lanes.channels, lanes.keys) u (c, k)))

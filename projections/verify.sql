@@ -6,13 +6,13 @@ language sql stable set search_path = '' as $$
         case when l.in_flight is not null then
             jsonb_build_object('table', 'lanes', 'routing_key', routing_key, 'in_flight', l.in_flight, 'state', l.state) end
     from (
-        select r.channel_id, r.routing_key, coalesce(sum(cardinality(r.ids)) filter (where r.state = 2), 0) as in_flight
+        select r.channel_id, r.routing_key, coalesce(sum(cardinality(r.ids)) filter (where r.state = $IN_FLIGHT), 0) as in_flight
         from leat.queue_runs r
-        where r.fifo and r.state <= 2
+        where r.fifo and r.state <= $IN_FLIGHT
         group by 1, 2
     ) r
-    full join (select l.* from leat.lanes l where l.state <> 3) l using (channel_id, routing_key)
-    where l.in_flight is distinct from coalesce(r.in_flight, 0) or (l.state = 2 and l.in_flight = 0)
+    full join (select l.* from leat.lanes l where l.state <> $LANE_GONE) l using (channel_id, routing_key)
+    where l.in_flight is distinct from coalesce(r.in_flight, 0) or (l.state = $LANE_IN_FLIGHT and l.in_flight = 0)
 $$;
 
 -- A checkpoint copies the views with their faults, which a rebuild would then bring back. This drops a
@@ -25,7 +25,7 @@ begin
     end if;
     perform from unnest('{true,false}'::boolean[]) u (checkpoint)
     cross join lateral leat_core.fold(u.checkpoint) f
-    group by f.id, f.channel_id, greatest(f.state, 1), f.rank, f.routing_key, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner,
+    group by f.id, f.channel_id, greatest(f.state, $DELAYED), f.rank, f.routing_key, f.deliveries, f.delivery, f.due_at, f.expires_at, f.owner,
         f.cause, f.died_at, coalesce(f.origin, f.id), f.headers
     having sum(case when u.checkpoint then 1 else -1 end) <> 0
     limit 1;

@@ -27,7 +27,7 @@ begin
             cross join lateral (
                 select r.ctid as tid, r.routing_key
                 from leat.queue_runs r
-                where r.channel_id = queue and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = d.delayed and r.routing_key = key
+                where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer = d.delayed and r.routing_key = key
                   and r.rank = k.rank and r.first_id <= message_id and message_id = any (r.ids)
                 order by r.first_id desc
                 limit 1
@@ -37,7 +37,7 @@ begin
         if key is not null and not found then -- the message may be in a run with mixed keys
             select r.ctid as tid, r.routing_key into run
             from leat.queue_runs r
-            where r.channel_id = queue and r.state <= 1 and (r.state = 1 and not r.fifo)::integer in (0, 1) and r.routing_key is null
+            where r.channel_id = queue and r.state <= $DELAYED and (r.state = $DELAYED and not r.fifo)::integer in (0, 1) and r.routing_key is null
               and r.first_id <= message_id and message_id = any (r.ids)
             limit 1;
         elsif key is null then -- a copy, whose key is hard to find in the log: search the nearest runs first
@@ -46,7 +46,7 @@ begin
                 (
                     select r.ctid as tid, r.routing_key, r.ids
                     from leat.queue_runs r
-                    where r.channel_id = queue and r.state = 1 and r.first_id > 0 and r.first_id <= message_id
+                    where r.channel_id = queue and r.state = $DELAYED and r.first_id > 0 and r.first_id <= message_id
                     order by r.first_id desc
                     limit 10
                 )
@@ -56,12 +56,12 @@ begin
                 cross join lateral (
                     select r.ctid, r.routing_key, r.ids
                     from leat.queue_runs r
-                    where r.channel_id = queue and r.state = 0 and not r.fifo and r.rank = k.rank and r.first_id <= message_id
+                    where r.channel_id = queue and r.state = $READY and not r.fifo and r.rank = k.rank and r.first_id <= message_id
                     order by r.first_id desc
                     limit 10
                 ) r
                 union all
-                select r.ctid, r.routing_key, r.ids from leat.queue_runs r where r.channel_id = queue and r.state <= 1 and r.first_id <= message_id
+                select r.ctid, r.routing_key, r.ids from leat.queue_runs r where r.channel_id = queue and r.state <= $DELAYED and r.first_id <= message_id
             ) r
             where message_id = any (r.ids)
             limit 1;
@@ -76,7 +76,7 @@ begin
         -- Meanwhile another transaction may have moved the message to another run.
         select r.ctid as tid, r.due_at, r.expires_at, r.rank into run
         from leat.queue_runs r
-        where r.ctid = run.tid and r.channel_id = queue and r.state <= 1 and message_id = any (r.ids)
+        where r.ctid = run.tid and r.channel_id = queue and r.state <= $DELAYED and message_id = any (r.ids)
         for update;
         exit when found;
     end loop;

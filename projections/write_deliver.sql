@@ -19,11 +19,11 @@ begin
     if queue.mode = 'standard' then
         insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, keys, expires_at, ids, origins,
             delivery, deliveries, due_at, owner)
-        select queue.id, false, p.ids[1], 2, 9 - coalesce(p.priority, 0), p.routing_key, case when p.routing_key is null then p.keys end,
+        select queue.id, false, p.ids[1], $IN_FLIGHT, 9 - coalesce(p.priority, 0), p.routing_key, case when p.routing_key is null then p.keys end,
             p.expires_at, p.ids, p.origins, drawn, 1, until, consumer
         where ( -- with the ranks listed, the scan skips the index entries of messages that left long ago
             select r.first_id from leat.queue_runs r
-            where r.channel_id = queue.id and r.state = 0 and not r.fifo and r.rank = any ('{0,1,2,3,4,5,6,7,8,9}') and r.first_id > claimed_upto
+            where r.channel_id = queue.id and r.state = $READY and not r.fifo and r.rank = any ('{0,1,2,3,4,5,6,7,8,9}') and r.first_id > claimed_upto
             order by r.rank, r.first_id
             limit 1) is null;
     else
@@ -31,18 +31,18 @@ begin
         with runs as (
             insert into leat.queue_runs (channel_id, fifo, first_id, state, rank, routing_key, expires_at, ids, origins,
                 delivery, deliveries, due_at, owner)
-            select queue.id, true, min(m.id), 2, 9, m.key, p.expires_at, array_agg(m.id), array_agg(m.origin) filter (where m.origin is not null),
+            select queue.id, true, min(m.id), $IN_FLIGHT, 9, m.key, p.expires_at, array_agg(m.id), array_agg(m.origin) filter (where m.origin is not null),
                 drawn, 1, until, consumer
             from (select unnest(p.keys) as key, unnest(p.ids) as id, unnest(p.origins) as origin order by 1, 2) m
             where not exists (select from leat.unplaced) and not exists (
                 select from (select unnest(p.keys) as key) k
-                where (select l.state from leat.lanes l where l.channel_id = queue.id and l.routing_key = k.key order by l.turn desc limit 1) <> 3
+                where (select l.state from leat.lanes l where l.channel_id = queue.id and l.routing_key = k.key order by l.turn desc limit 1) <> $LANE_GONE
                    or (select c.state from leat.circuits c where c.channel_id = queue.id and c.routing_key = k.key) <> 'closed')
             group by m.key
             returning routing_key, first_id, cardinality(ids) as size
         )
         insert into leat.lanes (channel_id, routing_key, head_id, state, in_flight)
-        select queue.id, r.routing_key, r.first_id, 2, r.size from runs r;
+        select queue.id, r.routing_key, r.first_id, $LANE_IN_FLIGHT, r.size from runs r;
     end if;
     if not found then
         return null;

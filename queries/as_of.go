@@ -219,17 +219,17 @@ with chosen as materialized (
     where c.id = any (array(table chosen))
 ), folded as (
     select f.*,
-           f.state = 0 or (f.state = 1 and f.due_at <= $3) as is_ready
+           f.state = ` + sqlReady + ` or (f.state = ` + sqlDelayed + ` and f.due_at <= $3) as is_ready
     from leat_core.counts_at($1, array(select c.id from living c where c.kind = 'queue')) f
 ), counts as materialized (
     select f.channel_id,
            sum(f.messages) filter (where f.is_ready) as ready,
-           sum(f.messages) filter (where f.state = 1 and not f.is_ready) as delayed,
-           sum(f.messages) filter (where f.state = 1 and not f.is_ready and f.attempts > 0) as retrying,
-           sum(f.messages) filter (where f.state = 2) as in_flight,
-           sum(f.messages) filter (where f.state = 3) as dead,
+           sum(f.messages) filter (where f.state = ` + sqlDelayed + ` and not f.is_ready) as delayed,
+           sum(f.messages) filter (where f.state = ` + sqlDelayed + ` and not f.is_ready and f.attempts > 0) as retrying,
+           sum(f.messages) filter (where f.state = ` + sqlInFlight + `) as in_flight,
+           sum(f.messages) filter (where f.state = ` + sqlDead + `) as dead,
            min(f.id) filter (where f.is_ready) as oldest,
-           min(f.delivery) filter (where f.state = 2) as oldest_delivery
+           min(f.delivery) filter (where f.state = ` + sqlInFlight + `) as oldest_delivery
     from folded f
     group by f.channel_id
 ), open as materialized (

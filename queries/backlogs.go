@@ -37,18 +37,18 @@ with runs as (
     from leat.channels c
     cross join lateral (
         with held as materialized (
-            (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = 2 and r.first_id > 0 order by r.delivery limit 100)
+            (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + sqlInFlight + ` and r.first_id > 0 order by r.delivery limit 100)
             union all
-            (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = 1 and r.first_id > 0 order by r.first_id limit 100)
+            (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + sqlDelayed + ` and r.first_id > 0 order by r.first_id limit 100)
         )
-        select r.* from held r where r.state = 2 or not r.fifo
+        select r.* from held r where r.state = ` + sqlInFlight + ` or not r.fifo
         union all
-        (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = 3 and r.died_at is not null order by r.died_at desc limit 100)
+        (select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + sqlDead + ` and r.died_at is not null order by r.died_at desc limit 100)
         union all
         select r.*
         from generate_series(least(0, 9 - c.max_priority), 9) p (rank)
         cross join lateral (
-            select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = 0 and not r.fifo and r.rank = p.rank::smallint
+            select r.* from leat.queue_runs r where r.channel_id = c.id and r.state = ` + sqlReady + ` and not r.fifo and r.rank = p.rank::smallint
             order by r.first_id limit 100
         ) r
         where c.mode <> 'fifo'
@@ -57,11 +57,11 @@ with runs as (
         from (
             select h.routing_key from held h where h.fifo
             union
-            (select l.routing_key from leat.lanes l where l.channel_id = c.id and l.state = 0 order by l.head_id limit 100)
+            (select l.routing_key from leat.lanes l where l.channel_id = c.id and l.state = ` + sqlLaneReady + ` order by l.head_id limit 100)
         ) k
         cross join lateral (
             select r.* from leat.queue_runs r
-            where r.channel_id = c.id and r.state <= 1 and (r.state = 1 and not r.fifo)::integer = 0 and r.routing_key = k.routing_key
+            where r.channel_id = c.id and r.state <= ` + sqlDelayed + ` and (r.state = ` + sqlDelayed + ` and not r.fifo)::integer = 0 and r.routing_key = k.routing_key
             order by r.rank, r.first_id limit 10
         ) r
     ) r
@@ -74,10 +74,10 @@ with runs as (
 const backlogsOfRunsSQL = `
 counts as materialized (
     select r.channel_id, ` + countsSQL + `,
-           sum(cardinality(r.ids)) filter (where r.state = 3 and r.died_at > statement_timestamp() - $1::interval) as new_dead,
-           min(r.first_id) filter (where r.state = 0 and r.due_at is null) as first_ready,
+           sum(cardinality(r.ids)) filter (where r.state = ` + sqlDead + ` and r.died_at > statement_timestamp() - $1::interval) as new_dead,
+           min(r.first_id) filter (where r.state = ` + sqlReady + ` and r.due_at is null) as first_ready,
            min(array[(date_part('epoch', r.due_at) * 1000)::bigint, r.first_id])
-               filter (where r.state <= 1 and r.due_at <= statement_timestamp()) as first_due
+               filter (where r.state <= ` + sqlDelayed + ` and r.due_at <= statement_timestamp()) as first_due
     from runs r
     group by r.channel_id
 )

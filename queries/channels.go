@@ -124,11 +124,11 @@ const channelSQL = `-- queries.Channel
 with counts as materialized (
     select r.channel_id, ` + countsSQL + `
     from (
-        select * from leat.queue_runs r where r.channel_id = $1 and r.state <= 1
+        select * from leat.queue_runs r where r.channel_id = $1 and r.state <= ` + sqlDelayed + `
         union all
         select * from leat_core.leased_runs($1, null)
         union all
-        select * from leat.queue_runs r where r.channel_id = $1 and r.state = 3
+        select * from leat.queue_runs r where r.channel_id = $1 and r.state = ` + sqlDead + `
     ) r
     group by r.channel_id
 )
@@ -136,13 +136,13 @@ select ` + channelStatusSQL + `
 where c.deleted_at is null
   and c.id = $1`
 
-const countsSQL = `sum(cardinality(r.ids)) filter (where r.state = 0 or (r.state = 1 and r.due_at <= statement_timestamp())) as ready,
-        sum(cardinality(r.ids)) filter (where r.state = 1 and r.due_at > statement_timestamp()) as delayed,
-        sum(cardinality(r.ids)) filter (where r.state = 1 and r.deliveries > 0 and r.due_at > statement_timestamp()) as retrying,
-        sum(cardinality(r.ids)) filter (where r.state = 2) as in_flight,
-        sum(cardinality(r.ids)) filter (where r.state = 3) as dead,
-        min(r.first_id) filter (where r.state = 0 or (r.state = 1 and r.due_at <= statement_timestamp())) as oldest,
-        min(r.delivery) filter (where r.state = 2) as oldest_delivery`
+const countsSQL = `sum(cardinality(r.ids)) filter (where r.state = ` + sqlReady + ` or (r.state = ` + sqlDelayed + ` and r.due_at <= statement_timestamp())) as ready,
+        sum(cardinality(r.ids)) filter (where r.state = ` + sqlDelayed + ` and r.due_at > statement_timestamp()) as delayed,
+        sum(cardinality(r.ids)) filter (where r.state = ` + sqlDelayed + ` and r.deliveries > 0 and r.due_at > statement_timestamp()) as retrying,
+        sum(cardinality(r.ids)) filter (where r.state = ` + sqlInFlight + `) as in_flight,
+        sum(cardinality(r.ids)) filter (where r.state = ` + sqlDead + `) as dead,
+        min(r.first_id) filter (where r.state = ` + sqlReady + ` or (r.state = ` + sqlDelayed + ` and r.due_at <= statement_timestamp())) as oldest,
+        min(r.delivery) filter (where r.state = ` + sqlInFlight + `) as oldest_delivery`
 
 // The epoch column inlines leat_core.epoch_of, because calling it for 10,000 channels takes 0.3 s.
 const channelColumnsSQL = `c.id,

@@ -109,7 +109,7 @@ const deadBehindSQL = `-- queries.deadBehind
 select (
     select coalesce(sum(cardinality(r.ids)), 0)
     from leat.queue_runs r
-    where r.channel_id = k.channel_id and r.routing_key = k.routing_key and r.state = 3 and r.fifo
+    where r.channel_id = k.channel_id and r.routing_key = k.routing_key and r.state = ` + sqlDead + ` and r.fifo
 )
 from unnest($1::integer[], $2::text[]) with ordinality k (channel_id, routing_key, n)
 order by k.n`

@@ -112,7 +112,7 @@ from (
         from (
             select r.*
             from leat.queue_runs r
-            where r.state = 3
+            where r.state = ` + sqlDead + `
               and ($1::integer[] is null or r.channel_id = any ($1))
               and ($3::text is null or r.routing_key = $3)
               and ` + causeSQL + `

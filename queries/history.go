@@ -308,7 +308,7 @@ cross join lateral (
         select r.delivery, r.ids
         from leat.queue_runs r
         where r.channel_id = m.channel
-          and r.state = 3
+          and r.state = ` + sqlDead + `
           and r.first_id <= m.id
         order by r.first_id desc
         limit 100

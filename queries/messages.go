@@ -159,20 +159,20 @@ with runs as (
 
 const (
 	hasKeySQL   = `(r.routing_key = $10 or $10 = any (r.keys))`
-	keyRangeSQL = `(r.state = 1 and not r.fifo)::integer = d.delayed and r.rank = k.rank` // matches the columns of the index runs_key
+	keyRangeSQL = `(r.state = ` + sqlDelayed + ` and not r.fifo)::integer = d.delayed and r.rank = k.rank` // matches the columns of the index runs_key
 )
 
 // Conditions of the partial indexes of leat.queue_runs. They also exclude states that the
 // filter does not want.
 const (
-	readyRunsSQL   = `r.state = 0 and not r.fifo and coalesce($4::smallint, 0) = 0`
-	dueRunsSQL     = `(r.state = 2 or (r.state = 1 and not r.fifo)) and coalesce(r.state = 1, false) and r.due_at <= statement_timestamp() and $4::smallint = 0`
-	delayedRunsSQL = `r.state = 1 and r.first_id > 0 and coalesce(not r.fifo, false) and coalesce($4::smallint, 1) = 1 and ` + inStateSQL
-	fifoRunsSQL    = `r.state <= 1 and r.fifo and exists (select from leat.channels c where c.id = $1 and c.mode = 'fifo') and ` + waitingSQL
-	waitingRunsSQL = `r.state <= 1 and ` + waitingSQL
-	heldRunsSQL    = `r.state = 2 and r.first_id > 0 and coalesce($4::smallint, 2) = 2`
-	deadRunsSQL    = `r.state = 3 and coalesce($4::smallint, 3) = 3 and ` + causeSQL + ` and ($8::timestamptz is null or r.died_at >= $8) and ($9::timestamptz is null or r.died_at < $9)`
-	waitingSQL     = `coalesce($4::smallint, 0) < 2 and ` + inStateSQL
+	readyRunsSQL   = `r.state = ` + sqlReady + ` and not r.fifo and coalesce($4::smallint, ` + sqlReady + `) = ` + sqlReady
+	dueRunsSQL     = `(r.state = ` + sqlInFlight + ` or (r.state = ` + sqlDelayed + ` and not r.fifo)) and coalesce(r.state = ` + sqlDelayed + `, false) and r.due_at <= statement_timestamp() and $4::smallint = ` + sqlReady
+	delayedRunsSQL = `r.state = ` + sqlDelayed + ` and r.first_id > 0 and coalesce(not r.fifo, false) and coalesce($4::smallint, ` + sqlDelayed + `) = ` + sqlDelayed + ` and ` + inStateSQL
+	fifoRunsSQL    = `r.state <= ` + sqlDelayed + ` and r.fifo and exists (select from leat.channels c where c.id = $1 and c.mode = 'fifo') and ` + waitingSQL
+	waitingRunsSQL = `r.state <= ` + sqlDelayed + ` and ` + waitingSQL
+	heldRunsSQL    = `r.state = ` + sqlInFlight + ` and r.first_id > 0 and coalesce($4::smallint, ` + sqlInFlight + `) = ` + sqlInFlight
+	deadRunsSQL    = `r.state = ` + sqlDead + ` and coalesce($4::smallint, ` + sqlDead + `) = ` + sqlDead + ` and ` + causeSQL + ` and ($8::timestamptz is null or r.died_at >= $8) and ($9::timestamptz is null or r.died_at < $9)`
+	waitingSQL     = `coalesce($4::smallint, ` + sqlReady + `) < ` + sqlInFlight + ` and ` + inStateSQL
 )
 
 // causeSQL selects dead letters by the reason, the detail and the error class in $7. Without one of the last two, a
@@ -183,7 +183,7 @@ const causeSQL = `(($7::text[])[1] is null or cause ->> 'reason' = ($7::text[])[
 
 // A due message is ready, even if the sweeper has not moved it yet.
 const (
-	stateSQL   = `case when r.state = 1 and r.due_at <= statement_timestamp() then 0 else r.state end`
+	stateSQL   = `case when r.state = ` + sqlDelayed + ` and r.due_at <= statement_timestamp() then ` + sqlReady + ` else r.state end`
 	inStateSQL = `($4::smallint is null or $4 = ` + stateSQL + `)`
 )
 

@@ -359,7 +359,7 @@ join leat.channels c on c.id = b.channel_id and c.deleted_at is null
 left join (
     select r.channel_id, left(r.owner, 200) as consumer, sum(cardinality(r.ids))::bigint as messages, min(array[r.delivery, r.first_id]) as oldest
     from leat.queue_runs r
-    where r.state = 2 and r.first_id > 0 -- as in the index runs_leased
+    where r.state = ` + sqlInFlight + ` and r.first_id > 0 -- as in the index runs_leased
       and r.channel_id between coalesce($1, 0) and coalesce($1, 2147483647)
     group by 1, 2
 ) h on h.channel_id = b.channel_id and h.consumer = b.consumer

@@ -36,7 +36,7 @@ select array(
         (
             select true as found
             from leat.queue_runs r
-            where r.channel_id = q.id and r.state = 0 and not r.fifo and c.mode = 'standard' and c.paused = '' and f.ids is null
+            where r.channel_id = q.id and r.state = ` + stmt.Ready + ` and not r.fifo and c.mode = 'standard' and c.paused = '' and f.ids is null
             order by r.rank, r.first_id
             limit 1
         )
@@ -47,7 +47,7 @@ select array(
     left join lateral (
         select true as found
         from leat.lanes l
-        where l.channel_id = q.id and l.state = 0 and l.head_id >= coalesce(f.ids[1], 0) and c.mode = 'fifo' and c.paused = ''
+        where l.channel_id = q.id and l.state = ` + stmt.LaneReady + ` and l.head_id >= coalesce(f.ids[1], 0) and c.mode = 'fifo' and c.paused = ''
         order by l.head_id
         limit 1
     ) l on true
