@@ -33,7 +33,7 @@ type CloseCircuitRequest struct {
 	Recover bool `json:"recover,omitempty" doc:"whether to recover the dead letters of the key, in order and before newer messages; default false: they stay dead letters"`
 }
 
-// CircuitResult is the answer to a request to open or close a circuit.
+// CircuitResult is the response to a request to open or close a circuit.
 type CircuitResult struct {
 	Changed   bool  `json:"changed" doc:"false: the circuit was in this state before"`
 	Messages  int64 `json:"messages" doc:"open: messages that were dead-lettered; close: messages that were recovered"`

@@ -14,7 +14,7 @@ type CloseCode int
 const (
 	CloseGoingAway    CloseCode = 1001 // the broker stops
 	CloseNotReady     CloseCode = 4000 // the broker, or its database, cannot serve now
-	CloseNoPong       CloseCode = 4001 // a ping got no answer
+	CloseNoPong       CloseCode = 4001 // a ping got no response
 	CloseTooSlow      CloseCode = 4002 // the client has not read a frame for a minute
 	ClosePointMoved   CloseCode = 4003 // the point was reset: the next connection begins at its new place
 	CloseTooMany      CloseCode = 4004 // there were too many wrong passwords

@@ -49,7 +49,7 @@ type RecoverRequest struct {
 	To     *string            `json:"to,omitempty" doc:"channel where the dead letters become new messages; default: their own queue, where they keep their ids"`
 }
 
-// RecoverResult is the answer to a recovery.
+// RecoverResult is the response to a recovery.
 type RecoverResult struct {
 	Recovered   int64           `json:"recovered"`
 	CircuitOpen int64           `json:"circuitOpen" doc:"with filter or all: dead letters that stay because the circuit of their key is not closed"`
@@ -85,7 +85,7 @@ type PurgeDeadLettersRequest struct {
 	All    bool               `json:"all,omitempty"`
 }
 
-// PurgeDeadLettersResult is the answer to a purge of dead letters.
+// PurgeDeadLettersResult is the response to a purge of dead letters.
 type PurgeDeadLettersResult struct {
 	Purged    int64           `json:"purged"`
 	Remaining int64           `json:"remaining" doc:"with filter or all: selected dead letters that stay"`

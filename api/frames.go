@@ -129,7 +129,7 @@ type DeliveriesFrame struct {
 	Deliveries []Delivery `json:"deliveries" nullable:"false"`
 }
 
-// SettledFrame is the answer to an ack, nack, extend or release.
+// SettledFrame is the response to an ack, nack, extend or release.
 type SettledFrame struct {
 	Type           string          `json:"type" enum:"settled"`
 	ID             int64           `json:"id" doc:"id of the frame that this frame responds to"`

@@ -14,7 +14,7 @@ type Seal struct {
 	Position domain.Position `json:"position" doc:"position of the seal's log.sealed event"`
 }
 
-// SealResult is the answer to a request to seal the log.
+// SealResult is the response to a request to seal the log.
 type SealResult struct {
 	Seal *Seal `json:"seal,omitempty" doc:"the last seal; absent if there was never an event to seal"`
 }
@@ -115,7 +115,7 @@ type ArchivedRange struct {
 	Erased domain.Position `json:"erased,omitempty" doc:"the file was rewritten without the messages that were erased up to this position; then the range may have left the log"`
 }
 
-// ArchiveResult is the answer to an ArchivedRange.
+// ArchiveResult is the response to an ArchivedRange.
 type ArchiveResult struct {
 	Position domain.Position `json:"position" doc:"position of the log.archived event"`
 	Receipt  string          `json:"receipt,omitempty" doc:"with erased: a note that confirms the file to an archive which gets no further events; signed if the broker has a key"`

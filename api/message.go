@@ -36,7 +36,7 @@ type PublishRequest struct {
 	ExpectedVersions map[string]int64 `json:"expectedVersions,omitempty" doc:"versioned streams: versions that up to 1000 routing keys must have before this request"`
 }
 
-// Published is the answer for one message of a publish.
+// Published is the response for one message of a publish.
 type Published struct {
 	MessageID       domain.MessageID `json:"messageId,omitempty" doc:"absent if there is an error"`
 	OriginMessageID domain.MessageID `json:"originMessageId,omitempty"`
@@ -49,7 +49,7 @@ type Published struct {
 	Version         int64            `json:"version,omitempty" doc:"versioned streams: number of the message among those of its routing key, from 1"`
 }
 
-// PublishResult is the answer to a publish. It has one element for each message, in the same order.
+// PublishResult is the response to a publish. It has one element for each message, in the same order.
 type PublishResult struct {
 	Messages []Published     `json:"messages" nullable:"false"`
 	Position domain.Position `json:"position" doc:"position of the log; a query with this minPosition sees the messages"`

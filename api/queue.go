@@ -36,7 +36,7 @@ type Delivery struct {
 	Alone   bool `json:"alone,omitzero" doc:"push consumers: a consumer was lost while it handled this message. Handle it alone, so that another crash counts only for its cause"`
 }
 
-// PollResult is the answer to a poll.
+// PollResult is the response to a poll.
 type PollResult struct {
 	Deliveries []Delivery    `json:"deliveries" nullable:"false"`
 	Acked      *SettleResult `json:"acked,omitempty" doc:"the result for the receipts in ack, if there were any"`
@@ -100,7 +100,7 @@ type WaitingMessage struct {
 	Priority  int              `json:"priority"`
 }
 
-// PurgeResult is the answer to a purge.
+// PurgeResult is the response to a purge.
 type PurgeResult struct {
 	Purged int64 `json:"purged" doc:"number of messages that were removed"`
 }
@@ -121,7 +121,7 @@ type RelieveRequest struct {
 	Address  string `json:"address,omitempty" doc:"only the connection with this client address; default: all connections, and what the consumer has polled"`
 }
 
-// RelieveResult is the answer to releasing the messages of a consumer, or to disconnecting it.
+// RelieveResult is the response to releasing the messages of a consumer, or to disconnecting it.
 type RelieveResult struct {
 	Connections int `json:"connections" doc:"number of connections that the consumer had"`
 	Released    int `json:"released" doc:"number of messages that were released"`

@@ -123,7 +123,7 @@ type ProjectionFailure struct {
 	Error    string          `json:"error"`
 }
 
-// ProjectionResult is the answer to a request to stop, start, rebuild, retry or skip.
+// ProjectionResult is the response to a request to stop, start, rebuild, retry or skip.
 type ProjectionResult struct {
 	Changed bool `json:"changed" doc:"false: the projection was in this state before, or there was nothing to do"`
 }

@@ -129,7 +129,7 @@ type Difference struct {
 	Log       json.RawMessage  `json:"log,omitempty" doc:"the message by the log"`
 }
 
-// RebuildResult is the answer to a rebuild of the queue views.
+// RebuildResult is the response to a rebuild of the queue views.
 type RebuildResult struct {
 	Messages    int64   `json:"messages" doc:"number of messages in the queue views"`
 	TookSeconds Seconds `json:"tookSeconds"`

@@ -38,7 +38,7 @@ func TestG4AckAndPollInOneTransaction(t *testing.T) {
 		b.publishTexts(mode, "b", "b1")
 		request := commands.PollRequest{Queue: mode, Max: 1, Consumer: "billing"}
 		first, second := b.poll(request), b.poll(request)
-		require.Eventually(t, func() bool { return b.SkipFullScans(queue.ID) }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return b.SkipFullScans(queue.ID) }, timeout, time.Millisecond)
 
 		result, err := b.AckAndPoll(ctx, append(receipts(first), first[0].Receipt.String(), "1:1"), request)
 		require.NoError(t, err)
@@ -183,7 +183,7 @@ func (b broker) awaitLongLockWait() (sessions string) {
 			where datname = current_database() and wait_event_type = 'Lock' and query like '-- commands.ack%'
 			  and query_start < clock_timestamp() - interval '200 ms'`)[0]
 		return sessions != "0"
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 	return sessions
 }
 
@@ -211,7 +211,7 @@ func (b broker) pollTogether(queues []string, policy commands.PolicyPatch, prepa
 	polls := map[string]func() (commands.PollResult, error){}
 	for i, queue := range queues {
 		polls[queue] = b.pollInBackground(nil, commands.PollRequest{Queue: queue, Max: 1})
-		require.Eventually(b.t, func() bool { return waiting() == i+1 }, patience, time.Millisecond)
+		require.Eventually(b.t, func() bool { return waiting() == i+1 }, timeout, time.Millisecond)
 	}
 	return polls
 }

@@ -191,7 +191,7 @@ func TestNoClaimsForOtherKeys(t *testing.T) {
 				got <- deliveries
 			}()
 		}
-		require.Eventually(t, func() bool { return b.Waiting() == polls }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return b.Waiting() == polls }, timeout, time.Millisecond)
 		for i := range polls {
 			if i == 3 {
 				for unwanted := range polls {

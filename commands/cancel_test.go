@@ -116,7 +116,7 @@ func TestCancelFollowsASplitRun(t *testing.T) {
 	cancelling.Go(func() error { return b.pool.QueryRow(ctx, `select leat.cancel('q', 'a')`).Scan(&cancelled) })
 	require.Eventually(t, func() bool {
 		return len(texts(t, b.pool, `select query from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'`)) > 0
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 	require.NoError(t, other.Commit(ctx))
 	require.NoError(t, cancelling.Wait())
 	require.Equal(t, 2, cancelled)

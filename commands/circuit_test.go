@@ -62,7 +62,7 @@ func (b broker) circuit() []string {
 func (b broker) waitCircuit(want ...string) {
 	b.t.Helper()
 	defer b.sweepMeanwhile()()
-	require.Eventually(b.t, func() bool { return fmt.Sprint(b.circuit()) == fmt.Sprint(want) }, patience, 5*time.Millisecond,
+	require.Eventually(b.t, func() bool { return fmt.Sprint(b.circuit()) == fmt.Sprint(want) }, timeout, 5*time.Millisecond,
 		"want %v, have %v", want, lazy(func() string { return fmt.Sprint(b.circuit()) }))
 }
 
@@ -447,7 +447,7 @@ func (b broker) waitNoStragglers() {
 	defer b.sweepMeanwhile()()
 	require.Eventually(b.t, func() bool {
 		return len(texts(b.t.(*testing.T), b.pool, `select 'x' from leat.circuits where late_arrivals`)) == 0
-	}, patience, 5*time.Millisecond)
+	}, timeout, 5*time.Millisecond)
 }
 
 // G5: an old snapshot, from before the opening, publishes messages later. They are not

@@ -26,7 +26,7 @@ func (b broker) consume(req commands.ConsumeRequest) *commands.Consumer {
 // next waits for messages.
 func next(t testing.TB, c *commands.Consumer) []commands.Delivery {
 	t.Helper()
-	got, err := c.Next(ctx, patience)
+	got, err := c.Next(ctx, timeout)
 	require.NoError(t, err)
 	require.NotEmpty(t, got)
 	return got
@@ -157,9 +157,9 @@ func TestOnlyIdleConsumersLinger(t *testing.T) {
 		state := b.HoldIdleAcks(c)
 		var acking sync.WaitGroup
 		ack := func(deliveries []commands.Delivery) {
-			patient, cancel := context.WithTimeout(ctx, patience)
+			blocking, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
-			result, err := c.Ack(patient, receipts(deliveries))
+			result, err := c.Ack(blocking, receipts(deliveries))
 			assert.NoError(t, err, queue)
 			assert.Equal(t, len(deliveries), result.Settled, queue)
 		}
@@ -168,12 +168,12 @@ func TestOnlyIdleConsumersLinger(t *testing.T) {
 
 		b.publishTexts(queue, "k", "2", "3")
 		held := next(t, c)
-		acking.Go(func() { _, _ = c.Next(ctx, 2*patience) }) // outlasts an ack that wrongly waits
-		require.Eventually(t, func() bool { inNext, _ := state(); return inNext }, patience, time.Millisecond)
+		acking.Go(func() { _, _ = c.Next(ctx, 2*timeout) }) // outlasts an ack that wrongly waits
+		require.Eventually(t, func() bool { inNext, _ := state(); return inNext }, timeout, time.Millisecond)
 		if test.lingers {
 			ack(held[:1]) // not delayed, because the consumer still holds another message
 			acking.Go(func() { ack(held[1:]) })
-			require.Eventually(t, func() bool { _, lingers := state(); return lingers }, patience, time.Millisecond)
+			require.Eventually(t, func() bool { _, lingers := state(); return lingers }, timeout, time.Millisecond)
 			require.Equal(t, "in_flight:1", b.states(queue))
 		} else {
 			ack(held)
@@ -276,7 +276,7 @@ func TestConsumersComeAndGo(t *testing.T) {
 		c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 1 + i%5})
 		gone, cancel := context.WithTimeout(ctx, time.Duration(i%20)*200*time.Microsecond)
 		go b.publishTexts("q", "", "x")
-		_, err := c.Next(gone, patience)
+		_, err := c.Next(gone, timeout)
 		if err != nil {
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 		}
@@ -299,7 +299,7 @@ func TestConsumerOfDeletedQueue(t *testing.T) {
 	nothing(t, c)
 	require.NoError(t, b.DeleteChannel(ctx, "", "q", true))
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
-	_, err := c.Next(ctx, patience)
+	_, err := c.Next(ctx, timeout)
 	require.Equal(t, eventstore.ChannelNotFound, refusal(t, err).Code)
 	c.Close()
 	b.publishTexts("q", "", "x")
@@ -315,7 +315,7 @@ func TestConsumerOutlastsLostViews(t *testing.T) {
 	c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: 10})
 	nothing(t, c)
 	exec(t, b.pool, `select leat_core.lose_views()`)
-	_, err := c.Next(ctx, patience)
+	_, err := c.Next(ctx, timeout)
 	require.Equal(t, eventstore.ViewsRebuilding, refusal(t, err).Code)
 	b.publishTexts("q", "", "x")
 	quiet, err := c.Next(ctx, 600*time.Millisecond)
@@ -337,7 +337,7 @@ func TestStopReleasesConsumers(t *testing.T) {
 		require.Len(t, next(t, c), 10)
 		go func() {
 			defer c.Close()
-			_, err := c.Next(ctx, patience)
+			_, err := c.Next(ctx, timeout)
 			assert.ErrorIs(t, err, &eventstore.Error{Code: eventstore.ShuttingDown})
 		}()
 	}

@@ -129,7 +129,7 @@ func TestDeadLetterWithoutARoute(t *testing.T) {
 }
 
 // G5: a message that is published under a key with an open circuit is dead at once. The
-// answer says so.
+// response says so.
 func TestG5PublishIntoAnOpenCircuit(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -197,7 +197,7 @@ func TestPublishAlongLinks(t *testing.T) {
 	check("deep", "1", "3")
 	b.verify()
 
-	// The same dedupId again makes no copies, and gets the first answer. A message that no
+	// The same dedupId again makes no copies, and gets the first response. A message that no
 	// link takes makes none.
 	first := res.Messages[2].RoutedTo
 	res, err = b.Publish(ctx, commands.PublishRequest{Channel: "all", Messages: []commands.Message{{RoutingKey: "a", Payload: []byte("3"), DedupID: "x"}}})
@@ -289,7 +289,7 @@ func TestG5CopiesIntoAnOpenCircuit(t *testing.T) {
 	b.verify()
 }
 
-// A dedupId that is published again gets the first answer, whatever the state of the
+// A dedupId that is published again gets the first response, whatever the state of the
 // circuits is now.
 func TestDuplicateHasTheFirstAnswer(t *testing.T) {
 	t.Parallel()

@@ -62,7 +62,7 @@ func (b Broker) Correct(ctx context.Context, req CorrectRequest) (CorrectResult,
 			b.env.Channels.Forget(req.Queue)
 			result, err = b.correct(ctx, &req)
 		}
-		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(begin) > busyPatience {
+		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(begin) > busyTimeout {
 			return result, err
 		}
 		if err := b.env.Pause(ctx, pause); err != nil {

@@ -67,7 +67,7 @@ func (b Broker) PurgeDeadLetters(ctx context.Context, req DeadLetters) (DeadLett
 	if err := b.checkDead(&req, true); err != nil {
 		return DeadLettersResult{}, err
 	}
-	return b.onDead(ctx, req, deadCommand{kind: eventstore.MessagePurged, page: b.deadLetterPage})
+	return b.runOnDeadLetters(ctx, req, deadCommand{kind: eventstore.MessagePurged, page: b.deadLetterPage})
 }
 
 const settleDeadSQL = `-- commands.settleDead
@@ -87,13 +87,13 @@ type deadCommand struct {
 	done func(...eventstore.ChannelID) // called with the queue after each commit that changed something; may be nil
 }
 
-// onDead runs a command on the selected dead letters.
-func (b Broker) onDead(ctx context.Context, req DeadLetters, cmd deadCommand) (DeadLettersResult, error) {
+// runOnDeadLetters runs a command on the selected dead letters.
+func (b Broker) runOnDeadLetters(ctx context.Context, req DeadLetters, cmd deadCommand) (DeadLettersResult, error) {
 	ch, err := b.env.Channels.Find(ctx, b.env.DB, req.Queue)
 	if err != nil {
 		return DeadLettersResult{}, err
 	}
-	work := deadWork{deadCommand: cmd, b: b, ch: ch, actor: req.Actor, progress: req.Progress}
+	work := deadLetterJob{deadCommand: cmd, b: b, ch: ch, actor: req.Actor, progress: req.Progress}
 	result, err := work.run(ctx, req)
 	if core.IsGone(err) {
 		b.env.Channels.Forget(req.Queue)
@@ -105,8 +105,8 @@ func (b Broker) onDead(ctx context.Context, req DeadLetters, cmd deadCommand) (D
 	return result, err
 }
 
-// deadWork is the state of a running dead-letter command.
-type deadWork struct {
+// deadLetterJob is the state of a running dead-letter command.
+type deadLetterJob struct {
 	deadCommand
 	b        Broker
 	ch       core.Channel
@@ -115,7 +115,7 @@ type deadWork struct {
 	result   DeadLettersResult
 }
 
-func (w *deadWork) run(ctx context.Context, req DeadLetters) (DeadLettersResult, error) {
+func (w *deadLetterJob) run(ctx context.Context, req DeadLetters) (DeadLettersResult, error) {
 	w.result = DeadLettersResult{}
 	var err error
 	if req.IDs != nil {
@@ -127,11 +127,11 @@ func (w *deadWork) run(ctx context.Context, req DeadLetters) (DeadLettersResult,
 }
 
 // How long a command retries while another transaction has locked its dead letters.
-const busyPatience = 5 * time.Second
+const busyTimeout = 5 * time.Second
 
 // again backs off before the next retry. It returns false once the retry timeout has expired.
-func (w *deadWork) again(ctx context.Context, since time.Time, pause *time.Duration) (bool, error) {
-	if time.Since(since) > busyPatience {
+func (w *deadLetterJob) again(ctx context.Context, since time.Time, pause *time.Duration) (bool, error) {
+	if time.Since(since) > busyTimeout {
 		return false, nil
 	}
 	timer := time.NewTimer(*pause)
@@ -147,8 +147,8 @@ func (w *deadWork) again(ctx context.Context, since time.Time, pause *time.Durat
 	}
 }
 
-// goOn returns an error if the command has to stop before its next transaction.
-func (w *deadWork) goOn(ctx context.Context) error {
+// checkRunning returns an error if the command has to stop before its next transaction.
+func (w *deadLetterJob) checkRunning(ctx context.Context) error {
 	select {
 	case <-w.b.env.Stopping:
 		return core.ShuttingDown()
@@ -162,7 +162,7 @@ select clock_timestamp()`
 
 // pages runs the command on all selected dead letters, page by page. It starts again while
 // other transactions hold some of them.
-func (w *deadWork) pages(ctx context.Context, f *DeadLettersFilter) error {
+func (w *deadLetterJob) pages(ctx context.Context, f *DeadLettersFilter) error {
 	var start time.Time
 	if err := stmt.QueryRow(ctx, w.b.env.DB, deadStartSQL, nil, &start); err != nil {
 		return err
@@ -184,10 +184,10 @@ func (w *deadWork) pages(ctx context.Context, f *DeadLettersFilter) error {
 
 // pass goes through the pages once. busy counts the dead letters that other transactions
 // hold.
-func (w *deadWork) pass(ctx context.Context, filter []any) (busy int64, err error) {
+func (w *deadLetterJob) pass(ctx context.Context, filter []any) (busy int64, err error) {
 	w.result.CircuitOpen, w.result.Remaining = 0, 0
 	for after := int64(0); ; {
-		if err := w.goOn(ctx); err != nil {
+		if err := w.checkRunning(ctx); err != nil {
 			return 0, err
 		}
 		var done, open, others, remaining, next int64
@@ -207,7 +207,7 @@ func (w *deadWork) pass(ctx context.Context, filter []any) (busy int64, err erro
 	}
 }
 
-func (w *deadWork) report(n int64) {
+func (w *deadLetterJob) report(n int64) {
 	if n > 0 && w.done != nil {
 		w.done(w.ch.ID)
 	}
@@ -226,7 +226,7 @@ const (
 )
 
 // ids runs the command on selected ids, once for each id.
-func (w *deadWork) ids(ctx context.Context, named []eventstore.MessageID) error {
+func (w *deadLetterJob) ids(ctx context.Context, named []eventstore.MessageID) error {
 	left := make([]int64, 0, len(named))
 	seen := make(map[eventstore.MessageID]bool, len(named))
 	for _, id := range named {
@@ -259,7 +259,7 @@ func (w *deadWork) ids(ctx context.Context, named []eventstore.MessageID) error 
 
 // try runs the command on messages once. busy are the messages that other transactions
 // hold.
-func (w *deadWork) try(ctx context.Context, ids []int64) (busy []int64, err error) {
+func (w *deadLetterJob) try(ctx context.Context, ids []int64) (busy []int64, err error) {
 	var statuses []int16
 	args := []any{w.ch.ID, ids, string(w.kind), w.ttl, w.actor, w.to}
 	if err := stmt.QueryRow(ctx, w.b.env.DB, settleDeadIDsSQL, args, &statuses, &w.result.Position); err != nil {
@@ -284,7 +284,7 @@ func (w *deadWork) try(ctx context.Context, ids []int64) (busy []int64, err erro
 	return busy, nil
 }
 
-func (w *deadWork) fail(id int64, code eventstore.Code, message string) {
+func (w *deadLetterJob) fail(id int64, code eventstore.Code, message string) {
 	w.result.Failed = append(w.result.Failed, FailedMessage{ID: eventstore.MessageID(id), Code: code, Message: message})
 }
 

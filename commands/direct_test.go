@@ -22,7 +22,7 @@ func (b broker) direct(d commands.Delivery) (same bool) {
 // deliverDirectly publishes until the consumer, which may not be waiting yet, gets the messages without a claim.
 func (b broker) deliverDirectly(c *commands.Consumer, channel string, messages ...commands.Message) []commands.Delivery {
 	b.t.Helper()
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); {
 		nothing(b.t, c)
 		b.publish(channel, messages...)
 		got := next(b.t, c)

@@ -29,7 +29,7 @@ var waysToDeliver = map[string]func(b broker, queue commands.Channel) commands.D
 	},
 	"claim in a round": func(b broker, queue commands.Channel) commands.Delivery {
 		require.Empty(b.t, b.poll(commands.PollRequest{Queue: "q", Max: 1}))
-		require.Eventually(b.t, func() bool { return b.SkipFullScans(queue.ID) }, patience, time.Millisecond)
+		require.Eventually(b.t, func() bool { return b.SkipFullScans(queue.ID) }, timeout, time.Millisecond)
 		b.publishTexts("q", "k", "1")
 		return b.poll(commands.PollRequest{Queue: "q", Max: 1})[0]
 	},

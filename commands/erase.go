@@ -86,13 +86,13 @@ const lastEventSQL = `-- commands.lastEvent
 select coalesce(max(e.position), leat_core.active_from() - 1) from leat_core.active_events() e`
 
 const (
-	eraseBatch    = 5000             // messages per batch; each batch searches the rest of the log
-	erasePatience = 15 * time.Minute // how long a page retries while another transaction holds its locks
+	eraseBatch   = 5000             // messages per batch; each batch searches the rest of the log
+	eraseTimeout = 15 * time.Minute // how long a page retries while another transaction holds its locks
 
 	// Target time for which a page blocks publishers. The page size adapts to meet it.
-	eraseHold      = 250 * time.Millisecond
-	firstErasePage = 100
-	leastErasePage = 50 // below this, the fixed cost of a page dominates
+	eraseLockTarget = 250 * time.Millisecond
+	firstErasePage  = 100
+	minErasePage    = 50 // below this, the fixed cost of a page dominates
 )
 
 // Erase removes messages for good: their payloads, headers, routing keys and whatever else the log and
@@ -273,7 +273,7 @@ func (j *eraseJob) erasePage(ctx context.Context, s *eraseSurvey, n int) error {
 			j.done.Messages += p.erased
 			j.note(p)
 			return j.report(ctx)
-		case !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(begin) > erasePatience:
+		case !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(begin) > eraseTimeout:
 			return err
 		}
 		if err := cmp.Or(j.report(ctx), j.env.Pause(ctx, wait)); err != nil {
@@ -283,14 +283,14 @@ func (j *eraseJob) erasePage(ctx context.Context, s *eraseSurvey, n int) error {
 	}
 }
 
-// nextPageSize returns the page size that should hold locks for eraseHold, given how long a page of n messages held
+// nextPageSize returns the page size that should hold locks for eraseLockTarget, given how long a page of n messages held
 // them.
 func nextPageSize(size, n int, held time.Duration) int {
-	fitting := int(int64(n) * int64(eraseHold) / max(int64(held), 1))
-	if held <= eraseHold { // a partial page is a poor basis for the estimate
+	fitting := int(int64(n) * int64(eraseLockTarget) / max(int64(held), 1))
+	if held <= eraseLockTarget { // a partial page is a poor basis for the estimate
 		return min(max(size, min(fitting, 4*n)), eraseBatch)
 	}
-	return max(min(size, fitting), leastErasePage)
+	return max(min(size, fitting), minErasePage)
 }
 
 // check validates the request, and normalizes WithoutKey to an empty RoutingKey.

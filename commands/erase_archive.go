@@ -104,7 +104,7 @@ func (j *eraseJob) queueForArchive(ctx context.Context, batch []eventstore.Messa
 	if len(j.Headers) > 0 {
 		selection["Headers"] = j.Headers
 	}
-	args := []any{jsonOf(selection), j.done.End, j.Actor, j.selection.Conceal(j.Reason), erasePatience, j.queued, batch}
+	args := []any{jsonOf(selection), j.done.End, j.Actor, j.selection.Conceal(j.Reason), eraseTimeout, j.queued, batch}
 	return stmt.QueryRow(ctx, j.env.Pool, queueErasureSQL, args, &j.queued)
 }
 

@@ -38,7 +38,7 @@ type erasurePage struct {
 
 // newErasurePage takes the next n messages of a batch. tried is the time spent on earlier attempts.
 func newErasurePage(s *eraseSurvey, n int, tried time.Duration) *erasurePage {
-	p := &erasurePage{eraseReader: s.job.newReader(nil, s.last && n == len(s.origins)), survey: s, maxWait: min(eraseHold+tried/20, 3*eraseHold)}
+	p := &erasurePage{eraseReader: s.job.newReader(nil, s.last && n == len(s.origins)), survey: s, maxWait: min(eraseLockTarget+tried/20, 3*eraseLockTarget)}
 	p.subject.Add(s.origins[:n]...)
 	for i := range s.blamed {
 		p.subject.Blame(&s.blamed[i])
@@ -169,7 +169,7 @@ func (p *erasurePage) catchUp(ctx context.Context, after eventstore.Position) er
 	if err := p.readArrivals(ctx, p.learn, p.subject.Origins(), w); err != nil {
 		return err
 	}
-	return p.echoReader()(ctx, p.learn, w)
+	return p.relatedEventsReader()(ctx, p.learn, w)
 }
 
 // eraseHeld takes the locks that block publishers, reads the events appended after a position, and applies the edits.

@@ -54,7 +54,7 @@ func TestEraseLetsPublishersPass(t *testing.T) {
 	}()
 	require.Eventually(t, func() bool {
 		return len(texts(t, b.pool, `select query from pg_stat_activity where datname = current_database() and wait_event = 'transactionid'`)) > 0
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 	b.publish("s", message("other", "2"))
 	require.Empty(t, done)
 	require.NoError(t, gate.Rollback(ctx))

@@ -115,8 +115,8 @@ func (r *eraseReader) readArrivals(ctx context.Context, visit eventVisitor, orig
 	return r.read(ctx, visit, `leat_core.arrivals_of($1, $2, $3)`, origins, w.Low, w.High)
 }
 
-// echoReader returns a function that reads the events that may contain data from the messages found so far.
-func (r *eraseReader) echoReader() func(context.Context, eventVisitor, logWindow) error {
+// relatedEventsReader returns a function that reads the events that may contain data from the messages found so far.
+func (r *eraseReader) relatedEventsReader() func(context.Context, eventVisitor, logWindow) error {
 	ids, channels, _ := r.messages()
 	_, keys := keyColumns(slices.Collect(maps.Keys(r.subject.Keys())))
 	if key := r.selectedKey(); key != nil {

@@ -111,10 +111,10 @@ func (s *eraseSurvey) search(ctx context.Context, added []eventstore.MessageID) 
 		}
 	}
 	s.echoes, s.blamed = nil, nil
-	if err := s.blameProducers(ctx, keep(&s.echoes)); err != nil {
+	if err := s.findProducers(ctx, keep(&s.echoes)); err != nil {
 		return err
 	}
-	read := s.echoReader()
+	read := s.relatedEventsReader()
 	for _, w := range s.windows {
 		if err := read(ctx, keep(&s.echoes), w); err != nil {
 			return err
@@ -144,8 +144,8 @@ where s.kind = 'catalog.snapshot' and leat_core.is_rare(s.kind, s.data) and s.da
   and (r.state ->> 'channel_id')::integer = any ($1)`
 )
 
-// blameProducers finds the producers of Durable Streams that have appended the messages.
-func (s *eraseSurvey) blameProducers(ctx context.Context, visit eventVisitor) error {
+// findProducers finds the producers of Durable Streams that have appended the messages.
+func (s *eraseSurvey) findProducers(ctx context.Context, visit eventVisitor) error {
 	var (
 		ids           []eventstore.MessageID
 		streams, kept []eventstore.ChannelID

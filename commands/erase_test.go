@@ -157,7 +157,7 @@ func TestEraseInFlight(t *testing.T) {
 	require.EqualValues(t, 1, b.erase(commands.EraseRequest{IDs: ids[:1]}).Purged)
 	failed := b.ack("q", one...).Failed
 	require.Len(t, failed, 1)
-	next := b.poll(commands.PollRequest{Queue: "q", Wait: patience})
+	next := b.poll(commands.PollRequest{Queue: "q", Wait: timeout})
 	require.Equal(t, []string{"2"}, payloads(next))
 	b.ack("q", next...)
 	r := b.republish(commands.RepublishRequest{Source: "q", Target: "to"})
@@ -226,7 +226,7 @@ func TestEraseBesideARetry(t *testing.T) {
 		require.Eventually(t, func() bool {
 			return len(texts(t, b.pool, `select a.query from pg_stat_activity a
 				where a.datname = current_database() and a.wait_event_type = 'Lock' and strpos(a.query, $1) > 0`, query)) > 0
-		}, patience, 10*time.Millisecond)
+		}, timeout, 10*time.Millisecond)
 	}
 
 	var (

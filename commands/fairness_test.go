@@ -21,7 +21,7 @@ import (
 // waitWaitingFor waits until n polls have found no message and wait.
 func (b broker) waitWaitingFor(n int) {
 	b.t.Helper()
-	require.Eventually(b.t, func() bool { return b.Waiting() == n }, patience, time.Millisecond)
+	require.Eventually(b.t, func() bool { return b.Waiting() == n }, timeout, time.Millisecond)
 }
 
 // Messages that arrive together are divided evenly among the waiting polls. A FIFO key is
@@ -35,7 +35,7 @@ func TestPollsShareEvenly(t *testing.T) {
 			b.declare("q", mode, commands.PolicyPatch{})
 			got := make(chan int)
 			for range 4 {
-				go func() { got <- len(b.poll(commands.PollRequest{Queue: "q", Max: 1000, Wait: patience})) }()
+				go func() { got <- len(b.poll(commands.PollRequest{Queue: "q", Max: 1000, Wait: timeout})) }()
 			}
 			b.waitWaitingFor(4)
 			messages := make([]commands.Message, 100)
@@ -58,7 +58,7 @@ func TestPollsTakeTurns(t *testing.T) {
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	got := make(chan int)
 	poll := func(who int) {
-		if len(b.poll(commands.PollRequest{Queue: "q", Max: 1000, Wait: patience})) == 1 {
+		if len(b.poll(commands.PollRequest{Queue: "q", Max: 1000, Wait: timeout})) == 1 {
 			got <- who
 		}
 	}
@@ -215,7 +215,7 @@ func TestConsumersShareClaims(t *testing.T) {
 				defer func() { ended <- struct{}{} }()
 				defer c.Close()
 				for {
-					deliveries, err := c.Next(working, patience)
+					deliveries, err := c.Next(working, timeout)
 					if err != nil {
 						assert.ErrorIs(t, err, context.Canceled)
 						return
@@ -258,7 +258,7 @@ func TestConsumersShareEvenly(t *testing.T) {
 	for _, prefetch := range []int{1000, 100, 100, 30} {
 		c := b.consume(commands.ConsumeRequest{Queue: "q", Prefetch: prefetch})
 		go func() {
-			deliveries, err := c.Next(ctx, patience)
+			deliveries, err := c.Next(ctx, timeout)
 			assert.NoError(t, err)
 			got <- len(deliveries)
 		}()

@@ -51,9 +51,9 @@ func TestOneLookForAllQueues(t *testing.T) {
 		require.Eventually(t, func() bool {
 			_, err := b.pool.Exec(ctx, `select nextval('leat.position_seq')`) // the fallback checks are skipped while the log is idle
 			return assert.NoError(t, err) && counter.looks.Load() >= looks+3
-		}, patience, 50*time.Millisecond)
+		}, timeout, 50*time.Millisecond)
 		return counter.claims.Load()-claims < queues // 3 claims for each queue if it searched by itself
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 
 	for i := range queues - 2 {
 		_, err := b.pool.Exec(ctx, `select leat.publish($1, 'x'::bytea, 'k')`, fmt.Sprint("q", i))
@@ -121,12 +121,12 @@ func TestFrequentLooksFollowTheLog(t *testing.T) {
 	require.Eventually(t, func() bool {
 		_, err := pool.Exec(ctx, `select pg_notify('leat', (1000 + n)::text) from generate_series(1, 50) n`)
 		return assert.NoError(t, err) && texts(t, pool, `select count(*)::text from leat.brokers where looks`)[0] == "1"
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 	for sent := int64(1); looks.n.Load() == 0; sent++ { // a check of all queues may come first
 		require.Less(t, sent, int64(50))
 		_, err := pool.Exec(ctx, `select leat.publish('q3', 'x')`)
 		require.NoError(t, err)
-		require.Eventually(t, func() bool { return got.Load() == sent }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return got.Load() == sent }, timeout, time.Millisecond)
 	}
 }
 
@@ -142,7 +142,7 @@ func TestWaitingForAConnectionIsNoSearch(t *testing.T) {
 		_, err := b.Poll(ctx, commands.PollRequest{Queue: "q", Max: 1})
 		done <- err
 	}()
-	require.Eventually(t, func() bool { return b.InLine() == 1 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return b.InLine() == 1 }, timeout, time.Millisecond)
 	const held = 3 * time.Second
 	<-time.After(held)
 	release()

@@ -181,7 +181,7 @@ func TestF14OwnTimes(t *testing.T) {
 				commands.Message{RoutingKey: "e", Payload: []byte("next")})
 			require.Eventually(t, func() bool {
 				return texts(t, b.pool, `select bool_or(expires_at < clock_timestamp())::text from leat.queue_messages`)[0] == "true"
-			}, patience, 10*time.Millisecond)
+			}, timeout, 10*time.Millisecond)
 			require.Equal(t, []string{"next"}, payloads(b.receive("q", 1)))
 		})
 	}
@@ -208,7 +208,7 @@ func TestF17PriorityIsBounded(t *testing.T) {
 	require.NoError(t, err)
 	require.Eventually(t, func() bool {
 		return texts(t, b.pool, `select count(*)::text from leat.queue_runs where state = 0`)[0] == "2"
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 	require.Equal(t, []string{"high", "low"}, payloads(b.receive("q", 2)))
 }
 

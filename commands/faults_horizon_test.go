@@ -31,7 +31,7 @@ func TestF40bHeldHorizon(t *testing.T) { // not parallel: it counts what the dat
 
 			b.publishTexts("q", "k", "x")
 			b.ack("q", b.receive("q", 1)...)
-			require.Eventually(t, func() bool { return b.SkipFullScans(queue.ID) }, patience, time.Millisecond)
+			require.Eventually(t, func() bool { return b.SkipFullScans(queue.ID) }, timeout, time.Millisecond)
 			first := b.readPerMessage()
 			b.readPerMessage()
 			// The plans are made again for the present size of the tables.
@@ -68,7 +68,7 @@ func (b broker) indexReads() (n int64) {
 			select count(*) from pg_stat_activity
 			where datname = current_database() and pid <> pg_backend_pid() and state <> 'idle in transaction'`).Scan(&sessions)
 		return err == nil && sessions == 0
-	}, patience, patience/10_000)
+	}, timeout, timeout/10_000)
 	require.NoError(b.t, b.pool.QueryRow(ctx, `
 		select sum(idx_tup_read)::bigint from pg_stat_user_indexes
 		where schemaname = 'leat' and relname in ('queue_runs', 'lanes', 'streams', 'stream_heads', 'queue_sizes')`).Scan(&n))

@@ -157,7 +157,7 @@ func TestF37DeclaredAtOnce(t *testing.T) {
 	require.Equal(t, eventstore.ChannelConflict, refusal(t, err).Code)
 }
 
-// Two hundred callers share two connections, and all of them get an answer.
+// Two hundred callers share two connections, and all of them get a response.
 func TestPoolExhausted(t *testing.T) {
 	t.Parallel()
 	periodic(t)
@@ -200,7 +200,7 @@ func TestPoolHeld(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range 100 {
 		wg.Go(func() {
-			caller, cancel := context.WithTimeout(ctx, patience)
+			caller, cancel := context.WithTimeout(ctx, timeout)
 			if i%2 == 0 {
 				caller, cancel = context.WithTimeout(ctx, 50*time.Millisecond)
 			}
@@ -225,7 +225,7 @@ func TestPoolHeld(t *testing.T) {
 	}
 	finished(t, &wg)
 	// Callers that have left may already have sent their messages.
-	require.Eventually(t, func() bool { return len(b.poll(commands.PollRequest{Queue: "q", Max: 1000})) == 0 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return len(b.poll(commands.PollRequest{Queue: "q", Max: 1000})) == 0 }, timeout, time.Millisecond)
 	require.Equal(t, []string{"50"}, texts(t, b.pool, `select count(*)::text from leat.queue_messages where routing_key = '1'`))
 	b.verify()
 }

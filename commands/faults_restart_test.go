@@ -24,7 +24,7 @@ import (
 	"leat/migrations/pgserver"
 )
 
-// load is a number of publishers and consumers, with the answers that they got.
+// load is a number of publishers and consumers, with the responses that they got.
 type load struct {
 	broker
 
@@ -48,7 +48,7 @@ const (
 )
 
 // newLoad starts a load: messages without order, with and without dedup ids, and a FIFO key
-// for each publisher, which repeats a publish until it gets an answer.
+// for each publisher, which repeats a publish until it gets a response.
 func newLoad(b broker) *load {
 	retry := commands.PolicyPatch{
 		Lease: new(3 * time.Second), MaxDeliveries: new(1000),
@@ -92,7 +92,7 @@ func ended(c chan struct{}) bool {
 }
 
 // publishAll publishes numbered messages of a key until the load finishes. With dedup ids,
-// it repeats each publish until it gets an answer.
+// it repeats each publish until it gets a response.
 func (l *load) publishAll(queue, key string, dedup bool) {
 	for n := 0; !ended(l.finished); n++ {
 		m := commands.Message{RoutingKey: key, Payload: fmt.Appendf(nil, "%s-%06d", key, n)}
@@ -140,7 +140,7 @@ func (l *load) consumeAll(queue string) {
 	}
 }
 
-// ackAll repeats an ack until it gets an answer.
+// ackAll repeats an ack until it gets a response.
 func (l *load) ackAll(queue string, got []commands.Delivery) {
 	for !ended(l.stopped) {
 		res, err := l.Ack(context.Background(), settle(queue, got...))
@@ -226,7 +226,7 @@ func (b broker) events() []logged {
 	return events
 }
 
-// check compares the answers with the log, and checks the log itself. It makes an assertion
+// check compares the responses with the log, and checks the log itself. It makes an assertion
 // only for a fault, because there would be too many assertions otherwise.
 func (l *load) check() {
 	l.t.Helper()

@@ -40,7 +40,7 @@ func TestStopAnswersEverybody(t *testing.T) {
 		queue := fmt.Sprint("q", i%queues)
 		wg.Go(func() {
 			for {
-				got, err := b.Poll(ctx, commands.PollRequest{Queue: queue, Max: 3, Wait: patience})
+				got, err := b.Poll(ctx, commands.PollRequest{Queue: queue, Max: 3, Wait: timeout})
 				if err != nil {
 					ended(err)
 					return
@@ -53,7 +53,7 @@ func TestStopAnswersEverybody(t *testing.T) {
 		wg.Go(func() { // callers that give up at the same time as the stop
 			for {
 				short, cancel := context.WithTimeout(ctx, 5*time.Millisecond)
-				_, err := b.Poll(short, commands.PollRequest{Queue: "q0", Max: 3, Wait: patience, RoutingKeys: []string{"nobody"}})
+				_, err := b.Poll(short, commands.PollRequest{Queue: "q0", Max: 3, Wait: timeout, RoutingKeys: []string{"nobody"}})
 				cancel()
 				if !errors.Is(err, context.DeadlineExceeded) {
 					ended(err)
@@ -78,7 +78,7 @@ func TestStopAnswersEverybody(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		return taken > 500
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 	b.stop()
 	finished(t, &wg)
 	require.Equal(t, []string{fmt.Sprint(stored)}, texts(t, b.pool, `select count(*)::text from leat.queue_messages`))
@@ -101,7 +101,7 @@ func TestStopAfterCallersLeft(t *testing.T) {
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 		}
 	}
-	require.Eventually(t, func() bool { return b.InLine() == 0 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return b.InLine() == 0 }, timeout, time.Millisecond)
 	b.stop()
 }
 
@@ -113,7 +113,7 @@ func TestStopWaitsForBatches(t *testing.T) {
 	b.declare("q", commands.Standard, commands.PolicyPatch{})
 	exec(t, b.pool, `create function leat.slow() returns trigger language plpgsql as $$ begin perform pg_sleep(0.5); return new; end $$`)
 	exec(t, b.pool, `create trigger slow before insert on leat.events for each row execute function leat.slow()`)
-	gone, cancel := context.WithTimeout(ctx, patience) // without a deadline, Publish would ignore the cancellation
+	gone, cancel := context.WithTimeout(ctx, timeout) // without a deadline, Publish would ignore the cancellation
 	published := make(chan error)
 	go func() {
 		_, err := b.Publish(gone, commands.PublishRequest{Channel: "q", Messages: make([]commands.Message, 1)})
@@ -121,7 +121,7 @@ func TestStopWaitsForBatches(t *testing.T) {
 	}()
 	require.Eventually(t, func() bool {
 		return len(texts(t, b.pool, `select query from pg_stat_activity where datname = current_database() and wait_event = 'PgSleep'`)) > 0
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 	cancel()
 	require.ErrorIs(t, <-published, context.Canceled)
 	b.stop()

@@ -95,7 +95,7 @@ func TestG1PlacedWhileOthersCome(t *testing.T) {
 	require.Eventually(t, func() bool {                                                   // wait until a sweep, or this call, blocks on the locked row
 		go func() { _, _ = b.pool.Exec(ctx, `select leat_core.place_unplaced()`) }()
 		return len(texts(t, b.pool, `select 'x' from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'`)) > 0
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 	require.NoError(t, late.Commit(ctx))
 	require.NoError(t, first.Rollback(ctx))
 	require.Equal(t, []string{"1", "2"}, payloads(b.receive("q", 2)))

@@ -44,7 +44,7 @@ func TestPollsOfLargeMessages(t *testing.T) {
 		// No message is lost or out of order, and no attempt is counted.
 		last := got[15].MessageID
 		for left := messages - 16; left > 0; {
-			got := b.poll(commands.PollRequest{Queue: mode, Max: messages, Wait: patience})
+			got := b.poll(commands.PollRequest{Queue: mode, Max: messages, Wait: timeout})
 			for _, d := range got {
 				require.Equal(t, 1, d.Attempt)
 				require.Greater(t, d.MessageID, last)

@@ -362,7 +362,7 @@ func TestRates(t *testing.T) {
 	b.ack("q", b.receive("q", 200)...)
 	took := time.Since(began)
 	require.Greater(t, took, 2*time.Second)
-	require.Less(t, took, patience/2)
+	require.Less(t, took, timeout/2)
 	b.alter(commands.PolicyPatch{DeliveryRate: new(0.0)})
 	b.ack("q", b.receive("q", 1000)...)
 }

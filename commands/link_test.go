@@ -320,7 +320,7 @@ func TestLinkChangeHeldOpen(t *testing.T) {
 	require.NoError(t, tx.QueryRow(ctx, `select (d.link).id from leat.declare_link('q', 'r') d`).Scan(&link))
 	start := time.Now()
 	b.refused(eventstore.Busy, commands.LinkSpec{Source: "r", Target: "q"})
-	require.Less(t, time.Since(start), patience)
+	require.Less(t, time.Since(start), timeout)
 	_, err = tx.Exec(ctx, `select leat.alter_link($1, '{"enabled": false}')`, link)
 	require.NoError(t, err)
 	_, err = tx.Exec(ctx, `select leat.delete_link($1)`, link)

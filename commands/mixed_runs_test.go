@@ -102,7 +102,7 @@ func TestPurgeMeetsASplitOfMixedRuns(t *testing.T) {
 	}()
 	require.Eventually(t, func() bool {
 		return len(texts(t, b.pool, `select query from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'`)) > 0
-	}, patience, 5*time.Millisecond)
+	}, timeout, 5*time.Millisecond)
 	require.NoError(t, tx.Commit(ctx))
 	require.NoError(t, <-purged)
 	require.Equal(t, "in_flight:1", b.states("q"))

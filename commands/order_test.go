@@ -85,7 +85,7 @@ func TestOrderOfALatePublish(t *testing.T) {
 	late := begin(t, b.pool, `select leat.publish('q', 'first')`)
 	b.publishTexts("q", "", "other")
 	b.ack("q", b.receive("q", 1)...)
-	require.Eventually(t, func() bool { return b.SkipFullScans(queue.ID) }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return b.SkipFullScans(queue.ID) }, timeout, time.Millisecond)
 	require.NoError(t, late.Commit(ctx))
 	b.publishTexts("q", "", "second")
 	require.Equal(t, []string{"first", "second"}, payloads(b.receive("q", 2)))

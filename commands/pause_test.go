@@ -36,7 +36,7 @@ func TestPausedQueue(t *testing.T) {
 
 		got := make(chan []commands.Delivery)
 		go func() { got <- other.poll(commands.PollRequest{Queue: mode, Wait: time.Minute}) }()
-		require.Eventually(t, func() bool { return other.Waiting() == 1 }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return other.Waiting() == 1 }, timeout, time.Millisecond)
 		pause(mode, "")
 		require.NotEmpty(t, <-got)
 	}

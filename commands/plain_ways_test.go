@@ -59,7 +59,7 @@ func unlessBusy(t *testing.T, do func() error) {
 		err = do()
 		e := new(eventstore.Error)
 		return !errors.As(err, &e) || e.Code != eventstore.Busy
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 	require.NoError(t, err)
 }
 

@@ -83,7 +83,7 @@ func TestPollWaitsAndIsWoken(t *testing.T) {
 // attempt may be slow.
 func (b broker) quickest(publish func()) time.Duration {
 	b.t.Helper()
-	quickest := patience
+	quickest := timeout
 	for range 10 { // a broker takes up to five seconds to learn of a newer broker
 		got := make(chan time.Time)
 		go func() {
@@ -101,7 +101,7 @@ func (b broker) quickest(publish func()) time.Duration {
 // waitWaiting waits until one poll has found no message and waits.
 func (b broker) waitWaiting() {
 	b.t.Helper()
-	require.Eventually(b.t, func() bool { return b.Waiting() == 1 }, patience, time.Millisecond)
+	require.Eventually(b.t, func() bool { return b.Waiting() == 1 }, timeout, time.Millisecond)
 }
 
 // F4: without any wake-up a waiting poll finds the message within a second.
@@ -154,7 +154,7 @@ func TestNotifierHears(t *testing.T) {
 		select {
 		case id := <-announced:
 			require.Equal(t, c.ID, id)
-		case <-time.After(patience):
+		case <-time.After(timeout):
 			t.Fatal("nobody was told")
 		}
 	}
@@ -184,7 +184,7 @@ func TestPollFilters(t *testing.T) {
 			}
 			got := make(chan []commands.Delivery)
 			go func() {
-				got <- b.poll(commands.PollRequest{Queue: "q", RoutingKeys: []string{"new", "newer"}, Wait: patience})
+				got <- b.poll(commands.PollRequest{Queue: "q", RoutingKeys: []string{"new", "newer"}, Wait: timeout})
 			}()
 			b.waitWaiting()
 			b.publishTexts("q", "unrelated", "x")
@@ -207,12 +207,12 @@ func TestPollsShareClaims(t *testing.T) {
 		seen = map[eventstore.MessageID]int{}
 	)
 	const total = 2000
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for c := range 30 {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				got, err := b.Poll(ctx, commands.PollRequest{Queue: "q", Max: 1 + c, Wait: patience, Consumer: fmt.Sprint(c)})
+				got, err := b.Poll(ctx, commands.PollRequest{Queue: "q", Max: 1 + c, Wait: timeout, Consumer: fmt.Sprint(c)})
 				if err != nil {
 					assert.ErrorIs(t, err, context.Canceled)
 					return
@@ -289,7 +289,7 @@ func TestF17Priorities(t *testing.T) {
 		b.publish("aged", commands.Message{Payload: []byte("high"), Priority: 9})
 		got := b.poll(commands.PollRequest{Queue: "aged", Max: 1})
 		return got[0].MessageID == low[0]
-	}, patience, 10*time.Millisecond, "the low one starves")
+	}, timeout, 10*time.Millisecond, "the low one starves")
 }
 
 // F17: copies age as well, also if they are the oldest messages of their priority.
@@ -304,7 +304,7 @@ func TestF17CopiesAge(t *testing.T) {
 	require.Eventually(t, func() bool {
 		b.publish("aged", commands.Message{Payload: []byte("high"), Priority: 9})
 		return payloads(b.poll(commands.PollRequest{Queue: "aged", Max: 1}))[0] == "low"
-	}, patience, 10*time.Millisecond, "a copy starves")
+	}, timeout, 10*time.Millisecond, "a copy starves")
 }
 
 // Messages are published, and given back out of order. The bounds of the scans never
@@ -326,7 +326,7 @@ func TestPollBoundsForgetNothing(t *testing.T) {
 				}
 			})
 			acked := 0
-			for deadline := time.Now().Add(patience); acked < total && time.Now().Before(deadline); {
+			for deadline := time.Now().Add(timeout); acked < total && time.Now().Before(deadline); {
 				for i, d := range b.poll(commands.PollRequest{Queue: "q", Max: 7, Wait: time.Second}) {
 					if d.Attempt == 1 && i%3 == 0 {
 						_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", d), Delay: new(time.Duration(0))})

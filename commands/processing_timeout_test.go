@@ -36,10 +36,10 @@ func TestProcessingTimeout(t *testing.T) {
 		b.declare("bound", commands.Standard, commands.PolicyPatch{ProcessingTimeout: new(time.Hour)})
 		b.publishTexts("bound", "", "long", "short")
 		long := b.poll(commands.PollRequest{Queue: "bound", Max: 1, Lease: 24 * time.Hour})[0]
-		require.WithinDuration(t, long.PublishedAt.Add(time.Hour), long.LeaseUntil, patience)
+		require.WithinDuration(t, long.PublishedAt.Add(time.Hour), long.LeaseUntil, timeout)
 		short := b.poll(commands.PollRequest{Queue: "bound", Lease: 10 * time.Minute})[0]
 		_, until := extend("bound", 20*time.Minute, short)
-		require.WithinDuration(t, short.LeaseUntil.Add(10*time.Minute), until, patience)
+		require.WithinDuration(t, short.LeaseUntil.Add(10*time.Minute), until, timeout)
 		_, until = extend("bound", 24*time.Hour, short)
 		require.Equal(t, short.LeaseUntil.Add(50*time.Minute), until)
 		result, until := extend("bound", 24*time.Hour, short, long)
@@ -73,7 +73,7 @@ func TestProcessingTimeout(t *testing.T) {
 			nothing(t, c)
 			b.publishTexts("bound", "", "direct")
 			d := next(t, c)[0]
-			require.WithinDuration(t, d.PublishedAt.Add(time.Hour), d.LeaseUntil, patience)
+			require.WithinDuration(t, d.PublishedAt.Add(time.Hour), d.LeaseUntil, timeout)
 		}
 	})
 
@@ -158,11 +158,11 @@ func TestConsumerPausedDuringAnEmptyClaim(t *testing.T) {
 	func() {
 		defer b.HoldClaims()()
 		nothing(t, c)
-		require.Eventually(t, func() bool { return b.InLine() == 1 && b.AtRest() == 0 }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return b.InLine() == 1 && b.AtRest() == 0 }, timeout, time.Millisecond)
 		c.Pause(true)
 		nothing(t, c)
 	}()
-	require.Eventually(t, func() bool { return b.InLine() == 0 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return b.InLine() == 0 }, timeout, time.Millisecond)
 	b.publishTexts("q", "", "later")
 	nothing(t, c)
 	c.Pause(false)

@@ -113,7 +113,7 @@ func testPublishMeetsChanges(t *testing.T, spec commands.ChannelSpec) {
 	settled := func() {
 		change.Add(1)
 		enough := stored.Load() + 8
-		require.Eventually(t, func() bool { return t.Failed() || stored.Load() >= enough }, patience, 5*time.Millisecond)
+		require.Eventually(t, func() bool { return t.Failed() || stored.Load() >= enough }, timeout, 5*time.Millisecond)
 		change.Add(1)
 	}
 	change.Add(1)

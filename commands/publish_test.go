@@ -327,7 +327,7 @@ func TestFS8DedupOutlivesBusyRepeat(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})
-	impatient := serve(t, b.pool, commands.Config{PublishWait: 50 * time.Millisecond})
+	failFast := serve(t, b.pool, commands.Config{PublishWait: 50 * time.Millisecond})
 	req := commands.PublishRequest{Channel: "f", Messages: []commands.Message{
 		{RoutingKey: "free", Payload: []byte("1"), DedupID: "1"}, {RoutingKey: "k", Payload: []byte("2"), DedupID: "2"},
 	}}
@@ -338,7 +338,7 @@ func TestFS8DedupOutlivesBusyRepeat(t *testing.T) {
 	require.NoError(t, err)
 	_, err = b.PublishTx(ctx, tx, commands.PublishRequest{Channel: "f", Messages: []commands.Message{{RoutingKey: "k"}}})
 	require.NoError(t, err)
-	_, err = impatient.Publish(ctx, req)
+	_, err = failFast.Publish(ctx, req)
 	require.Equal(t, eventstore.Busy, refusal(t, err).Code)
 	require.NoError(t, tx.Rollback(ctx))
 
@@ -382,19 +382,19 @@ func TestPublishGivesUpOnHeldKey(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	b.declare("f", commands.FIFO, commands.PolicyPatch{})
-	impatient := serve(t, b.pool, commands.Config{PublishWait: 50 * time.Millisecond})
+	failFast := serve(t, b.pool, commands.Config{PublishWait: 50 * time.Millisecond})
 	req := commands.PublishRequest{Channel: "f", Messages: []commands.Message{{RoutingKey: "free"}, {RoutingKey: "k"}}}
 	tx, err := b.pool.Begin(ctx)
 	require.NoError(t, err)
 	_, err = b.PublishTx(ctx, tx, commands.PublishRequest{Channel: "f", Messages: req.Messages[1:]})
 	require.NoError(t, err)
 
-	_, err = impatient.Publish(ctx, req)
+	_, err = failFast.Publish(ctx, req)
 	e := refusal(t, err)
 	require.Equal(t, eventstore.Busy, e.Code)
 	require.Positive(t, e.RetryAfter)
 	req.Partial = true
-	res, err := impatient.Publish(ctx, req)
+	res, err := failFast.Publish(ctx, req)
 	require.NoError(t, err)
 	require.Nil(t, res.Messages[0].Err)
 	require.Equal(t, eventstore.Busy, res.Messages[1].Err.Code)

@@ -17,7 +17,7 @@ func TestScansRestWhileTheLogIsStill(t *testing.T) {
 	exec(t, pool, `select leat_core.declare_channel('q', 'queue', 'standard', '{}', 'test')`)
 	var scan quiet.Scan
 	due := func() bool { return scan.Due(ctx, pool, 1000) }
-	rest := func() { require.Eventually(t, func() bool { return !due() }, patience, time.Millisecond) }
+	rest := func() { require.Eventually(t, func() bool { return !due() }, timeout, time.Millisecond) }
 	require.True(t, due())
 	rest()
 

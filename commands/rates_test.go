@@ -22,6 +22,6 @@ func TestRatesFollowChangesAndRefusals(t *testing.T) {
 	b.receive("q", 1)
 
 	b.alter(commands.PolicyPatch{PublishRate: new(1000.0), DeliveryRate: new(1000.0)})
-	require.Eventually(t, func() bool { return b.tryPublish("q", "shop", 1) == "" }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return b.tryPublish("q", "shop", 1) == "" }, timeout, 10*time.Millisecond)
 	b.receive("q", 50)
 }

@@ -57,5 +57,5 @@ func (b Broker) Recover(ctx context.Context, req RecoverRequest) (DeadLettersRes
 	if req.TTL > 0 {
 		cmd.ttl = stmt.Interval(req.TTL)
 	}
-	return b.onDead(ctx, req.DeadLetters, cmd)
+	return b.runOnDeadLetters(ctx, req.DeadLetters, cmd)
 }

@@ -320,7 +320,7 @@ func TestF13TTLDoesNotTravelIntoTheDeadLetters(t *testing.T) {
 		got := b.receive("q", 2)
 		_, err := b.Nack(ctx, commands.NackRequest{SettleRequest: settle("q", got...), Action: commands.DeadLetterAction})
 		require.NoError(t, err)
-		require.Eventually(t, func() bool { return time.Since(got[0].PublishedAt) > brief+500*time.Millisecond }, patience, 50*time.Millisecond)
+		require.Eventually(t, func() bool { return time.Since(got[0].PublishedAt) > brief+500*time.Millisecond }, timeout, 50*time.Millisecond)
 		dead := b.dead()
 		require.Len(t, dead, 2)
 

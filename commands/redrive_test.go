@@ -166,7 +166,7 @@ func (b broker) deleteBehindAPublish(name, channel string) func() {
 		return len(texts(b.t.(*testing.T), b.pool, `
 			select mode from pg_locks where locktype = 'advisory' and classid = leat_core.lock_class('channel') and not granted and mode = 'ExclusiveLock'
 			and database = (select oid from pg_database where datname = current_database())`)) == 1
-	}, patience, 5*time.Millisecond)
+	}, timeout, 5*time.Millisecond)
 	return func() {
 		b.t.Helper()
 		require.NoError(b.t, open.Commit(ctx))

@@ -225,7 +225,7 @@ func TestRelayExactlyOnce(t *testing.T) {
 			return false
 		}
 	}
-	require.Eventually(t, arrived, patience, 20*time.Millisecond)
+	require.Eventually(t, arrived, timeout, 20*time.Millisecond)
 	for _, name := range []string{"sfalse", "strue"} {
 		got := b.published(name)
 		slices.Sort(got)
@@ -330,11 +330,11 @@ func TestRelayBadRow(t *testing.T) {
 	require.Eventually(t, func() bool {
 		failures := texts(t, b.pool, "select failure from leat.relays where failure is not null")
 		return len(failures) == 1 && strings.Contains(failures[0], "the row with offset 3 of ")
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 	require.Equal(t, []string{"1", "2"}, b.published("q"))
 	require.ErrorContains(t, b.SkipRelay(ctx, "test", "r", 4), "must be that of the next row, 3, not 4")
 	require.NoError(t, b.SkipRelay(ctx, "test", "r", 3)) // the relay also tries again at once, not only after its usual time
-	require.Eventually(t, func() bool { return len(b.published("q")) == 3 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return len(b.published("q")) == 3 }, timeout, 10*time.Millisecond)
 	require.Empty(t, texts(t, b.pool, "select failure from leat.relays where failure is not null"))
 	require.NoError(t, b.DeleteRelay(ctx, "test", "r"))
 	require.Equal(t, []string{"relay.declared test r", "relay.skipped test r 3", "relay.deleted test r"}, texts(t, b.pool,

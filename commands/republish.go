@@ -82,9 +82,9 @@ const maxSettleWait = time.Hour
 
 // Page sizes, intervals and timeouts of a republish.
 const (
-	republishPage     = 5000
-	republishPause    = 100 * time.Millisecond // time between two pages at a limited rate; longer if one message takes longer
-	republishPatience = time.Minute            // how long a page retries while another transaction holds its locks
+	republishPage    = 5000
+	republishPause   = 100 * time.Millisecond // time between two pages at a limited rate; longer if one message takes longer
+	republishTimeout = time.Minute            // how long a page retries while another transaction holds its locks
 )
 
 // Republish publishes again the messages that a channel had in a range of the past. The new
@@ -205,11 +205,11 @@ func (r *republisher) report() {
 }
 
 // settle waits for open transactions that may still publish into the range.
-func (r *republisher) settle(ctx context.Context, until time.Time, patience time.Duration) error {
+func (r *republisher) settle(ctx context.Context, until time.Time, timeout time.Duration) error {
 	log := eventstore.New(r.b.env.Pool)
 	for began := time.Now(); ; {
-		_, err := log.Settle(ctx, r.republish.ends, until, min(patience, time.Second))
-		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(began) >= patience {
+		_, err := log.Settle(ctx, r.republish.ends, until, min(timeout, time.Second))
+		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) || time.Since(began) >= timeout {
 			return err
 		}
 		if err := r.pause(ctx, 0); err != nil { // fails if the broker is shutting down
@@ -269,13 +269,13 @@ func (r *republisher) page(ctx context.Context, size int) error {
 	for begin, wait := time.Now(), core.BusyBackoff.Min; ; {
 		next := r.republish
 		err := stmt.QueryRow(ctx, r.b.env.Pool, republishSQL,
-			[]any{r.republish.state, r.actor, size, publish.StreamPatience.Milliseconds()}, next.columns()...)
+			[]any{r.republish.state, r.actor, size, publish.StreamLockTimeout.Milliseconds()}, next.columns()...)
 		if err == nil {
 			r.republish = next
 			return nil
 		}
 		busy := errors.Is(err, &eventstore.Error{Code: eventstore.Busy})
-		if !busy || time.Since(begin) > republishPatience {
+		if !busy || time.Since(begin) > republishTimeout {
 			return err
 		}
 		if size > 1 { // a smaller page may get the messages before the blocked one through

@@ -113,7 +113,7 @@ func TestG2RepublishIsResumed_System(t *testing.T) {
 	_, err := b.Republish(first, req)
 	cancel()
 	killed := false
-	for deadline := time.Now().Add(3 * patience); err != nil || id == 0; {
+	for deadline := time.Now().Add(3 * timeout); err != nil || id == 0; {
 		require.True(t, time.Now().Before(deadline), "%v", err)
 		if id == 0 {
 			_, err = b.Republish(ctx, req)

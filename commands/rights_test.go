@@ -293,7 +293,7 @@ func TestBrokerWithoutOwnership(t *testing.T) {
 
 	logger := slog.New(slog.DiscardHandler)
 	views := projections.New(as, logger)
-	held, err := views.Rebuild(ctx, patience)
+	held, err := views.Rebuild(ctx, timeout)
 	require.NoError(t, err)
 	require.EqualValues(t, 20, held)
 	b.verify()

@@ -216,7 +216,7 @@ func TestManyHashesF19(t *testing.T) {
 	require.Nil(t, b.routes(letter{"e", strings.Repeat("b.", 59) + "b", ""})[0])
 	require.Equal(t, []copied{{"q", strings.Repeat("a.", 59) + "x"}}, b.routes(letter{"e", strings.Repeat("a.", 59) + "x", ""})[0])
 	require.Equal(t, "r", b.routes(letter{"e", strings.Repeat("a.", 127) + "a", ""})[0][0].target)
-	require.Less(t, time.Since(start), patience, "backtracking would take years")
+	require.Less(t, time.Since(start), timeout, "backtracking would take years")
 }
 
 // Patterns of one exchange do not affect another.

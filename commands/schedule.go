@@ -20,10 +20,10 @@ import (
 
 // Scheduler intervals.
 const (
-	schedulesEvery  = time.Second            // longest pause between checks for due schedules
-	schedulesAtMost = 20 * time.Millisecond  // maximum pause after publishing a message
-	scheduleAgain   = 250 * time.Millisecond // pause after an error
-	scheduleTimeout = 10 * time.Second
+	schedulesEvery     = time.Second            // longest pause between checks for due schedules
+	minSchedulePause   = 20 * time.Millisecond  // maximum pause after publishing a message
+	scheduleRetryDelay = 250 * time.Millisecond // pause after an error
+	scheduleTimeout    = 10 * time.Second
 )
 
 // Schedules that have failed come last, so that they do not delay others.
@@ -70,11 +70,11 @@ func (b Broker) runSchedules(ctx context.Context) (pause time.Duration, err erro
 			return schedulesEvery, err
 		case err != nil:
 			b.noteSchedule(ctx, s, err)
-			if pause = min(pause, scheduleAgain); time.Since(began) > schedulesEvery {
+			if pause = min(pause, scheduleRetryDelay); time.Since(began) > schedulesEvery {
 				return 0, nil // other schedules may be due now
 			}
 		default:
-			pause = min(pause, schedulesAtMost) // the schedule may be due again soon
+			pause = min(pause, minSchedulePause) // the schedule may be due again soon
 		}
 	}
 	return pause, nil

@@ -120,11 +120,11 @@ func TestScheduleThatHasToWait(t *testing.T) {
 	require.Equal(t, []string{"free"}, payloads(got))
 	require.Eventually(t, func() bool {
 		return len(texts(t, b.pool, `select failure from leat.schedules where failure like 'busy%'`)) == 1
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 	require.NoError(t, tx.Commit(ctx))
 	require.Eventually(t, func() bool {
 		return len(texts(t, b.pool, `select failure from leat.schedules where failure is not null`)) == 0
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 	require.Equal(t, "first", payloads(b.poll(commands.PollRequest{Queue: "f", RoutingKeys: []string{"held"}}))[0])
 }
 

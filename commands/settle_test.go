@@ -258,7 +258,7 @@ func TestF08ExpiredBeforeTheSweep(t *testing.T) {
 	require.Eventually(t, func() bool {
 		require.NoError(t, b.pool.QueryRow(ctx, `select $1 - clock_timestamp()`, got[0].LeaseUntil).Scan(&until))
 		return until < 0
-	}, patience, 5*time.Millisecond)
+	}, timeout, 5*time.Millisecond)
 	for command, settle := range b.settlers() {
 		res, err := settle(settleSome(got))
 		require.NoError(t, err, command)
@@ -312,7 +312,7 @@ func TestAHeldAckHoldsUpNobody(t *testing.T) {
 	require.Eventually(t, func() bool {
 		return texts(t, b.pool, `select count(*)::text from pg_stat_activity
 			where datname = current_database() and wait_event_type = 'Lock' and query ~ 'commands.ack'`)[0] == "1"
-	}, patience, 5*time.Millisecond)
+	}, timeout, 5*time.Millisecond)
 
 	require.Equal(t, 1, b.ack("q", second...).Settled)
 	require.Equal(t, 1, b.ack("q", b.receive("q", 1)...).Settled)
@@ -449,7 +449,7 @@ func TestG9HeldAcksOfOtherQueues(t *testing.T) {
 		require.Eventually(t, func() bool {
 			return len(texts(t, b.pool, `select query from pg_stat_activity
 				where `+pid+` = any (pg_blocking_pids(pid)) and query_start < clock_timestamp() - interval '200 ms'`)) > 0
-		}, patience, 5*time.Millisecond, "the ack of %s gets no turn", queue)
+		}, timeout, 5*time.Millisecond, "the ack of %s gets no turn", queue)
 		return func() {
 			require.NoError(t, open.Commit(ctx))
 			require.Equal(t, 1, <-done)

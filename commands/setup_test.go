@@ -16,8 +16,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// patience is how long a test waits for an expected event.
-const patience = time.Minute
+// timeout is how long a test waits for an expected event.
+const timeout = time.Minute
 
 // brief is a lease or a TTL that has to outlast a few commands on a busy machine, and whose end the test then waits for.
 const brief = 5 * time.Second
@@ -61,7 +61,7 @@ func serve(t testing.TB, pool *pgxpool.Pool, cfg commands.Config) broker {
 		select {
 		case err := <-done:
 			require.NoError(t, err)
-		case <-time.After(patience):
+		case <-time.After(timeout):
 			t.Error("the broker does not stop")
 		}
 	}
@@ -119,7 +119,7 @@ func (b broker) receive(queue string, n int) []commands.Delivery {
 	b.t.Helper()
 	defer b.sweepMeanwhile()()
 	var got []commands.Delivery
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(timeout)
 	for len(got) < n {
 		require.True(b.t, time.Now().Before(deadline), "got %d of %d messages", len(got), n)
 		got = append(got, b.poll(commands.PollRequest{Queue: queue, Max: n - len(got), Wait: 5 * time.Second})...)
@@ -175,7 +175,7 @@ func (b broker) states(queue string) string {
 func (b broker) waitStates(queue, want string) {
 	b.t.Helper()
 	defer b.sweepMeanwhile()()
-	require.Eventually(b.t, func() bool { return b.states(queue) == want }, patience, 5*time.Millisecond,
+	require.Eventually(b.t, func() bool { return b.states(queue) == want }, timeout, 5*time.Millisecond,
 		"want %q, have %q", want, lazy(func() string { return b.states(queue) }))
 }
 

@@ -32,30 +32,30 @@ func TestG2CommitWithoutStandby_System(t *testing.T) {
 			return res.AlreadySettled == 1, err
 		},
 	}
-	type answer struct {
+	type response struct {
 		again bool
 		err   error
 	}
-	start := func(call func() (bool, error)) chan answer {
-		answers := make(chan answer, 1)
+	start := func(call func() (bool, error)) chan response {
+		responses := make(chan response, 1)
 		go func() {
 			again, err := call()
-			answers <- answer{again, err}
+			responses <- response{again, err}
 		}()
-		return answers
+		return responses
 	}
 	// The sweeper waits, too.
 	waiting := `select count(*) from pg_stat_activity where wait_event = 'SyncRep' and query ~ 'commands.(publish|ack|outcomes)'`
 
 	standby.Kill()
 	for name, call := range calls {
-		answers := start(call)
+		responses := start(call)
 		require.Eventually(t, func() bool {
 			_, err := b.pool.Exec(ctx, `select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'`)
 			require.NoError(t, err)
-			return len(answers) == 1
+			return len(responses) == 1
 		}, forgiving, 20*time.Millisecond, name)
-		require.ErrorIs(t, (<-answers).err, &eventstore.Error{Code: eventstore.DatabaseUnavailable}, name)
+		require.ErrorIs(t, (<-responses).err, &eventstore.Error{Code: eventstore.DatabaseUnavailable}, name)
 	}
 	published, acked := start(calls["publish"]), start(calls["ack"])
 	require.Eventually(t, func() bool {
@@ -66,8 +66,8 @@ func TestG2CommitWithoutStandby_System(t *testing.T) {
 	require.Empty(t, published)
 	require.Empty(t, acked)
 	require.NoError(t, standby.Restart(t.Context()))
-	require.Equal(t, answer{again: true}, <-published)
-	require.Equal(t, answer{again: true}, <-acked)
+	require.Equal(t, response{again: true}, <-published)
+	require.Equal(t, response{again: true}, <-acked)
 }
 
 // G2: the database goes away when a part of the messages is stored. Their publisher learns that, and need not publish
@@ -82,20 +82,20 @@ func TestG2PartlyStored_System(t *testing.T) {
 	defer func() { _ = open.Rollback(ctx) }()
 	_, err = open.Exec(ctx, `select leat.publish('f', 'first', 'held')`)
 	require.NoError(t, err)
-	type answer struct {
+	type response struct {
 		result commands.PublishResult
 		err    error
 	}
-	answers := make(chan answer, 1)
+	responses := make(chan response, 1)
 	go func() {
 		result, err := b.Publish(ctx, commands.PublishRequest{
 			Channel: "f", Partial: true, Messages: []commands.Message{{RoutingKey: "free"}, {RoutingKey: "held"}},
 		})
-		answers <- answer{result, err}
+		responses <- response{result, err}
 	}()
 	require.Eventually(t, func() bool { return len(b.events()) == 1 }, forgiving, 10*time.Millisecond)
 	server.Kill()
-	got := <-answers
+	got := <-responses
 	require.NoError(t, got.err)
 	require.Nil(t, got.result.Messages[0].Err)
 	require.Equal(t, eventstore.DatabaseUnavailable, got.result.Messages[1].Err.Code)

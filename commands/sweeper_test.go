@@ -67,7 +67,7 @@ func eventually(t *testing.T, pool *pgxpool.Pool, want, sql string) {
 	require.Eventually(t, func() bool {
 		var got string
 		return pool.QueryRow(ctx, sql).Scan(&got) == nil && got == want
-	}, patience, 20*time.Millisecond, sql)
+	}, timeout, 20*time.Millisecond, sql)
 	cancel()
 	require.NoError(t, <-done)
 }

@@ -56,7 +56,7 @@ func (b broker) tryTask(name string) error {
 	if !assert.Eventually(b.t, func() (found bool) {
 		run, found = b.tasks.byName.Load(name)
 		return found
-	}, patience, time.Millisecond, "the broker has no task %q", name) {
+	}, timeout, time.Millisecond, "the broker has no task %q", name) {
 		return nil
 	}
 	b.tasks.turn.Lock()

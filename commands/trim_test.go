@@ -31,7 +31,7 @@ func (b broker) waitKept(name string, want eventstore.Offset) {
 		}
 		first, _ := b.kept(name)
 		return first == want
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 }
 
 // The sweeper enforces each retention limit, and the log and the view agree.

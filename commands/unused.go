@@ -84,8 +84,8 @@ func (b Broker) deleteUnused(ctx context.Context, actor, queue string, expired b
 	return err == nil, err
 }
 
-// expireAgain is the backoff after an error in deleting idle queues. It is long because a deletion blocks declarations.
-const expireAgain = 30 * time.Second
+// expireRetryDelay is the backoff after an error in deleting idle queues. It is long because a deletion blocks declarations.
+const expireRetryDelay = 30 * time.Second
 
 // expireUnused deletes the queues and streams whose idle timeout has passed.
 func (b Broker) expireUnused(ctx context.Context) (pause time.Duration, err error) {
@@ -101,7 +101,7 @@ func (b Broker) expireUnused(ctx context.Context) (pause time.Duration, err erro
 		errs = append(errs, err)
 	}
 	if err := errors.Join(errs...); err != nil {
-		return expireAgain, err
+		return expireRetryDelay, err
 	}
 	if len(queues) > 0 {
 		return 0, nil // there may be more

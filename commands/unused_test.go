@@ -83,7 +83,7 @@ func TestUseIsReported(t *testing.T) {
 	require.Eventually(t, func() bool {
 		b.runTask("consumers")
 		return len(texts(t, b.pool, `select used_until::text from leat.queue_uses`)) > 0
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 }
 
 func TestRedeliveredAfterACrash_System(t *testing.T) {

@@ -34,7 +34,7 @@ func listed(t *testing.T, pool *pgxpool.Pool) broker {
 	b := serve(t, pool, commands.Config{Notifier: n})
 	require.Eventually(t, func() bool {
 		return texts(t, pool, `select count(*)::text from leat.brokers where id = '`+n.Broker()+`'`)[0] == "1"
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 	return b
 }
 
@@ -60,7 +60,7 @@ func (b broker) remain(names ...string) {
 	require.Eventually(b.t, func() bool {
 		age(b.t.(*testing.T), b.pool, "brokers.resumed_at") // a stall on a busy machine counts as an outage, which delays deletion
 		return len(left()) <= len(names)
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 	require.ElementsMatch(b.t, names, left())
 }
 
@@ -100,7 +100,7 @@ func TestDeleteAfter(t *testing.T) {
 	c.Close()
 	b.consume(commands.ConsumeRequest{Queue: "auto", Prefetch: 1}).Close()
 	b.remain(used...)
-	require.Eventually(t, func() bool { return b.consumers("orphan") == 0 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return b.consumers("orphan") == 0 }, timeout, 10*time.Millisecond)
 	age(t, b.pool, "queue_uses.used_until")
 	b.remain()
 }
@@ -156,13 +156,13 @@ func TestExclusiveConsumer(t *testing.T) {
 		age(t, a.pool, "brokers.since", "brokers.resumed_at", "queue_uses.used_until")
 		won, _ = b.Consume(ctx, alone)
 		return won != nil
-	}, patience, time.Millisecond)
-	_, err := lost.Next(ctx, patience)
+	}, timeout, time.Millisecond)
+	_, err := lost.Next(ctx, timeout)
 	require.Equal(t, eventstore.QueueInUse, refusal(t, err).Code)
 	lost.Close()
 	won.Close()
 
-	require.Eventually(t, func() bool { return b.consumers("q") == 0 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return b.consumers("q") == 0 }, timeout, 10*time.Millisecond)
 	deleted, err := b.DeleteUnused(ctx, "me", "q")
 	require.NoError(t, err)
 	require.True(t, deleted)
@@ -218,7 +218,7 @@ func TestConsumerPriorities(t *testing.T) {
 			}
 		})
 	}
-	require.Eventually(t, func() bool { return b.AtRest() == 3 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return b.AtRest() == 3 }, timeout, time.Millisecond)
 	_, err := b.AlterChannel(ctx, "", "q", commands.PolicyPatch{Paused: new("")})
 	require.NoError(t, err)
 	waiting.Wait()

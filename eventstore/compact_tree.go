@@ -114,7 +114,7 @@ func (c *compaction) plant(ctx context.Context) error {
 			for i, p := range chunk {
 				positions[i] = Position(p)
 			}
-			g, unused := grower{names: names}, blockHasher{}
+			g, unused := treeAppender{names: names}, blockHasher{}
 			err := g.begin(ctx, c.tx, positions[0])
 			if err == nil {
 				err = readEvents(ctx, c.tx, positions, func(_ Position, row [][]byte) error { g.add(&unused, row); return nil })

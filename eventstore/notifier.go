@@ -24,31 +24,31 @@ import (
 const AnyChannel ChannelID = 0
 
 const (
-	// aliveEvery is how often a broker renews its row in leat.brokers, which also proves
+	// heartbeatInterval is how often a broker renews its row in leat.brokers, which also proves
 	// that its connection works.
-	aliveEvery = 5 * time.Second
+	heartbeatInterval = 5 * time.Second
 	// BrokerLife is how long a broker counts as alive after it has renewed its row.
-	BrokerLife = 3 * aliveEvery
+	BrokerLife = 3 * heartbeatInterval
 	// Commits within this time share a notification to other brokers.
 	gatherCommits = 5 * time.Millisecond
 	// A notification has less than 8,000 bytes, and an id has at most 10 digits.
 	idsPerNotification = 700
 
-	// answerWithin is the statement timeout, because a broken connection may hang without an error.
-	answerWithin = 5 * time.Second
-	reconnectMin = 100 * time.Millisecond
-	reconnectMax = 5 * time.Second
+	// notifierTimeout is the statement timeout, because a broken connection may hang without an error.
+	notifierTimeout = 5 * time.Second
+	reconnectMin    = 100 * time.Millisecond
+	reconnectMax    = 5 * time.Second
 )
 
 // NOTIFY serializes the commits of a database. If SQL callers send crowd notifications within crowdWithin, the broker
 // switches to polling for crowdLasts, and they stop notifying. Polls and streams then check for messages every
-// lookOften instead of every lookSeldom.
+// lookOften instead of every slowPollInterval.
 const (
-	lookSeldom  = time.Second
-	lookOften   = 10 * time.Millisecond
-	crowd       = 50
-	crowdWithin = 500 * time.Millisecond
-	crowdLasts  = 10 * time.Second
+	slowPollInterval = time.Second
+	lookOften        = 10 * time.Millisecond
+	crowd            = 50
+	crowdWithin      = 500 * time.Millisecond
+	crowdLasts       = 10 * time.Second
 	// Fast polling continues this much longer, because transactions that skipped their notification may commit late.
 	crowdEnds = time.Second
 )
@@ -90,7 +90,7 @@ func NewNotifier(config NotifierConfig) *Notifier {
 		config.Logger = slog.Default()
 	}
 	config.Broker = cmp.Or(config.Broker, rand.Text())
-	config.AliveEvery = cmp.Or(config.AliveEvery, aliveEvery)
+	config.AliveEvery = cmp.Or(config.AliveEvery, heartbeatInterval)
 	config.CrowdLasts = cmp.Or(config.CrowdLasts, crowdLasts)
 	n := &Notifier{config: config, pending: map[ChannelID]struct{}{}, interrupt: func() {}}
 	if config.URL != "" {
@@ -179,7 +179,7 @@ func (n *Notifier) LookEvery() time.Duration {
 	if time.Since(n.crowded) < crowdEnds {
 		return lookOften
 	}
-	return lookSeldom
+	return slowPollInterval
 }
 
 // Run listens and notifies until ctx ends. After a lost connection it connects again. It
@@ -217,7 +217,7 @@ func (n *Notifier) connect(ctx context.Context, config *pgsession.Config, task *
 
 // register runs LISTEN, unless a transaction pooler would pass the notifications to its other clients.
 func (n *Notifier) register(ctx context.Context, config *pgsession.Config, conn *pgx.Conn) error {
-	bounded, cancel := answering(ctx)
+	bounded, cancel := withNotifierTimeout(ctx)
 	defer cancel()
 	own, err := config.KeepsSession(bounded, conn)
 	if own {
@@ -374,7 +374,7 @@ where id = $1`
 
 // enter renews the broker's row.
 func (n *Notifier) enter(ctx context.Context, conn *pgx.Conn, looks bool) error {
-	bounded, cancel := answering(ctx)
+	bounded, cancel := withNotifierTimeout(ctx)
 	defer cancel()
 	var others int
 	if err := conn.QueryRow(bounded, enterSQL, n.config.Broker, looks, BrokerLife).Scan(&others); err != nil {
@@ -389,14 +389,14 @@ func (n *Notifier) enter(ctx context.Context, conn *pgx.Conn, looks bool) error 
 	return nil
 }
 
-// answering returns a context with the statement timeout. It ignores the cancellation of ctx, which would break the
+// withNotifierTimeout returns a context with the statement timeout. It ignores the cancellation of ctx, which would break the
 // connection before the broker has removed its row.
-func answering(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(ctx), answerWithin)
+func withNotifierTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), notifierTimeout)
 }
 
 func exec(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
-	bounded, cancel := answering(ctx)
+	bounded, cancel := withNotifierTimeout(ctx)
 	defer cancel()
 	_, err := conn.Exec(bounded, sql, args...)
 	return err

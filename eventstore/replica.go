@@ -14,8 +14,8 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// replicaPatience is how long a reader waits for the replica, before it asks the primary.
-const replicaPatience = time.Second
+// replicaTimeout is how long a reader waits for the replica, before it asks the primary.
+const replicaTimeout = time.Second
 
 // Replica is a read replica for queries on the log. It guarantees that a query sees everything committed before the
 // query began.
@@ -52,7 +52,7 @@ func (r *Replica) Ready() bool { return r.ready.Load() }
 // Reach waits until the standby has replayed everything committed before the call. Call it before each query, and every
 // few seconds.
 func (r *Replica) Reach(ctx context.Context) error {
-	within, cancel := context.WithTimeout(ctx, replicaPatience)
+	within, cancel := context.WithTimeout(ctx, replicaTimeout)
 	defer cancel()
 	err := r.write(within)
 	if err == nil {
@@ -128,7 +128,7 @@ func (r *Replica) prepare(ctx context.Context, conn *pgx.Conn) (usable bool, err
 	if last, ok := conn.PgConn().CustomData()[known].(int64); ok && last >= mark {
 		return true, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, replicaPatience)
+	ctx, cancel := context.WithTimeout(ctx, replicaTimeout)
 	defer cancel()
 	backoff := supervise.Backoff{Min: time.Millisecond, Max: 20 * time.Millisecond}
 	for pause := backoff.Min; ; pause = backoff.Next(pause) {

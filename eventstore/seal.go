@@ -138,7 +138,7 @@ func readSeal(ctx context.Context, tx pgx.Tx, s *Seal, high Position) error {
 	if err != nil {
 		return err
 	}
-	g := grower{names: names}
+	g := treeAppender{names: names}
 	if err := g.begin(ctx, tx, s.From); err != nil {
 		return err
 	}

@@ -105,14 +105,14 @@ func channelNames(ctx context.Context, tx pgx.Tx, after, to Position, limit *int
 	return names, err
 }
 
-// grower appends events to the tree. Its transaction must hold the lock seal.
-type grower struct {
+// treeAppender appends events to the tree. Its transaction must hold the lock seal.
+type treeAppender struct {
 	segment *tree.Segment
 	names   map[ChannelID]string
 	event   rowEvent
 }
 
-func (g *grower) begin(ctx context.Context, tx pgx.Tx, from Position) error {
+func (g *treeAppender) begin(ctx context.Context, tx pgx.Tx, from Position) error {
 	list, err := queryStored(ctx, tx, lastSegmentSQL)
 	var last *tree.Segment
 	if err == nil && len(list) > 0 {
@@ -126,7 +126,7 @@ func (g *grower) begin(ctx context.Context, tx pgx.Tx, from Position) error {
 	return err
 }
 
-func (g *grower) add(b *blockHasher, row [][]byte) {
+func (g *treeAppender) add(b *blockHasher, row [][]byte) {
 	e := g.event.decode(row, g.names)
 	if e.Channel != "" {
 		g.segment.Channels[g.event.channel] = e.Channel
@@ -134,7 +134,7 @@ func (g *grower) add(b *blockHasher, row [][]byte) {
 	b.addLeaf(row, g.segment.Append(e))
 }
 
-func (g *grower) end(ctx context.Context, tx pgx.Tx, to Position) error {
+func (g *treeAppender) end(ctx context.Context, tx pgx.Tx, to Position) error {
 	if err := g.segment.Close(to); err != nil {
 		return err
 	}

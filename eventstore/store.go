@@ -108,7 +108,7 @@ where e.position <= $2`
 // Settle waits until all committed events up to a position are settled, and returns the settled position. If older is
 // not zero, it waits only for events older than that time. On timeout the error is Busy, and names the session that
 // holds the log back.
-func (s *Store) Settle(ctx context.Context, to Position, older time.Time, patience time.Duration) (Position, error) {
+func (s *Store) Settle(ctx context.Context, to Position, older time.Time, timeout time.Duration) (Position, error) {
 	for began, pause := time.Now(), settledBackoff.Min; ; pause = settledBackoff.Next(pause) {
 		settled, err := s.SettledPosition(ctx)
 		if err != nil || settled >= to {
@@ -124,7 +124,7 @@ func (s *Store) Settle(ctx context.Context, to Position, older time.Time, patien
 			return 0, FromPg(err)
 		case len(next) == 0, !older.IsZero() && next[0].After(older.Add(ClockSlack)):
 			return settled, nil
-		case time.Since(began) >= patience:
+		case time.Since(began) >= timeout:
 			return settled, s.heldBack(ctx, settled, to)
 		}
 		if !supervise.Sleep(ctx, pause) {

@@ -252,7 +252,7 @@ func (p *chainCheck) verifyBlocks(ctx context.Context, tx pgx.Tx, pending []seal
 		}
 		return nil
 	}
-	if err := briefly(ctx, tx, func() error { return readRange(ctx, tx, after, to, 0, visit) }); err != nil {
+	if err := withScopedLocks(ctx, tx, func() error { return readRange(ctx, tx, after, to, 0, visit) }); err != nil {
 		return nil, err
 	}
 	for len(pending) > 0 {

@@ -100,7 +100,7 @@ func findErasure(ctx context.Context, tx pgx.Tx, known *tree.Erasures, c *tree.C
 			return 0, err
 		}
 		to = last[0] - 1
-		err = briefly(ctx, tx, func() error {
+		err = withScopedLocks(ctx, tx, func() error {
 			return readEvents(ctx, tx, last, func(_ Position, row [][]byte) error {
 				known.Note(new(rowEvent).decode(row, nil))
 				return nil

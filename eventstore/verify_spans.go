@@ -30,8 +30,8 @@ func (s spans) of(p Position) int {
 	return i
 }
 
-// briefly runs read, and then releases the locks that it has taken.
-func briefly(ctx context.Context, tx pgx.Tx, read func() error) error {
+// withScopedLocks runs read, and then releases the locks that it has taken.
+func withScopedLocks(ctx context.Context, tx pgx.Tx, read func() error) error {
 	if _, err := tx.Exec(ctx, `savepoint span`); err != nil {
 		return err
 	}

@@ -73,7 +73,7 @@ func run(ctx context.Context, u upgrade, numbered fs.FS, functions []fs.FS) (Res
 			return res, err
 		}
 	}
-	res.Missing, err = mendRights(ctx, u.pool)
+	res.Missing, err = repairRights(ctx, u.pool)
 	return res, err
 }
 

@@ -48,9 +48,9 @@ func run(t *testing.T, pool *pgxpool.Pool, numbered fs.FS, functions ...fs.FS) (
 
 func text(t *testing.T, pool *pgxpool.Pool, query string) string {
 	t.Helper()
-	var answer string
-	require.NoError(t, pool.QueryRow(t.Context(), query).Scan(&answer))
-	return answer
+	var response string
+	require.NoError(t, pool.QueryRow(t.Context(), query).Scan(&response))
+	return response
 }
 
 func do(t *testing.T, pool *pgxpool.Pool, statements string) {

@@ -64,9 +64,9 @@ func readRights(ctx context.Context, db querier) (r rights, err error) {
 	return r, nil
 }
 
-// mendRights gives the roles their rights if they lack them. It returns the roles that do
+// repairRights gives the roles their rights if they lack them. It returns the roles that do
 // not exist, because this session may not create roles.
-func mendRights(ctx context.Context, pool *pgxpool.Pool) (missing []string, err error) {
+func repairRights(ctx context.Context, pool *pgxpool.Pool) (missing []string, err error) {
 	now, err := readRights(ctx, pool)
 	if err != nil || !now.wrong {
 		return now.missing, err

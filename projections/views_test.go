@@ -89,10 +89,10 @@ func TestRebuildMeetsKeeper(t *testing.T) {
 	defer func() { _ = keeper.Rollback(ctx) }()
 	_, err = keeper.Exec(ctx, `select pg_advisory_xact_lock(leat_core.lock_class('views'), 1)`) // simulate Views.Keep about to check the tables
 	require.NoError(t, err)
-	answers, errs := make(chan int64, 1), make(chan error, 1)
+	responses, errs := make(chan int64, 1), make(chan error, 1)
 	go func() {
 		messages, err := views.Rebuild(ctx, 0)
-		answers <- messages
+		responses <- messages
 		errs <- err
 	}()
 	require.Eventually(t, func() bool {
@@ -103,7 +103,7 @@ func TestRebuildMeetsKeeper(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, keeper.Commit(ctx))
 	require.NoError(t, <-errs)
-	require.EqualValues(t, 2, <-answers)
+	require.EqualValues(t, 2, <-responses)
 }
 
 func TestVerifyFindsADifference(t *testing.T) {

@@ -32,11 +32,11 @@ func TestClosedPartitionsChangeNoAnswer(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, ids, 20)
 
-	answers := func() (all []any) {
+	responses := func() (all []any) {
 		q := queries.New(pool)
-		add := func(answer any, err error) {
+		add := func(response any, err error) {
 			require.NoError(t, err)
-			all = append(all, answer)
+			all = append(all, response)
 		}
 		for _, id := range ids {
 			history, _, err := q.History(ctx, id, queries.HistoryFilter{})
@@ -62,8 +62,8 @@ func TestClosedPartitionsChangeNoAnswer(t *testing.T) {
 		add(q.Key(ctx, "aged-stream", "a", queries.KeyFilter{Backwards: true}))
 		return all
 	}
-	closed := answers()
+	closed := responses()
 	do(`delete from leat.closed_partitions`)
 	pool.Reset()
-	require.Equal(t, answers(), closed)
+	require.Equal(t, responses(), closed)
 }

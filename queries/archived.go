@@ -193,7 +193,7 @@ func (a *archivedLog) ancestry(ctx context.Context, id eventstore.MessageID, ste
 }
 
 func (a *archivedLog) notFound(ctx context.Context, id eventstore.MessageID) error {
-	if err := a.stillThere(ctx, eventstore.Position(id)); err != nil {
+	if err := a.checkRetained(ctx, eventstore.Position(id)); err != nil {
 		return err
 	}
 	if a.rest != nil {
@@ -202,7 +202,7 @@ func (a *archivedLog) notFound(ctx context.Context, id eventstore.MessageID) err
 	return eventstore.NewError(eventstore.MessageNotFound, "There is no message %d in the archive, which ends at position %d.", id, a.end)
 }
 
-func (a *archivedLog) stillThere(_ context.Context, p eventstore.Position) error {
+func (a *archivedLog) checkRetained(_ context.Context, p eventstore.Position) error {
 	if p >= a.archive.First {
 		return nil
 	}

@@ -26,7 +26,7 @@ func (a *archivedLog) findRange(ctx context.Context, f *EventsFilter) (all reach
 		return all, eventstore.NewError(eventstore.PositionAhead, "The archive has not reached this position: its last position is %d.", a.end)
 	}
 	if f.beginsBefore(a.archive.First, 0) {
-		return all, a.stillThere(ctx, 0)
+		return all, a.checkRetained(ctx, 0)
 	}
 	if all = (reach{max(f.From, a.archive.First), a.end}); f.To > 0 {
 		all.high = min(all.high, f.To)

@@ -12,8 +12,8 @@ import (
 	"leat/eventstore"
 )
 
-// asOfWithin is the timeout for a point-in-time query, which has to read the log.
-const asOfWithin = 60 * time.Second
+// asOfTimeout is the timeout for a point-in-time query, which has to read the log.
+const asOfTimeout = 60 * time.Second
 
 // Moment is a position in the log, with its time. A query as of a moment returns what the same query would have
 // returned then. Messages that were due count as ready. A lease that had expired, but was not yet swept, still exists.
@@ -39,7 +39,7 @@ from leat_core.events_before($1, 20) e`
 func (q *Queries) MomentAt(ctx context.Context, p eventstore.Position) (m Moment, err error) {
 	settled, drawn, _, err := q.now(ctx)
 	if err == nil && settled < p && p <= drawn {
-		_, err = q.log.Settle(ctx, p, time.Time{}, q.patience)
+		_, err = q.log.Settle(ctx, p, time.Time{}, q.timeout)
 	}
 	switch {
 	case err != nil:
@@ -69,7 +69,7 @@ func (q *Queries) MomentOf(ctx context.Context, at time.Time) (m Moment, err err
 	}
 	end, err := q.firstSince(ctx, at.Add(eventstore.ClockSlack), 1, settled+1)
 	if err == nil && end > settled && settled < drawn {
-		settled, err = q.log.Settle(ctx, drawn, at, q.patience)
+		settled, err = q.log.Settle(ctx, drawn, at, q.timeout)
 		end = settled + 1
 	}
 	if err == nil {
@@ -84,7 +84,7 @@ func (q *Queries) MomentOf(ctx context.Context, at time.Time) (m Moment, err err
 
 // begun refuses positions before the beginning of the log.
 func (q *Queries) begun(ctx context.Context, p eventstore.Position) error {
-	return q.stillThere(ctx, p+1)
+	return q.checkRetained(ctx, p+1)
 }
 
 func (q *Queries) now(ctx context.Context) (settled, drawn eventstore.Position, now time.Time, err error) {
@@ -355,14 +355,14 @@ func (q *Queries) readPast(ctx context.Context, m Moment, read func(pgx.Tx) erro
 	}
 	err := q.fromLog(ctx, func(q *Queries) error {
 		err := pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
-			if _, err := tx.Exec(ctx, timeoutSQL, strconv.FormatInt(asOfWithin.Milliseconds(), 10)); err != nil {
+			if _, err := tx.Exec(ctx, timeoutSQL, strconv.FormatInt(asOfTimeout.Milliseconds(), 10)); err != nil {
 				return err
 			}
 			return read(tx)
 		})
 		if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code == "57014" && ctx.Err() == nil {
-			slow := eventstore.NewError(eventstore.Busy, "Reading the log up to this moment takes longer than %s.", asOfWithin)
-			slow.RetryAfter = asOfWithin
+			slow := eventstore.NewError(eventstore.Busy, "Reading the log up to this moment takes longer than %s.", asOfTimeout)
+			slow.RetryAfter = asOfTimeout
 			return slow
 		}
 		return err

@@ -58,7 +58,7 @@ func (q *Queries) messagesAsOf(
 	})
 	for _, r := range rows {
 		if r.row.PublishedAt.Unix() == 0 { // the message was in the queue then, but its payload has left the log since
-			return nil, errors.Join(err, q.stillThere(ctx, eventstore.Position(r.row.OriginID)))
+			return nil, errors.Join(err, q.checkRetained(ctx, eventstore.Position(r.row.OriginID)))
 		}
 	}
 	return rows, err

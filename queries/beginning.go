@@ -153,17 +153,17 @@ func planned[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql 
 
 // This forces a generic plan, which suits all messages. Planning takes milliseconds, far longer than running the
 // statement, so a session does it only once.
-const anyPlanSQL = `-- queries.anyPlan
+const genericPlanSQL = `-- queries.anyPlan
 select set_config('plan_cache_mode', 'force_generic_plan', true)`
 
-// ownPlanSQL forces a custom plan, for statements whose best plan depends heavily on their parameters.
-const ownPlanSQL = `-- queries.ownPlan
+// customPlanSQL forces a custom plan, for statements whose best plan depends heavily on their parameters.
+const customPlanSQL = `-- queries.ownPlan
 select set_config('plan_cache_mode', 'force_custom_plan', true)`
 
 // plannedOnce is like the function planned, but uses a cached generic plan.
 func plannedOnce[T any](ctx context.Context, db batcher, scan pgx.RowToFunc[T], sql string, args ...any) ([]T, error) {
 	batch := &pgx.Batch{}
-	batch.Queue(anyPlanSQL)
+	batch.Queue(genericPlanSQL)
 	return plannedIn(ctx, db, batch, scan, sql, args...)
 }
 

@@ -85,7 +85,7 @@ func TestG6Circuit(t *testing.T) {
 		"published dead_lettered recovered",
 		"published dead_lettered recovered",
 	} {
-		require.Eventually(t, func() bool { return kindsOf(b.history(list[i])) == want }, patience, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return kindsOf(b.history(list[i])) == want }, timeout, 10*time.Millisecond)
 		require.Equal(t, want, kindsOf(b.lineage(list[i]).Members[0].Events))
 	}
 	for i, state := range []queries.State{queries.Acked, queries.Ready, queries.Ready} {

@@ -10,7 +10,7 @@ import (
 	"leat/queries"
 )
 
-// A query accepts only cursors that an earlier answer contained.
+// A query accepts only cursors that an earlier response contained.
 func FuzzCursor(f *testing.F) {
 	for _, seed := range []string{
 		"", "MS4x", "MS4w", "MS4tMQ", "MS4x==", "MS4xIA", "MS4rMQ", "MS4wMQ", "MS45MjIzMzcyMDM2ODU0Nzc1ODA3", "MS45MjIzMzcyMDM2ODU0Nzc1ODA4",

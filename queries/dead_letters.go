@@ -166,7 +166,7 @@ func (q *Queries) deadLetterGroups(ctx context.Context, f *DeadLetterGroupsFilte
 			}
 			channels = []int32{int32(id)}
 		}
-		for _, sql := range []string{groupPlansSQL, ownPlanSQL} {
+		for _, sql := range []string{groupPlansSQL, customPlanSQL} {
 			if _, err := tx.Exec(ctx, sql); err != nil {
 				return err
 			}

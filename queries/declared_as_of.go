@@ -16,7 +16,7 @@ import (
 // DeclaredAsOf is Declared at a past moment, computed from the log. Only declarations are those of that moment: progress,
 // failures and secrets are not in the log. The error is events_gone if retention has dropped the moment.
 func (q *Queries) DeclaredAsOf(ctx context.Context, m Moment) (d Declared, err error) {
-	ctx, cancel := context.WithTimeout(ctx, asOfWithin)
+	ctx, cancel := context.WithTimeout(ctx, asOfTimeout)
 	defer cancel()
 	err = pgx.BeginTxFunc(ctx, q.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, pastPlansSQL); err != nil {

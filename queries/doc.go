@@ -1,12 +1,12 @@
 // Package queries answers questions about channels, messages and the log. It only reads.
 //
 // In docs/guides, causes.md, republish.md and audit.md describe searches, traces, point-in-time queries and reads of the log.
-// docs/operations/postgresql.md says which queries a standby answers (fromLog), and when the primary takes over.
+// docs/operations/postgresql.md says which queries a standby serves (fromLog), and when the primary takes over.
 //
 // # Guarantees beyond the manual
 //
-//   - Answers from the queue views show one consistent state. While the views are lost or being
-//     rebuilt, the answer is the error views_rebuilding, and never an empty list
+//   - Responses from the queue views show one consistent state. While the views are lost or being
+//     rebuilt, the response is the error views_rebuilding, and never an empty list
 //     (TestLostViews).
 //   - A LogReader returns every matching event once and in order, also in reverse order and after
 //     Extend (TestReadLogIsWhole, TestReadLogGoesOn). It reads pieces of bounded size
@@ -15,8 +15,8 @@
 //     events that have left the log (TestAsOfWhereTheLogIsGone).
 //   - The history of a finished message reads no events after its end
 //     (TestHistoryStopsAtTheEnd), except where it was published again (TestG6Republished).
-//   - Lineage answers the same family for each of its messages (TestG6FamilyFromAnyMember). For
-//     finished messages, its cost does not grow with the log (TestG6CostOfAFamily). The answer
+//   - Lineage returns the same family for each of its messages (TestG6FamilyFromAnyMember). For
+//     finished messages, its cost does not grow with the log (TestG6CostOfAFamily). The response
 //     is bounded; it marks left-out parts and has cursors to read them (TestG6FamilyInParts).
 //   - Find also finds copies (TestFind), takes no payload for JSON that is not (TestFindInPayloads), and reads the log
 //     in parts of bounded size (TestFindInParts).
@@ -51,7 +51,7 @@
 //	Status                 the server, the sequence, pg_stat_activity
 //
 // The queries about messages find events through a source (source.go): the live log, an archive (archived.go), or both
-// (tiers.go, tiers_recent.go). All three give the same answers (TestArchiveAnswersAsTheLog).
+// (tiers.go, tiers_recent.go). All three give the same responses (TestArchiveAnswersAsTheLog).
 //
 // A session plans the statements about a single message only once. The statements of a LogReader
 // are planned for their parameters each time (TestPlansThatAreKept).

@@ -238,12 +238,12 @@ func (q *Queries) Guarantee(ctx context.Context) (text string, err error) {
 // Examine checks a database, its server and this role's privileges for faults. connections is a broker's maximum number
 // of connections. The last argument is how long a transaction may hold back vacuum or the log's readers. The schema
 // must be that of this binary.
-func (q *Queries) Examine(ctx context.Context, connections int, patience time.Duration) ([]Fault, error) {
+func (q *Queries) Examine(ctx context.Context, connections int, timeout time.Duration) ([]Fault, error) {
 	status, err := q.Status(ctx)
 	if err != nil {
 		return nil, err
 	}
-	faults := status.Held(patience, patience)
+	faults := status.Held(timeout, timeout)
 	for _, s := range []struct {
 		sql  string
 		args []any
@@ -262,12 +262,12 @@ func (s *Status) Held(vacuum, log time.Duration) (faults []Fault) {
 	for _, held := range []struct {
 		check, why string
 		by         *eventstore.Holder
-		patience   time.Duration
+		timeout    time.Duration
 	}{
 		{"horizon", "vacuum cannot remove rows that were deleted since, so tables grow and queues get slow", s.Horizon, vacuum},
 		{"log", "projections, exports and republishes wait for its end", s.SettledHolder, log},
 	} {
-		if held.by != nil && held.by.Since != nil && s.Now.Sub(*held.by.Since) > held.patience {
+		if held.by != nil && held.by.Since != nil && s.Now.Sub(*held.by.Since) > held.timeout {
 			faults = append(faults, Fault{held.check, held.by.String() + " has not ended: " + held.why, end(held.by)})
 		}
 	}

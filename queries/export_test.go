@@ -17,8 +17,8 @@ func (q *Queries) Death(ctx context.Context, id eventstore.MessageID) (eventstor
 	return deaths[0], err
 }
 
-// SetPatience sets how long readers wait for open transactions.
-func (q *Queries) SetPatience(d time.Duration) { q.patience = d }
+// SetTimeouts sets how long readers wait for open transactions.
+func (q *Queries) SetTimeouts(d time.Duration) { q.timeout = d }
 
 // SetGroupLook sets how many runs DeadLetterGroups reads first, and how long it may read.
 func (q *Queries) SetGroupLook(runs int, within time.Duration) {
@@ -28,7 +28,7 @@ func (q *Queries) SetGroupLook(runs int, within time.Duration) {
 // Statements returns all SQL statements of the package.
 func Statements() []string {
 	return []string{
-		aggregatePlansSQL, anyPlanSQL, ownPlanSQL, batchEventsSQL, batchEventsBackSQL, batchWindowSQL, batchWindowBackSQL, endsSQL, restoreAcrossSQL, gapSQL, keptSpaceSQL, logBeginSQL, eventsBackSQL, windowBackSQL, beginningsSQL, channelIDSQL, channelIDsSQL, channelSQL, channelsSQL, circuitsSQL, contentSQL, deadBehindSQL, copiesSQL, deadLetterGroupsSQL, groupPlansSQL, deathsSQL, durableStreamSQL, hasForksSQL, eventsSQL, familyEventsSQL,
+		aggregatePlansSQL, genericPlanSQL, customPlanSQL, batchEventsSQL, batchEventsBackSQL, batchWindowSQL, batchWindowBackSQL, endsSQL, restoreAcrossSQL, gapSQL, keptSpaceSQL, logBeginSQL, eventsBackSQL, windowBackSQL, beginningsSQL, channelIDSQL, channelIDsSQL, channelSQL, channelsSQL, circuitsSQL, contentSQL, deadBehindSQL, copiesSQL, deadLetterGroupsSQL, groupPlansSQL, deathsSQL, durableStreamSQL, hasForksSQL, eventsSQL, familyEventsSQL,
 		channelAtSQL, channelsAsOfSQL, circuitsAsOfSQL, deletedAtSQL, effectsSQL, channelNamesSQL, wrongConnectionsSQL, wrongLocksSQL, narrowSQL, wrongRightsSQL, wrongSettingsSQL, wrongSlotsSQL, wrongStandbysSQL, wrongTablesSQL, guaranteeSQL, findSQL, findWindowSQL, lastUntilSQL, messagesAsOfSQL, pageEndSQL, knownFromSQL, snapshotBackfillSQL, nowSQL, reachesSQL, settingsSQL, timeoutSQL, trimmedAtSQL,
 		archiveSQL,
 		totalsSQL,

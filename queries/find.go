@@ -203,7 +203,7 @@ func (q *Queries) find(ctx context.Context, f FindFilter, progress func(Found)) 
 			progress(step)
 		}
 	}
-	err = q.fromPrimary(ctx, func(q *Queries) error { return q.source.stillThere(ctx, found.From) })
+	err = q.fromPrimary(ctx, func(q *Queries) error { return q.source.checkRetained(ctx, found.From) })
 	// A search of the whole log has no fixed start, so it simply moves its start if retention runs meanwhile.
 	if gone, ok := errors.AsType[*eventstore.Error](err); whole && ok && gone.Code == eventstore.EventsGone &&
 		gone.First > found.From && gone.First <= found.To {
@@ -371,7 +371,7 @@ func (l liveLog) hitsIn(ctx context.Context, f *FindFilter, p piece) ([]hit, err
 		}
 	}
 	settings := &pgx.Batch{}
-	settings.Queue(ownPlanSQL)
+	settings.Queue(customPlanSQL)
 	hits, err := plannedIn(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (h hit, err error) {
 		var about, payload borrowed
 		err = row.Scan(&h.at, &h.id, &about, &payload)

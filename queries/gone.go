@@ -12,8 +12,8 @@ import (
 const logBeginSQL = `-- queries.logBegin
 select coalesce((select b.first_position from leat.log_begin b), 1)`
 
-// stillThere refuses a position that has left the log by retention.
-func (q *Queries) stillThere(ctx context.Context, p eventstore.Position) error {
+// checkRetained refuses a position that has left the log by retention.
+func (q *Queries) checkRetained(ctx context.Context, p eventstore.Position) error {
 	var begin eventstore.Position
 	if err := q.pool.QueryRow(ctx, logBeginSQL).Scan(&begin); err != nil {
 		return err
@@ -24,8 +24,8 @@ func (q *Queries) stillThere(ctx context.Context, p eventstore.Position) error {
 	return q.checkGaps(ctx, p, p)
 }
 
-func (l liveLog) stillThere(ctx context.Context, p eventstore.Position) error {
-	return l.q.stillThere(ctx, p)
+func (l liveLog) checkRetained(ctx context.Context, p eventstore.Position) error {
+	return l.q.checkRetained(ctx, p)
 }
 
 const gapSQL = `-- queries.gap
@@ -84,7 +84,7 @@ func (q *Queries) messageNotFound(ctx context.Context, id eventstore.MessageID) 
 }
 
 func (l liveLog) notFound(ctx context.Context, id eventstore.MessageID) error {
-	if err := l.stillThere(ctx, eventstore.Position(id)); err != nil {
+	if err := l.checkRetained(ctx, eventstore.Position(id)); err != nil {
 		return wrap(err, "find message %d", id)
 	}
 	return noMessage(id)

@@ -88,11 +88,11 @@ func TestHistory(t *testing.T) {
 			h, _, err := b.History(ctx, id, queries.HistoryFilter{})
 			events = h.Events
 			return err == nil && kindsOf(events) == test.kinds
-		}, patience, 10*time.Millisecond, "%s: %s", name, kindsOf(events))
+		}, timeout, 10*time.Millisecond, "%s: %s", name, kindsOf(events))
 		require.Eventually(t, func() bool {
 			m, err := b.Message(ctx, id)
 			return err == nil && m.State == test.state
-		}, patience, 10*time.Millisecond, name)
+		}, timeout, 10*time.Millisecond, name)
 		if test.state == queries.Ready {
 			_, err := b.broker.Purge(ctx, "", "q")
 			require.NoError(t, err)

@@ -180,7 +180,7 @@ func TestKeyIndexFollowsTheLog(t *testing.T) {
 	require.Eventually(t, func() bool {
 		return number(t, b.pool, `select count(*) from pg_locks l join pg_database d on d.oid = l.database
 			where d.datname = current_database() and l.classid = leat_core.lock_class('erase') and not l.granted`) > 0
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 	require.NoError(t, step.Commit(ctx))
 	require.NoError(t, <-erased)
 	requireEntries(`key_term('ann')`, 0)
@@ -235,7 +235,7 @@ func TestKeyIndexFollowsTheLog(t *testing.T) {
 
 	b.sql(`update leat.key_pages set entries = entries[2:]`)
 	require.Len(t, differences(), 1)
-	_, err = views.Rebuild(ctx, patience)
+	_, err = views.Rebuild(ctx, timeout)
 	require.NoError(t, err)
 	b.index()
 	require.Empty(t, differences())

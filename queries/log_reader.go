@@ -80,7 +80,7 @@ func (r *LogReader) Done() bool { return (r.all.empty() && !r.held) || r.left <=
 
 // settle waits for open transactions. After that, the reader can read up to the end.
 func (r *LogReader) settle(ctx context.Context) error {
-	settled, err := r.primary.log.Settle(ctx, r.to, r.filter.Until, r.primary.patience)
+	settled, err := r.primary.log.Settle(ctx, r.to, r.filter.Until, r.primary.timeout)
 	if err != nil {
 		return err
 	}
@@ -145,7 +145,7 @@ func (r *LogReader) readOn(ctx context.Context, low eventstore.Position, visit f
 		err = r.next(ctx, visit)
 	}
 	if err == nil && !r.filter.Backwards && !r.filter.Kept {
-		err = r.queries.stillThere(ctx, low)
+		err = r.queries.checkRetained(ctx, low)
 	}
 	return err
 }
@@ -239,7 +239,7 @@ func (r *LogReader) nextOfMessage(ctx context.Context, visit func(*Event)) (err 
 	if r.message == nil {
 		r.message, err = r.queries.beginning(ctx, r.filter.MessageID)
 		if err == nil && r.message == nil {
-			err = r.queries.stillThere(ctx, eventstore.Position(r.filter.MessageID))
+			err = r.queries.checkRetained(ctx, eventstore.Position(r.filter.MessageID))
 		}
 	}
 	if err != nil {

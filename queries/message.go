@@ -35,7 +35,7 @@ cross join leat_core.event($2) e`
 func (l liveLog) content(ctx context.Context, b *beginning, m *Message) (now time.Time, err error) {
 	err = l.q.pool.QueryRow(ctx, contentSQL, b.Origin, b.Position).Scan(&now, &m.PublishedAt, &m.Payload, &m.ContentType, &m.Headers, &m.CausedBy)
 	if errors.Is(err, pgx.ErrNoRows) { // the origin of a copy has left the log
-		err = errors.Join(l.stillThere(ctx, eventstore.Position(b.Origin)), err)
+		err = errors.Join(l.checkRetained(ctx, eventstore.Position(b.Origin)), err)
 	}
 	return now, err
 }

@@ -70,7 +70,7 @@ func TestOpenTransactionIsNamed(t *testing.T) {
 	require.NoError(t, err)
 
 	// The query waits for a transaction that ends in time.
-	b.SetPatience(patience)
+	b.SetTimeouts(timeout)
 	ended := make(chan error, 1)
 	go func() { ended <- open.Commit(ctx) }()
 	page, next, err = b.Events(ctx, published)

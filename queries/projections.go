@@ -56,13 +56,13 @@ from leat.projections p
 where p.name = $1
   and p.state = 'live'`
 
-// arrivalLook is the time between two checks of a projection's position.
-const arrivalLook = 25 * time.Millisecond
+// projectionPollInterval is the time between two checks of a projection's position.
+const projectionPollInterval = 25 * time.Millisecond
 
 // Arrive waits until a projection includes all events up to a position, or until the timeout, and returns the
 // projection's position. With the position that a command returned, a client can read its own writes.
-func (q *Queries) Arrive(ctx context.Context, projection string, at eventstore.Position, patience time.Duration) (eventstore.Position, error) {
-	deadline := time.NewTimer(patience)
+func (q *Queries) Arrive(ctx context.Context, projection string, at eventstore.Position, timeout time.Duration) (eventstore.Position, error) {
+	deadline := time.NewTimer(timeout)
 	defer deadline.Stop()
 	for {
 		var position eventstore.Position
@@ -77,7 +77,7 @@ func (q *Queries) Arrive(ctx context.Context, projection string, at eventstore.P
 			return position, ctx.Err()
 		case <-deadline.C:
 			return position, q.late(ctx, projection, position, at)
-		case <-time.After(arrivalLook):
+		case <-time.After(projectionPollInterval):
 		}
 	}
 }

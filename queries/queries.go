@@ -27,13 +27,13 @@ const rebuildingRetry = time.Second
 
 // Queries reads the queue views and the log.
 type Queries struct {
-	pool     *pgxpool.Pool
-	log      *eventstore.Store
-	source   source
-	archive  *archive.Reader // nil: there is none
-	patience time.Duration   // how long to wait for open transactions that have published
-	folding  chan struct{}   // semaphore, held while a point-in-time query reads the log
-	effects  atomic.Pointer[effects]
+	pool    *pgxpool.Pool
+	log     *eventstore.Store
+	source  source
+	archive *archive.Reader // nil: there is none
+	timeout time.Duration   // how long to wait for open transactions that have published
+	folding chan struct{}   // semaphore, held while a point-in-time query reads the log
+	effects atomic.Pointer[effects]
 
 	replica *eventstore.Replica // nil: there is none
 	standby *Queries            // Queries that read the replica; nil if there is none, or if these are the replica's
@@ -46,7 +46,7 @@ type Queries struct {
 // New makes Queries for a pool.
 func New(pool *pgxpool.Pool) *Queries {
 	q := &Queries{
-		pool: pool, log: eventstore.New(pool), patience: eventstore.SettlePatience, folding: make(chan struct{}, 1),
+		pool: pool, log: eventstore.New(pool), timeout: eventstore.SettlePatience, folding: make(chan struct{}, 1),
 		groupLook: 100_000, groupTime: time.Second,
 	}
 	q.source = liveLog{q}

@@ -192,7 +192,7 @@ func TestPagesAreStable(t *testing.T) {
 	require.Len(t, seen, 60)
 }
 
-// With large payloads, a page has fewer messages, so that the answer has a limited size.
+// With large payloads, a page has fewer messages, so that the response has a limited size.
 func TestPagesAreBounded(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -169,7 +169,7 @@ func beginsAtDrop(ctx context.Context, s source, f *ReconcileFilter, low eventst
 	if first == low { // a time resolves to an event, and positions before the first event may be unused or be IDs of copies
 		return begin > 1, nil
 	}
-	if err = s.stillThere(ctx, low-1); errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
+	if err = s.checkRetained(ctx, low-1); errors.Is(err, &eventstore.Error{Code: eventstore.EventsGone}) {
 		return true, nil
 	}
 	return false, err

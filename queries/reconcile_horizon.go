@@ -46,7 +46,7 @@ func (q *Queries) liveHorizon(ctx context.Context) (h horizon, err error) {
 	if err != nil {
 		return h, err
 	}
-	if _, err = q.log.Settle(ctx, drawn, time.Time{}, min(q.patience, time.Second)); errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
+	if _, err = q.log.Settle(ctx, drawn, time.Time{}, min(q.timeout, time.Second)); errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
 		h.Behind = behindTransaction
 	} else if err != nil {
 		return h, err

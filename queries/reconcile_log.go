@@ -46,7 +46,7 @@ type liveEffectLog struct {
 
 func newLiveEffectLog(ctx context.Context, q *Queries, r reach, judged eventstore.Position) (l *liveEffectLog, err error) {
 	l = &liveEffectLog{q: q, reach: r, judged: judged, channels: map[eventstore.ChannelID]*channelLife{}}
-	if err := errors.Join(q.stillThere(ctx, r.low), q.checkGaps(ctx, r.low, r.high)); err != nil {
+	if err := errors.Join(q.checkRetained(ctx, r.low), q.checkGaps(ctx, r.low, r.high)); err != nil {
 		return nil, err
 	}
 	if l.parts, err = q.logParts(ctx, r); err != nil {
@@ -106,14 +106,14 @@ func (l *liveEffectLog) unchanged(ctx context.Context) error {
 	if generation != l.generation && l.generation != 0 {
 		return indexChanged()
 	}
-	return l.q.stillThere(ctx, l.low)
+	return l.q.checkRetained(ctx, l.low)
 }
 
 // each scans the rows of a statement into the same targets. PostgreSQL plans it for its parameters, so that it opens only the
 // partitions in question.
 func (l *liveEffectLog) each(ctx context.Context, targets []any, visit func(), sql string, args ...any) error {
 	settings := &pgx.Batch{}
-	settings.Queue(ownPlanSQL)
+	settings.Queue(customPlanSQL)
 	_, err := plannedIn(ctx, l.q.pool, settings, func(row pgx.CollectableRow) (none struct{}, err error) {
 		if err = row.Scan(targets...); err == nil {
 			visit()

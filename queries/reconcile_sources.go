@@ -83,12 +83,12 @@ func effectTiers(ctx context.Context, s source, r reach, judged eventstore.Posit
 	live, _ := s.(liveLog)
 	switch s := s.(type) {
 	case *archivedLog:
-		return []effectTier{{newArchivedEffectLog(s, r, judged, nil), r}}, s.stillThere(ctx, r.low)
+		return []effectTier{{newArchivedEffectLog(s, r, judged, nil), r}}, s.checkRetained(ctx, r.low)
 	case *twoTiers:
 		if live = s.liveLog; r.low >= s.border {
 			break
 		}
-		if err := s.stillThere(ctx, r.low); err != nil {
+		if err := s.checkRetained(ctx, r.low); err != nil {
 			return nil, err
 		}
 		old, recent := reach{r.low, s.border - 1}, reach{s.border, max(r.high, s.border-1)}

@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 }
 
 // How long a test waits for an expected event.
-const patience = time.Minute
+const timeout = time.Minute
 
 // bench has queries on a database, and a broker that fills it. The broker runs no background tasks, so nothing sweeps
 // expired leases or delays.
@@ -45,7 +45,7 @@ func setupOn(t testing.TB, pool *pgxpool.Pool) bench {
 	t.Helper()
 	broker := commands.New(commands.Config{Pool: pool, Logger: slog.New(slog.DiscardHandler)})
 	q := queries.New(pool)
-	q.SetPatience(200 * time.Millisecond)
+	q.SetTimeouts(200 * time.Millisecond)
 	return bench{t, pool, broker, q}
 }
 

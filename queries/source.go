@@ -43,8 +43,8 @@ type source interface {
 	// findHits searches the end of a range, and returns where it began. The newest hit is first. Beyond limit, it may leave
 	// hits out.
 	findHits(ctx context.Context, f *FindFilter, all reach, limit int) (hits []hit, low eventstore.Position, err error)
-	// stillThere returns an error if the source has lost a position.
-	stillThere(ctx context.Context, p eventstore.Position) error
+	// checkRetained returns an error if the source has lost a position.
+	checkRetained(ctx context.Context, p eventstore.Position) error
 }
 
 // liveLog is the source that reads PostgreSQL. Its methods are beside their statements.

@@ -169,7 +169,7 @@ func (q *Queries) Statistics(ctx context.Context, f StatisticsFilter) ([]Statist
 	err = q.fromLog(ctx, func(q *Queries) error {
 		s = summary{filter: f}
 		batch := &pgx.Batch{}
-		batch.Queue(ownPlanSQL)
+		batch.Queue(customPlanSQL)
 		batch.Queue(sql, args...).Query(s.read)
 		return q.pool.SendBatch(ctx, batch).Close()
 	})

@@ -200,14 +200,14 @@ func (t *twoTiers) notFound(ctx context.Context, id eventstore.MessageID) error 
 	return t.old.notFound(ctx, id)
 }
 
-func (t *twoTiers) stillThere(ctx context.Context, p eventstore.Position) error {
+func (t *twoTiers) checkRetained(ctx context.Context, p eventstore.Position) error {
 	if p >= t.border {
-		return t.liveLog.stillThere(ctx, p)
+		return t.liveLog.checkRetained(ctx, p)
 	}
 	if err := t.need(); err != nil {
 		return err
 	}
-	return t.old.stillThere(ctx, p)
+	return t.old.checkRetained(ctx, p)
 }
 
 func (t *twoTiers) history(ctx context.Context, b *beginning, after cursor, limit int) ([]Event, error) {
@@ -352,7 +352,7 @@ func (t *twoTiers) orphansIn(ctx context.Context, f *FindFilter, p piece) (orpha
 	}
 	within, likely := p.toRead()
 	settings := &pgx.Batch{}
-	settings.Queue(ownPlanSQL)
+	settings.Queue(customPlanSQL)
 	orphans, err = plannedIn(ctx, t.q.pool, settings, scanEvent, orphansSQL, within.low, within.high, t.border, int32s(f.Channels), likely, MaxLimit)
 	if len(orphans) == MaxLimit {
 		p.low = orphans[MaxLimit-1].Position

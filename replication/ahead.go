@@ -16,9 +16,9 @@ func (s *Subscription) ahead(offset eventstore.Offset) error {
 	return nil
 }
 
-// sure waits until the hub has verified that the log still has the delivered messages. After a restore or a promotion,
+// awaitVerified waits until the hub has verified that the log still has the delivered messages. After a restore or a promotion,
 // a commit could otherwise skip different messages that now have these offsets.
-func (s *Subscription) sure(ctx context.Context) error {
+func (s *Subscription) awaitVerified(ctx context.Context) error {
 	backoff := supervise.Backoff{Min: unseenBackoff.Min, Max: retryBackoff.Max}
 	for pause := backoff.Min; ; pause = backoff.Next(pause) {
 		if err := s.ring.over(); setBack(err) {

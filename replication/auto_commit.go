@@ -148,7 +148,7 @@ func (p *Points) serveWaiters(ctx context.Context) {
 			return
 		case <-p.progress:
 		}
-		for until := time.Now().Add(tendEvery); time.Now().Before(until); {
+		for until := time.Now().Add(maintenanceInterval); time.Now().Before(until); {
 			asking, cancel := context.WithTimeout(ctx, tendWithin)
 			waits, err := queryOne[int64](asking, p.pool, waitsSQL)
 			cancel()

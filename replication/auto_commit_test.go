@@ -54,7 +54,7 @@ func TestAutomaticCommits(t *testing.T) {
 
 	run(t, func(ctx context.Context) error { points.ServeWaiters(ctx); return nil })
 	require.NoError(t, sub.Ack(none, 16))
-	require.Eventually(t, func() bool { other.Flush(ctx, "s", "p"); return number(cursor) == 17 }, patience, 5*time.Millisecond, "a waiter at another broker")
+	require.Eventually(t, func() bool { other.Flush(ctx, "s", "p"); return number(cursor) == 17 }, timeout, 5*time.Millisecond, "a waiter at another broker")
 	require.NoError(t, sub.Ack(none, 20))
 	require.Equal(t, 1, number(`select leat.wait_for_point('s', 'p', 21, '1 min')::integer`), "a waiter in SQL, for a message that the pattern omits")
 

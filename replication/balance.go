@@ -10,7 +10,7 @@ import (
 )
 
 // keptFor is how long a free partition is reserved for members that have few partitions.
-const keptFor = 2 * tendEvery
+const keptFor = 2 * maintenanceInterval
 
 // wants returns the partitions that a group member should take, or request from their owners, to balance the group.
 // Members claim partitions for themselves, because any other member may be dead. The newest lease of the most loaded

@@ -104,7 +104,7 @@ func TestCommitsCoalesce(t *testing.T) {
 			})
 		}
 	}
-	require.Eventually(t, func() bool { return l.Waiting() >= points*commits-5 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return l.Waiting() >= points*commits-5 }, timeout, time.Millisecond)
 	require.NoError(t, tx.Rollback(ctx))
 	group.Wait()
 	require.Less(t, len(l.events()), points*4)
@@ -176,7 +176,7 @@ func TestCommitThatFailsAlone(t *testing.T) {
 		group.Go(func() { fine[i] = l.commit(9) })
 		group.Go(func() { broken[i] = l.Commit(ctx, "test", "s", "broken", none, eventstore.StreamPosition{Offset: 9}) })
 	}
-	require.Eventually(t, func() bool { return l.Waiting() >= 15 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return l.Waiting() >= 15 }, timeout, time.Millisecond)
 	require.NoError(t, tx.Rollback(ctx))
 	group.Wait()
 	for i := range fine {
@@ -262,5 +262,5 @@ func (l lab) holdFlush(group *sync.WaitGroup) {
 			select exists (select from pg_locks where relation = 'leat.point_cursors'::regclass and not granted
 				and database = (select oid from pg_database where datname = current_database()))`).Scan(&waits)
 		return err == nil && waits
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 }

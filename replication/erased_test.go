@@ -37,5 +37,5 @@ func TestHubForgetsErased(t *testing.T) {
 			}
 		}
 		return len(left) == 2 && left[0] == 1 && left[1] == 6
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 }

@@ -77,7 +77,7 @@ func (h *Hub) watch(ctx context.Context) error {
 		if all {
 			last = time.Now()
 		}
-		asking, cancel := context.WithTimeout(ctx, lookWithin)
+		asking, cancel := context.WithTimeout(ctx, pollTimeout)
 		err := h.look(asking, h.due(all, all && every == watchEvery && !h.scan.Due(asking, h.config.Pool, h.ringCount())))
 		cancel()
 		if err != nil && ctx.Err() == nil {
@@ -190,8 +190,8 @@ func (h *Hub) forgetErased(ctx context.Context) error {
 	return nil
 }
 
-// lookWithin is the timeout of a poll, because a connection can die silently.
-const lookWithin = 5 * time.Second
+// pollTimeout is the timeout of a poll, because a connection can die silently.
+const pollTimeout = 5 * time.Second
 
 // newGeneration makes all ring buffers revalidate after a database failure. The next response may come from another
 // server, or from an older copy.

@@ -12,15 +12,15 @@ import (
 )
 
 const (
-	tendEvery   = time.Second           // polling interval for changes made by other brokers
-	tendGap     = 20 * time.Millisecond // minimum interval between polls
-	leaseTime   = 10 * time.Second      // how long a member keeps a partition after it has renewed its lease
-	renewBelow  = 7 * time.Second       // a lease is renewed when less than this remains
-	leaseMargin = 4 * time.Second       // a member stops reading this long before the end of its lease
-	tendWithin  = 5 * time.Second       // timeout of one round of Run
-	leaveWithin = 2 * time.Second       // timeout of the final round at shutdown
-	fnvOffset   = 14695981039346656037  // FNV-1a, 64 bits
-	fnvPrime    = 1099511628211         //
+	maintenanceInterval = time.Second           // polling interval for changes made by other brokers
+	tendGap             = 20 * time.Millisecond // minimum interval between polls
+	leaseTime           = 10 * time.Second      // how long a member keeps a partition after it has renewed its lease
+	renewBelow          = 7 * time.Second       // a lease is renewed when less than this remains
+	leaseMargin         = 4 * time.Second       // a member stops reading this long before the end of its lease
+	tendWithin          = 5 * time.Second       // timeout of one round of Run
+	leaveWithin         = 2 * time.Second       // timeout of the final round at shutdown
+	fnvOffset           = 14695981039346656037  // FNV-1a, 64 bits
+	fnvPrime            = 1099511628211         //
 )
 
 // partitionOf returns the partition of a routing key in a group: the 64-bit FNV-1a hash of
@@ -43,7 +43,7 @@ func (p *Points) Run(ctx context.Context) error {
 	var waiters sync.WaitGroup
 	defer waiters.Wait()
 	waiters.Go(func() { p.serveWaiters(ctx) })
-	ticker := time.NewTicker(tendEvery)
+	ticker := time.NewTicker(maintenanceInterval)
 	defer ticker.Stop()
 	for {
 		move := false
@@ -210,7 +210,7 @@ func (p *Points) look(ctx context.Context, members, leaving []*membership) error
 	rows, err := queryStructs[cursorState](ctx, p.pool, lookAtCursorsSQL, channels, points)
 	if err != nil {
 		for _, m := range members {
-			m.unanswered()
+			m.suspendLeases()
 		}
 		return err
 	}

@@ -111,7 +111,7 @@ func TestGroupShares(t *testing.T) {
 				held = append(held, n[name])
 			}
 			return n[leaves] == 0 && slices.Max(held)-slices.Min(held) <= 1
-		}, patience, time.Millisecond, "%v of %v", leaves, members)
+		}, timeout, time.Millisecond, "%v of %v", leaves, members)
 		moved := 0
 		for p, member := range after {
 			if before[p] != "" && before[p] != leaves && before[p] != member {
@@ -125,7 +125,7 @@ func TestGroupShares(t *testing.T) {
 		require.Eventually(t, func() bool {
 			next, err := m.Next()
 			return err == nil && len(next) == counts(l.shares())[name]
-		}, patience, time.Millisecond)
+		}, timeout, time.Millisecond)
 	}
 }
 
@@ -140,7 +140,7 @@ func TestGroupNameGivenTwice(t *testing.T) {
 	first := l.join(begin)
 	begin.Member = "b"
 	neighbour := l.join(begin)
-	require.Eventually(t, func() bool { return len(first.Leases()) == 2 && len(neighbour.Leases()) == 2 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return len(first.Leases()) == 2 && len(neighbour.Leases()) == 2 }, timeout, time.Millisecond)
 	begin.Member = "a"
 	second := other.join(begin)
 	refused(t, eventstore.PointTaken, ends(t, first))
@@ -201,7 +201,7 @@ func TestG7GroupHandOver(t *testing.T) {
 	second := l.another().running(t).join(eventstore.SubscribeRequest{Member: "b"})
 	select {
 	case <-first.Changed():
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		require.FailNow(t, "not told")
 	}
 	require.Never(t, func() bool { return len(second.Leases()) > 0 }, 2500*time.Millisecond, 10*time.Millisecond)
@@ -212,7 +212,7 @@ func TestG7GroupHandOver(t *testing.T) {
 	kept, err := first.Next()
 	require.NoError(t, err)
 	require.Len(t, kept, 1)
-	require.Eventually(t, func() bool { return len(second.Leases()) == 1 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return len(second.Leases()) == 1 }, timeout, time.Millisecond)
 	next, err := second.Next()
 	require.NoError(t, err)
 	for p := range next {
@@ -248,7 +248,7 @@ func TestG7GroupCommitAfterLoss(t *testing.T) {
 	require.Eventually(t, func() bool {
 		m.Leases()
 		return m.Commit(ctx, map[int]eventstore.Offset{1: 7}) == nil
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 	require.Equal(t, []eventstore.Offset{7, 8}, l.positions("p"))
 }
 
@@ -260,12 +260,12 @@ func TestG7GroupSilence(t *testing.T) {
 	l.publish(10)
 	m := l.join(eventstore.SubscribeRequest{Partitions: 2, Start: earliest, Member: "a"})
 	require.True(t, m.IsAlive())
-	require.Eventually(t, func() bool { return !m.IsAlive() }, patience, 100*time.Millisecond)
+	require.Eventually(t, func() bool { return !m.IsAlive() }, timeout, 100*time.Millisecond)
 	var left time.Duration
 	require.NoError(t, l.pool.QueryRow(ctx, `select min(leased_until) - clock_timestamp() from leat.point_cursors`).Scan(&left))
 	require.Positive(t, left, "it noticed before others may have")
 	run(t, l.Run)
-	require.Eventually(t, m.IsAlive, patience, 10*time.Millisecond)
+	require.Eventually(t, m.IsAlive, timeout, 10*time.Millisecond)
 
 	// A poll fails, and the database then has an earlier state that does not know the reader.
 	exec := func(sql string) {
@@ -276,8 +276,8 @@ func TestG7GroupSilence(t *testing.T) {
 	require.Eventually(t, func() bool { return !m.IsAlive() }, 5*time.Second, time.Millisecond)
 	exec(`update leat.hidden set owner = null, lease = 0`)
 	exec(`alter table leat.hidden rename to point_cursors`)
-	require.Eventually(t, m.IsAlive, patience, 10*time.Millisecond)
-	require.Eventually(t, func() bool { return len(m.Leases()) == 2 }, patience, 10*time.Millisecond)
+	require.Eventually(t, m.IsAlive, timeout, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return len(m.Leases()) == 2 }, timeout, 10*time.Millisecond)
 	require.Len(t, l.shares(), 2)
 }
 
@@ -292,7 +292,7 @@ func TestGroupOfDeadBroker(t *testing.T) {
 	lost := dead.join(eventstore.SubscribeRequest{Partitions: 4, Start: earliest, Member: "a"})
 	kept := l.join(eventstore.SubscribeRequest{Member: "b"})
 	var committed int
-	require.Eventually(t, func() bool { return len(lost.Leases()) == 2 && len(kept.Leases()) == 2 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return len(lost.Leases()) == 2 && len(kept.Leases()) == 2 }, timeout, time.Millisecond)
 	for p := range lost.Leases() {
 		committed = p
 		require.NoError(t, lost.Commit(ctx, map[int]eventstore.Offset{p: 4}))
@@ -304,7 +304,7 @@ func TestGroupOfDeadBroker(t *testing.T) {
 	_, err := l.pool.Exec(ctx, `update leat.point_cursors c
 		set leased_until = (select e.until from leat_core.lease_end(c.owner, c.leased_until) e) - interval '3 s' where partition = $1`, committed)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return len(kept.Leases()) == 4 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return len(kept.Leases()) == 4 }, timeout, 10*time.Millisecond)
 	require.Less(t, time.Since(died), 20*time.Second)
 	next, err := kept.Next()
 	require.NoError(t, err)
@@ -323,12 +323,12 @@ func TestGroupOfDeadSuccessors(t *testing.T) {
 		require.NoError(t, err)
 		return does
 	}
-	require.Eventually(t, waits, patience, time.Millisecond)
+	require.Eventually(t, waits, timeout, time.Millisecond)
 	dead.Forget()
 	kept := l.join(eventstore.SubscribeRequest{Member: "kept"})
 	owner.Leave()
 	left := time.Now()
-	require.Eventually(t, func() bool { return len(kept.Leases()) == 4 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return len(kept.Leases()) == 4 }, timeout, time.Millisecond)
 	require.Less(t, time.Since(left), 8*time.Second, "sooner than a lease ends")
 }
 
@@ -494,7 +494,7 @@ func TestF28MembersComeBackAfterCrash_System(t *testing.T) {
 		}
 		return shared
 	}
-	require.Eventually(t, shared, patience, 10*time.Millisecond)
+	require.Eventually(t, shared, timeout, 10*time.Millisecond)
 	leases, before := alone.Leases(), l.shares()
 
 	server.Kill()
@@ -502,7 +502,7 @@ func TestF28MembersComeBackAfterCrash_System(t *testing.T) {
 	go func() { committing <- alone.Commit(ctx, map[int]eventstore.Offset{0: 19}) }()
 	require.NoError(t, server.Restart(ctx))
 	require.NoError(t, <-committing, "it was tried again until the server was back")
-	require.Eventually(t, func() bool { return members[0].IsAlive() && members[1].IsAlive() && members[2].IsAlive() && shared() }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return members[0].IsAlive() && members[1].IsAlive() && members[2].IsAlive() && shared() }, timeout, 10*time.Millisecond)
 	require.Equal(t, before, l.shares())
 	require.Equal(t, leases, alone.Leases(), "it reads on")
 	require.Equal(t, []eventstore.Offset{20}, l.positions("alone"))
@@ -544,7 +544,7 @@ func TestF28MembersComeBackInTheMiddle(t *testing.T) {
 				exec(`update leat.point_cursors set owner = null, lease = 0`)
 				run(t, l.Run)
 				refused(t, eventstore.DatabaseUnavailable, ends(t, alone))
-				require.Eventually(t, func() bool { return len(group.Leases()) == 2 && !maps.Equal(shared, group.Leases()) }, patience, 5*time.Millisecond)
+				require.Eventually(t, func() bool { return len(group.Leases()) == 2 && !maps.Equal(shared, group.Leases()) }, timeout, 5*time.Millisecond)
 				require.Equal(t, map[int]eventstore.Offset{0: 50, 1: 50}, must(group.Next()))
 				return
 			}

@@ -26,9 +26,9 @@ func TestIdleLeases(t *testing.T) {
 	const beatSQL = `select until::text from leat.lease_heartbeats`
 	require.Eventually(t, func() bool {
 		return text(`select bool_and(leased_until = 'infinity')::text from leat.point_cursors`) == "true"
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 	cursors, beat := text(cursorsSQL), text(beatSQL)
-	require.Eventually(t, func() bool { return text(beatSQL) != beat }, patience, 50*time.Millisecond)
+	require.Eventually(t, func() bool { return text(beatSQL) != beat }, timeout, 50*time.Millisecond)
 	require.Equal(t, cursors, text(cursorsSQL))
 	holder := func() string {
 		points, err := queries.New(l.pool).Points(ctx, "s")
@@ -45,7 +45,7 @@ func TestIdleLeases(t *testing.T) {
 	// A new process with the same id does not inherit the leases.
 	l.Points = replication.NewPoints(replication.PointsConfig{Pool: l.pool, Logger: quiet, Broker: broker})
 	l.running(t).join(eventstore.SubscribeRequest{Point: "second", Start: earliest})
-	require.Eventually(t, func() bool { return holder() == "" }, patience, 50*time.Millisecond)
+	require.Eventually(t, func() bool { return holder() == "" }, timeout, 50*time.Millisecond)
 	require.NotEmpty(t, l.another().join(eventstore.SubscribeRequest{Member: "late"}).Leases()[3])
 	refused(t, eventstore.PointTaken, idle.Commit(ctx, map[int]eventstore.Offset{3: 4}))
 }

@@ -41,7 +41,7 @@ func TestF28DatabaseAway_System(t *testing.T) {
 	_, err = hub.Subscribe(ctx, eventstore.SubscribeRequest{Stream: "s"})
 	requireCode(t, err, eventstore.DatabaseUnavailable, nil)
 	require.NoError(t, server.Restart(ctx))
-	require.Eventually(t, func() bool { return pool.Ping(ctx) == nil }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return pool.Ping(ctx) == nil }, timeout, 10*time.Millisecond)
 	s.append(10)
 	behind.until(3010)
 	ahead.until(3010)
@@ -85,7 +85,7 @@ func TestF35NeverReads(t *testing.T) {
 	require.Eventually(t, func() bool {
 		ringBytes, pageBytes := hub.Held()
 		return ringBytes == 0 && pageBytes == 0
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 }
 
 // G7: with a real tail, readers never get messages that were rolled back. They get the

@@ -74,7 +74,7 @@ func TestPausedPoint(t *testing.T) {
 		sub := s.subscribe(hub, request)
 		read(t, sub).until(3)
 		require.NoError(t, other.Pause(ctx, "ann", "s", "p", "the bank is down"))
-		require.Eventually(t, func() bool { return replication.Paused(sub) }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return replication.Paused(sub) }, timeout, time.Millisecond)
 		require.NoError(t, commitAll(ctx, sub, *s.at(2)))
 		for range 3 {
 			batch, err := sub.Next(ctx, time.Millisecond)
@@ -316,7 +316,7 @@ func TestG7GroupSharesStream(t *testing.T) {
 		err = s.pool.QueryRow(ctx, `select count(*) from leat.point_cursors where name = 'g' and next_offset < $1`, s.next).Scan(&behind)
 		require.NoError(t, err)
 		return behind == 0
-	}, patience, time.Millisecond, "also where no message comes for long")
+	}, timeout, time.Millisecond, "also where no message comes for long")
 }
 
 // A member commits past the messages that its pattern omits, so another pattern would lose them for the group.

@@ -222,7 +222,7 @@ type reader struct {
 
 // next returns the next batch.
 func next(ctx context.Context, sub *replication.Subscription) (eventstore.StreamBatch, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return sub.Next(ctx, 0)
 }

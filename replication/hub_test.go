@@ -119,7 +119,7 @@ func TestSkippedMessagesAreProgress(t *testing.T) {
 	hub, s := hubOn(t)
 	sub := s.subscribe(hub, eventstore.SubscribeRequest{Start: from(0), Pattern: "nobody.has.this"})
 	s.append(5)
-	within, cancel := context.WithTimeout(ctx, patience)
+	within, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for next := eventstore.Offset(0); next < 5; {
 		batch, err := sub.Next(within, time.Hour)

@@ -169,7 +169,7 @@ func nextOf(t testing.TB, m replication.Member) eventstore.Offset {
 // ends waits for the end of a membership, and returns the reason.
 func ends(t testing.TB, m replication.Member) error {
 	t.Helper()
-	late := time.After(patience)
+	late := time.After(timeout)
 	for {
 		if _, err := m.Next(); err != nil {
 			return err

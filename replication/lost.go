@@ -18,7 +18,7 @@ type missing struct {
 
 // lacks reports whether a message seen in the WAL has been missing from the log table for longer than the timeout.
 // Newer messages do not count, because the table of a busy stream always lags a little.
-func (r *ring) lacks(end eventstore.Offset, now time.Time, patience time.Duration) bool {
+func (r *ring) lacks(end eventstore.Offset, now time.Time, timeout time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -29,7 +29,7 @@ func (r *ring) lacks(end eventstore.Offset, now time.Time, patience time.Duratio
 		r.missing = missing{r.end, now}
 		return false
 	default:
-		return now.Sub(r.missing.since) >= patience
+		return now.Sub(r.missing.since) >= timeout
 	}
 }
 

@@ -57,9 +57,9 @@ func ended(t *testing.T, sub *replication.Subscription) error {
 // shows it. This is not a loss.
 func TestNothingLostYet(t *testing.T) {
 	t.Parallel()
-	const patience = 500 * time.Millisecond
+	const timeout = 500 * time.Millisecond
 	pool := dbtest.New(t)
-	hub := startHub(t, replication.HubConfig{Pool: pool, LostAfter: patience})
+	hub := startHub(t, replication.HubConfig{Pool: pool, LostAfter: timeout})
 	s := newStream(t, pool, "s")
 	hub.Live()
 	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))

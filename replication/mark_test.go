@@ -113,7 +113,7 @@ func TestF28EarlierCopy_System(t *testing.T) {
 	require.NoError(t, server.Restart(ctx))
 
 	tl := startTail(t, pool, server.URL(), func(c *replication.TailConfig) { c.Sink = hub })
-	require.Eventually(t, func() bool { return tl.State().Slot != "" && pool.Ping(ctx) == nil }, patience, soon)
+	require.Eventually(t, func() bool { return tl.State().Slot != "" && pool.Ping(ctx) == nil }, timeout, soon)
 	r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{}))
 	s.append(5)
 	r.until(15)
@@ -121,7 +121,7 @@ func TestF28EarlierCopy_System(t *testing.T) {
 	require.NoError(t, osexec.Command("rm", "-r", folder).Run())
 	require.NoError(t, osexec.Command("mv", earlier, folder).Run())
 	require.NoError(t, server.Restart(ctx))
-	require.Eventually(t, func() bool { return pool.Ping(ctx) == nil }, patience, soon)
+	require.Eventually(t, func() bool { return pool.Ping(ctx) == nil }, timeout, soon)
 	s.append(20) // from offset 10 on, after the reader's position
 	require.Equal(t, eventstore.Offset(30), ask[eventstore.Offset](t, pool, `select next_offset from leat.stream_heads where channel_id = $1`, s.channel))
 	err = ended(t, r.sub)

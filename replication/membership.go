@@ -65,7 +65,7 @@ const joinPointSQL = `-- replication.joinPoint
 select j.channel_id, j.epoch, j.first_offset, j.end_offset, j.created, j.shares, j.generation, j.joined, j.match
 from leat_core.join_point($1, $2, nullif($3, 0), $4, $5, $6, nullif($7::bigint, 0), nullif($8, ''), $9, $10, $11, $12, nullif($13::bigint, 0)) j`
 
-// joinedPoint is the answer of leat_core.join_point.
+// joinedPoint is the response of leat_core.join_point.
 type joinedPoint struct {
 	Channel    eventstore.ChannelID
 	Epoch      eventstore.Position
@@ -220,9 +220,9 @@ func (m *membership) pausedFor() string {
 	return m.paused
 }
 
-// unanswered records that the database did not respond. The next response may come from another database with an older
+// suspendLeases records that the database did not respond. The next response may come from another database with an older
 // state, so the member stops delivering until the next successful poll.
-func (m *membership) unanswered() {
+func (m *membership) suspendLeases() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for partition, l := range m.leases {

@@ -37,7 +37,7 @@ func TestTakeover(t *testing.T) {
 			require.NoError(t, second.Commit(ctx, map[int]eventstore.Offset{0: 7}))
 			require.NoError(t, l.commit(8), "an operator's commit counts")
 			second.Leave()
-			require.Eventually(t, func() bool { return l.holders() == 0 }, patience, 5*time.Millisecond)
+			require.Eventually(t, func() bool { return l.holders() == 0 }, timeout, 5*time.Millisecond)
 		})
 	}
 }

@@ -20,7 +20,7 @@ func (tl *tail) reason(t *testing.T, text string) {
 	require.Eventually(t, func() bool {
 		state := tl.State()
 		return state.Mode == replication.ModeNotify && strings.Contains(strings.ToLower(state.Reason), text)
-	}, patience, 5*time.Millisecond, text)
+	}, timeout, 5*time.Millisecond, text)
 }
 
 // often makes the tail try again soon after any error.
@@ -138,7 +138,7 @@ func TestTailWaitsForTransaction_System(t *testing.T) {
 	tl.stop()
 	require.Eventually(t, func() bool {
 		return ask[int](t, pool, `select count(*) from pg_replication_slots`) == 0
-	}, patience, 5*time.Millisecond)
+	}, timeout, 5*time.Millisecond)
 
 	tl = startTail(t, pool, address, nil)
 	tl.reason(t, waits)

@@ -53,7 +53,7 @@ func (l *listener) reaches(t *testing.T, other *listener) {
 		case <-time.After(20 * time.Millisecond):
 			return false
 		}
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 }
 
 func TestNotifierListens(t *testing.T) {
@@ -133,10 +133,10 @@ func TestF04NotifierSilenced(t *testing.T) {
 	receive := func() {
 		t.Helper()
 		got := make(chan []commands.Delivery, 1)
-		waiting, cancel := context.WithTimeout(ctx, patience)
+		waiting, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		go func() {
-			deliveries, err := broker.Poll(waiting, commands.PollRequest{Queue: "q", Max: 1, Wait: patience})
+			deliveries, err := broker.Poll(waiting, commands.PollRequest{Queue: "q", Max: 1, Wait: timeout})
 			assert.NoError(t, err)
 			got <- deliveries
 		}()
@@ -235,7 +235,7 @@ func subscribe(t *testing.T, pool *pgxpool.Pool) (next func() string) {
 	require.NoError(t, err)
 	return func() string {
 		t.Helper()
-		waiting, cancel := context.WithTimeout(ctx, patience)
+		waiting, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		n, err := conn.Conn().WaitForNotification(waiting)
 		require.NoError(t, err)
@@ -291,7 +291,7 @@ func TestBrokersEnterThemselves(t *testing.T) {
 		t.Helper()
 		require.Eventually(t, func() bool {
 			return ask[string](t, pool, `select coalesce(string_agg(b.id, ', ' order by b.id), '') from leat.brokers b`) == want
-		}, patience, 5*time.Millisecond, want)
+		}, timeout, 5*time.Millisecond, want)
 	}
 	a := listen(t, address, "a")
 	brokers("a, died")
@@ -317,9 +317,9 @@ func TestManySQLCallers(t *testing.T) {
 		require.Eventually(t, func() bool {
 			exec(t, pool, `do $$ begin for i in 1..50 loop perform pg_notify('leat', i::text); end loop; end $$`)
 			return ask[bool](t, pool, `select looks from leat.brokers`)
-		}, patience, time.Millisecond)
+		}, timeout, time.Millisecond)
 		n.wakesAt(t, publish)
-		require.Eventually(t, func() bool { return !ask[bool](t, pool, `select looks from leat.brokers`) }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return !ask[bool](t, pool, `select looks from leat.brokers`) }, timeout, time.Millisecond)
 		n.wakesAt(t, publish)
 	}
 }
@@ -364,9 +364,9 @@ func (n *node) wakesAt(t *testing.T, publish func() error) {
 	for range 5 {
 		got := make(chan time.Time, 1)
 		var receipt eventstore.Receipt
-		waiting, cancel := context.WithTimeout(ctx, patience)
+		waiting, cancel := context.WithTimeout(ctx, timeout)
 		go func() {
-			deliveries, err := n.Poll(waiting, commands.PollRequest{Queue: "q", Max: 1, Wait: patience})
+			deliveries, err := n.Poll(waiting, commands.PollRequest{Queue: "q", Max: 1, Wait: timeout})
 			if assert.NoError(t, err) && assert.Len(t, deliveries, 1) {
 				receipt = deliveries[0].Receipt
 			}

@@ -61,7 +61,7 @@ func usePoints(t *testing.T, l lab) {
 		where name = 'p' and partition > 1`)
 	require.NoError(t, err)
 	stop := run(t, l.Run)
-	require.Eventually(t, func() bool { return counts(l.shares())[m.Name()] == 4 }, patience, time.Millisecond, "the dead one is gone")
+	require.Eventually(t, func() bool { return counts(l.shares())[m.Name()] == 4 }, timeout, time.Millisecond, "the dead one is gone")
 	points, err := queries.New(l.pool).Points(ctx, "s")
 	require.NoError(t, err)
 	require.Len(t, points, 2)
@@ -88,7 +88,7 @@ func TestG9HeldPoint(t *testing.T) {
 		return until
 	}
 	until := sign()
-	require.Eventually(t, func() bool { return sign().After(until) }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return sign().After(until) }, timeout, 10*time.Millisecond)
 	require.NoError(t, other.Commit(ctx, map[int]eventstore.Offset{0: 3}))
 	third := l.join(eventstore.SubscribeRequest{Point: "other"})
 	require.EqualValues(t, 4, nextOf(t, third))
@@ -129,7 +129,7 @@ func TestG9HeldPartition(t *testing.T) {
 	release := l.hold(`select from leat.point_cursors where partition = 1 for update`)
 	waits := make(chan error, 2)
 	go func() { waits <- m.Commit(ctx, map[int]eventstore.Offset{0: 3, 1: 4, 2: 5}) }()
-	require.Eventually(t, func() bool { return slices.Equal(l.positions("p"), []eventstore.Offset{4, 0, 6}) }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return slices.Equal(l.positions("p"), []eventstore.Offset{4, 0, 6}) }, timeout, time.Millisecond)
 	go func() { waits <- l.commit(8) }()
 	require.NoError(t, m.Commit(ctx, map[int]eventstore.Offset{0: 6}))
 	refused(t, eventstore.CommitBehind, m.Commit(ctx, map[int]eventstore.Offset{2: 2}))
@@ -170,7 +170,7 @@ func TestG9HeldByTaker(t *testing.T) {
 	require.Equal(t, []eventstore.Offset{0}, l.positions("p"))
 }
 
-// Many callers give up, and many callers wait. All waiting callers get an answer.
+// Many callers give up, and many callers wait. All waiting callers get a response.
 func TestCommitsOfThoseWhoLeave(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
@@ -193,7 +193,7 @@ func TestCommitsOfThoseWhoLeave(t *testing.T) {
 	}
 	group.Wait()
 	require.Equal(t, []eventstore.Offset{500}, l.positions("p"))
-	require.Eventually(t, func() bool { return l.Waiting() == 0 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return l.Waiting() == 0 }, timeout, time.Millisecond)
 }
 
 // A broker was suspended for longer than its leases. Its members have lost their
@@ -225,7 +225,7 @@ func TestSleepingBroker(t *testing.T) {
 	require.Eventually(t, func() bool {
 		gets, gives := member.Leases(), newer.Leases() // the newer member gives up two partitions
 		return len(gets) == 2 && len(gives) == 2
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 	for p, next := range must(member.Next()) {
 		require.EqualValues(t, 10, next, "of partition %d: behind what the other has committed", p)
 	}

@@ -265,7 +265,7 @@ func (m *pointModel) drain() {
 	m.tend()
 	m.must(`update leat.point_cursors set leased_until = now() - interval '1 min' where name = $1`, m.point)
 	r := m.join(false)
-	for deadline := time.Now().Add(patience); slices.Min(m.positions(m.point)) < 60; m.tend() {
+	for deadline := time.Now().Add(timeout); slices.Min(m.positions(m.point)) < 60; m.tend() {
 		require.True(m.t, time.Now().Before(deadline), "%s stays at %v", m.point, m.positions(m.point))
 		m.receive(r)
 		m.handle(r, len(r.inbox))

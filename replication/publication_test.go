@@ -95,11 +95,11 @@ func TestF32PublicationAltered(t *testing.T) {
 				config.Sink, config.Wanted, config.Logger, config.WatchEvery = hub, hub.Reading, logger, 100*time.Millisecond
 			})
 			r := read(t, s.subscribe(hub, eventstore.SubscribeRequest{Stream: "s"}))
-			require.Eventually(t, func() bool { return tl.State().Slot != "" }, patience, 5*time.Millisecond)
+			require.Eventually(t, func() bool { return tl.State().Slot != "" }, timeout, 5*time.Millisecond)
 			first := tl.State().Slot
 			exec(t, pool, c.harm)
 			// There are no new messages, so the tail notices this by its periodic check.
-			require.Eventually(t, func() bool { slot := tl.State().Slot; return slot != "" && slot != first }, patience, 5*time.Millisecond)
+			require.Eventually(t, func() bool { slot := tl.State().Slot; return slot != "" && slot != first }, timeout, 5*time.Millisecond)
 			require.True(t, whole(t, pool))
 			s.append(3)
 			r.until(s.next)
@@ -128,7 +128,7 @@ func TestF32PublicationAlteredUnderLoad(t *testing.T) {
 		`alter publication leat_streams set table leat.events where (stream_offset > 1000)`,
 		`alter publication leat_streams set table leat.events (position, at)`,
 	} {
-		require.Eventually(t, func() bool { return tl.State().Slot != "" && tl.State().Reconnects >= i && whole(t, pool) }, patience, 5*time.Millisecond)
+		require.Eventually(t, func() bool { return tl.State().Slot != "" && tl.State().Reconnects >= i && whole(t, pool) }, timeout, 5*time.Millisecond)
 		s.append(10)
 		exec(t, pool, harm)
 		for range 20 {

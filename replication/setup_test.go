@@ -13,8 +13,8 @@ import (
 	"leat/eventstore"
 )
 
-// patience is the timeout for an expected event.
-const patience = time.Minute
+// timeout is the timeout for an expected event.
+const timeout = time.Minute
 
 var (
 	ctx   = context.Background()
@@ -34,7 +34,7 @@ func run(t testing.TB, part func(context.Context) error) (stop func()) {
 			select {
 			case err := <-done:
 				require.NoError(t, err)
-			case <-time.After(patience):
+			case <-time.After(timeout):
 				t.Error("it does not end")
 			}
 		})
@@ -52,7 +52,7 @@ func (w wakes) next(t *testing.T) []eventstore.ChannelID {
 	select {
 	case channels := <-w:
 		return channels
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		require.FailNow(t, "no wake-up")
 		return nil
 	}

@@ -53,7 +53,7 @@ func (s *session) watchSlot(ctx context.Context, giveUp context.CancelCauseFunc)
 			return
 		case <-time.After(lookEvery):
 		}
-		reason, err := s.holdsUp(ctx)
+		reason, err := s.blockingTransaction(ctx)
 		switch {
 		case err != nil && ctx.Err() == nil:
 			s.tail.cfg.Logger.Debug("look for the transaction that the slot waits for", "error", err)
@@ -82,8 +82,8 @@ left join leat_core.activity() a on a.pid = b.pid
 order by a.xact_start
 limit 1`
 
-// holdsUp describes the transaction that the session's command waits for, or returns "".
-func (s *session) holdsUp(ctx context.Context) (string, error) {
+// blockingTransaction describes the transaction that the session's command waits for, or returns "".
+func (s *session) blockingTransaction(ctx context.Context) (string, error) {
 	looking, cancel := context.WithTimeout(ctx, connectWithin)
 	defer cancel()
 	rows, err := s.tail.cfg.Pool.Query(looking, holdsUpSQL, int64(s.conn.PID()))

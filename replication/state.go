@@ -82,8 +82,8 @@ func (t *Tail) State() State {
 	return state
 }
 
-// lastingCodes are the SQLSTATEs of errors that an operator has to solve.
-var lastingCodes = map[string]bool{
+// permanentCodes are the SQLSTATEs of errors that an operator has to solve.
+var permanentCodes = map[string]bool{
 	"08P01": true, // protocol_violation: a pooler refuses replication connections
 	"0A000": true, // feature_not_supported
 	"22023": true, // invalid_parameter_value: an older plugin, or another plugin with the same name
@@ -102,5 +102,5 @@ func isLasting(err error) bool {
 		return true
 	}
 	pg, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && lastingCodes[pg.Code]
+	return ok && permanentCodes[pg.Code]
 }

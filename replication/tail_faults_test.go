@@ -27,7 +27,7 @@ func TestF29TailSilenced(t *testing.T) {
 	// An idle connection is not dead: the server replies to a status request.
 	alive := tl.State().Received
 	exec(t, pool, `create table public.unrelated as select generate_series(1, 100000) n`)
-	require.Eventually(t, func() bool { return tl.State().Received > alive }, patience, 5*time.Millisecond)
+	require.Eventually(t, func() bool { return tl.State().Received > alive }, timeout, 5*time.Millisecond)
 	require.Zero(t, tl.State().Reconnects)
 
 	way.Silence()
@@ -48,7 +48,7 @@ func TestF29IdleSlotFollows_System(t *testing.T) {
 	end := ask[string](t, pool, `select pg_current_wal_lsn()::text`)
 	require.Eventually(t, func() bool {
 		return ask[bool](t, pool, `select confirmed_flush_lsn >= $1::pg_lsn from pg_replication_slots`, end)
-	}, patience, 20*time.Millisecond)
+	}, timeout, 20*time.Millisecond)
 }
 
 // F32: a slow reader loses its slot because of max_slot_wal_keep_size, and continues with a
@@ -70,13 +70,13 @@ func TestF32SlotInvalidated_System(t *testing.T) {
 	}
 	require.Eventually(t, func() bool {
 		return ask[int](t, pool, `select count(*) from pg_replication_slots where active`) == 0
-	}, patience, 20*time.Millisecond)
+	}, timeout, 20*time.Millisecond)
 	release()
 	tl.live(t, 2)
 	put(t, pool, 1, 99)
 	require.Eventually(t, func() bool {
 		return tl.sink.next(t, 1)[0].Offset == 99
-	}, patience, time.Microsecond)
+	}, timeout, time.Microsecond)
 }
 
 // F28: the tail reconnects after each way to stop PostgreSQL.
@@ -92,7 +92,7 @@ func TestF28TailAfterRestart_System(t *testing.T) {
 		stop()
 		require.NoError(t, server.Restart(ctx))
 		tl.live(t, i+2)
-		require.Eventually(t, func() bool { return pool.Ping(ctx) == nil }, patience, 5*time.Millisecond)
+		require.Eventually(t, func() bool { return pool.Ping(ctx) == nil }, timeout, 5*time.Millisecond)
 		put(t, pool, 1, eventstore.Offset(i))
 		require.Equal(t, eventstore.Offset(i), tl.sink.next(t, 1)[0].Offset)
 	}
@@ -125,7 +125,7 @@ func TestF30LargeTransaction(t *testing.T) {
 	pool, address := dbtest.NewURL(t)
 	c := &counter{}
 	startTail(t, pool, address, func(config *replication.TailConfig) { config.Sink = c })
-	require.Eventually(t, c.live.Load, patience, 5*time.Millisecond)
+	require.Eventually(t, c.live.Load, timeout, 5*time.Millisecond)
 	const large = `
 		insert into leat.events (kind, channel_id, stream_offset, routing_key, payload)
 		select 'message.published', 1, n, 'k', convert_to(repeat('x', 2048), 'UTF8') from generate_series(0, $1 - 1) n`
@@ -142,7 +142,7 @@ func TestF30LargeTransaction(t *testing.T) {
 		runtime.ReadMemStats(&stats)
 		most = max(most, stats.HeapInuse)
 		return c.n.Load() == messages
-	}, 2*patience, 5*time.Millisecond)
+	}, 2*timeout, 5*time.Millisecond)
 	require.Zero(t, c.bad.Load(), "in order, from the first")
 	require.Less(t, most, uint64(90<<20), "100 MiB went through")
 }
@@ -173,7 +173,7 @@ func TestG7ExactThroughLostSlots(t *testing.T) {
 				exec(t, pool, `drop publication if exists leat_streams`)
 			case 2:
 				require.Eventually(t, func() bool { return tl.State().Mode == replication.ModeWAL && tl.State().Slot != "" },
-					patience, 5*time.Millisecond)
+					timeout, 5*time.Millisecond)
 			}
 		}
 		r.until(s.next)

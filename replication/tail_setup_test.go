@@ -95,7 +95,7 @@ func (s *sink) count() int {
 // next waits for n messages or rows, and removes them.
 func (s *sink) next(t *testing.T, n int) []taken {
 	t.Helper()
-	require.Eventually(t, func() bool { return s.count() >= n }, patience, 5*time.Millisecond)
+	require.Eventually(t, func() bool { return s.count() >= n }, timeout, 5*time.Millisecond)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	got := s.flushed[:n:n]
@@ -130,7 +130,7 @@ func (tl *tail) live(t *testing.T, n int) {
 		tl.sink.mu.Lock()
 		defer tl.sink.mu.Unlock()
 		return tl.sink.live && tl.sink.lives >= n
-	}, patience, 5*time.Millisecond, "the tail is not live: %+v", tl.State())
+	}, timeout, 5*time.Millisecond, "the tail is not live: %+v", tl.State())
 }
 
 // put appends a message of a stream to the log.
@@ -152,7 +152,7 @@ func ask[T any](t *testing.T, pool *pgxpool.Pool, sql string, args ...any) T {
 	t.Helper()
 	rows, err := pool.Query(ctx, sql, args...)
 	require.NoError(t, err)
-	answer, err := pgx.CollectExactlyOneRow(rows, pgx.RowTo[T])
+	response, err := pgx.CollectExactlyOneRow(rows, pgx.RowTo[T])
 	require.NoError(t, err)
-	return answer
+	return response
 }

@@ -41,7 +41,7 @@ func allowWal2JSON(t *testing.T) {
 	if !strings.Contains(ask[string](t, pool, setting), "wal2json") {
 		exec(t, pool, `alter system set output_plugin_libraries = pgoutput, test_decoding, wal2json`)
 		exec(t, pool, `select pg_reload_conf()`)
-		require.Eventually(t, func() bool { return strings.Contains(ask[string](t, pool, setting), "wal2json") }, patience, 5*time.Millisecond)
+		require.Eventually(t, func() bool { return strings.Contains(ask[string](t, pool, setting), "wal2json") }, timeout, 5*time.Millisecond)
 	}
 }
 

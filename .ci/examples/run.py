@@ -20,7 +20,7 @@ import pages
 import programs
 from pages import ROOT, Failure, Page, Step
 
-PATIENCE = 120  # seconds for a block, or for a broker to start
+TIMEOUT = 120  # seconds for a block, or for a broker to start
 PORTS: tuple[str, ...] = "8080", "8443", "8444", "9099", "5672", "4222", "9092"  # that examples listen on or connect to
 PORTS += tuple(map(str, range(8331, 8339)))  # SeaweedFS
 SEAWEEDFS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "leat/seaweedfs/bin"
@@ -30,7 +30,7 @@ PROGRAM = re.compile(r"(?:go run|go test -v|python|pytest|node) _try/\S+")
 
 def wait_until(condition: Callable[[], bool], every: float = 0.02) -> None:
     """Gives up silently: the caller knows best what is wrong then."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not condition() and time.monotonic() < deadline:
         time.sleep(every)
 
@@ -102,7 +102,7 @@ class Broker:
                 os.kill(int((self.work / "data/lock").read_text().split()[0]), signal.SIGTERM)
             except (FileNotFoundError, IndexError, ProcessLookupError):
                 process.terminate()
-        return process.wait(PATIENCE) if process else 0
+        return process.wait(TIMEOUT) if process else 0
 
     def check_end(self) -> None:
         if status := self.stop():
@@ -137,15 +137,15 @@ class Terminal:
     def ask(self, command: str) -> int:
         """Runs a command that prints a number."""
         assert self.shell.stdin and self.shell.stdout
-        timer = threading.Timer(PATIENCE, send, (self.shell.pid, signal.SIGKILL))
+        timer = threading.Timer(TIMEOUT, send, (self.shell.pid, signal.SIGKILL))
         timer.start()
         print(command, file=self.shell.stdin, flush=True)
-        answer = self.shell.stdout.readline()
+        response = self.shell.stdout.readline()
         timer.cancel()
-        if not answer:
+        if not response:
             status = self.shell.wait()
             raise Failure("took too long" if status == -signal.SIGKILL else f"a command exited with {status}")
-        return int(answer)
+        return int(response)
 
     def printed(self) -> str:
         return self.out.read_text(errors="replace")

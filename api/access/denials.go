@@ -29,7 +29,7 @@ func (g *Guard) Note(r *http.Request, err error, id Identity, actor string, d De
 	if !ok || refusal.Code != api.Unauthenticated && refusal.Code != api.Forbidden && refusal.Code != api.TooManyAttempts {
 		return
 	}
-	if g.denied.take(Address(r)) > 0 || g.deniedEver.take("") > 0 {
+	if g.denied.take(Address(r)) > 0 || g.deniedOverall.take("") > 0 {
 		return
 	}
 	d.Code, d.User, d.Token, d.Remote = refusal.Code, id.User, id.login, r.RemoteAddr
@@ -62,7 +62,7 @@ func (g *Guard) noteDenials(ctx context.Context) {
 		if len(batch) == 0 {
 			return
 		}
-		bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookWithin)
+		bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), refreshTimeout)
 		if err := g.config.Commands.NoteDenials(bounded, batch); err != nil {
 			g.config.Logger.WarnContext(ctx, "write refused requests to the log", "events", len(batch), "error", err)
 		}

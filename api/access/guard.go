@@ -21,10 +21,10 @@ import (
 )
 
 const (
-	lookEvery   = 500 * time.Millisecond // interval of polling for changes made by other brokers
-	lookAtLeast = 100 * time.Millisecond // minimum interval between refreshes caused by unknown tokens
-	lookWithin  = 2 * time.Second
-	noteEvery   = time.Minute // interval of storing the last-used times of tokens
+	refreshInterval    = 500 * time.Millisecond // interval of polling for changes made by other brokers
+	minRefreshInterval = 100 * time.Millisecond // minimum interval between refreshes caused by unknown tokens
+	refreshTimeout     = 2 * time.Second
+	noteEvery          = time.Minute // interval of storing the last-used times of tokens
 )
 
 // Config holds the dependencies and settings of a Guard.
@@ -49,11 +49,11 @@ type Guard struct {
 	failed  error      // error of the last refresh
 	task    supervise.Task
 
-	issuer     *issuer // nil unless OIDC is configured
-	passwords  passwords
-	denials    chan commands.Denial
-	denied     *limiter // limits access.denied events per address
-	deniedEver *limiter // limits access.denied events overall
+	issuer        *issuer // nil unless OIDC is configured
+	passwords     passwords
+	denials       chan commands.Denial
+	denied        *limiter // limits access.denied events per address
+	deniedOverall *limiter // limits access.denied events overall
 
 	mu    sync.Mutex
 	holds map[*hold]struct{}
@@ -82,7 +82,7 @@ func New(config Config) *Guard {
 	g := &Guard{
 		task:   supervise.Task{Name: "users and tokens", Logger: config.Logger},
 		config: config, began: time.Now(), passwords: newPasswords(), holds: map[*hold]struct{}{},
-		denials: make(chan commands.Denial, 100), denied: newLimiter(5, 10*time.Second), deniedEver: newLimiter(20, time.Second),
+		denials: make(chan commands.Denial, 100), denied: newLimiter(5, 10*time.Second), deniedOverall: newLimiter(20, time.Second),
 	}
 	g.issuer = newIssuer(config.Issuer, g.now)
 	g.state.Store(&state{})
@@ -159,17 +159,17 @@ func (g *Guard) read(ctx context.Context) error {
 	return nil
 }
 
-// lookAgain does a rate-limited refresh, because another broker may have just created a user or token. If it fails, the
+// refreshThrottled does a rate-limited refresh, because another broker may have just created a user or token. If it fails, the
 // guard cannot tell whether an unknown token is invalid.
-func (g *Guard) lookAgain(ctx context.Context) error {
+func (g *Guard) refreshThrottled(ctx context.Context) error {
 	asked := time.Now()
 	g.looking.Lock()
 	defer g.looking.Unlock()
 	if g.looked.After(asked) {
 		return g.failed
 	}
-	<-time.After(lookAtLeast - time.Since(g.looked))                           // limits the database load from invalid tokens
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookWithin) // not cancelled with this request: others share the refresh
+	<-time.After(minRefreshInterval - time.Since(g.looked))                        // limits the database load from invalid tokens
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), refreshTimeout) // not cancelled with this request: others share the refresh
 	defer cancel()
 	return g.refresh(ctx)
 }
@@ -180,26 +180,26 @@ func (g *Guard) Run(ctx context.Context) error {
 	parts.Go(func() error { g.watch(ctx); return nil })
 	parts.Go(func() error { g.expire(ctx); return nil })
 	parts.Go(func() error { g.noteDenials(ctx); return nil })
-	parts.Go(func() error { g.greetIssuer(ctx); return nil })
+	parts.Go(func() error { g.probeIssuer(ctx); return nil })
 	return parts.Wait()
 }
 
 func (g *Guard) watch(ctx context.Context) {
-	look := time.NewTicker(lookEvery)
+	look := time.NewTicker(refreshInterval)
 	defer look.Stop()
 	noted := g.now()
 	for {
 		select {
 		case <-ctx.Done():
-			g.noteUse(context.WithoutCancel(ctx), noted)
+			g.recordTokenUse(context.WithoutCancel(ctx), noted)
 			return
 		case <-look.C:
 		}
-		bounded, cancel := context.WithTimeout(ctx, lookWithin)
+		bounded, cancel := context.WithTimeout(ctx, refreshTimeout)
 		_ = g.Refresh(bounded) // Refresh logs the error
 		cancel()
 		if now := g.now(); now.Sub(noted) >= noteEvery {
-			g.noteUse(ctx, noted)
+			g.recordTokenUse(ctx, noted)
 			noted = now
 		}
 	}
@@ -211,14 +211,14 @@ func (g *Guard) expire(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(lookEvery):
+		case <-time.After(refreshInterval):
 			g.endHolds()
 		}
 	}
 }
 
-// noteUse stores the last-used time of the tokens that were used since the given time.
-func (g *Guard) noteUse(ctx context.Context, since time.Time) {
+// recordTokenUse stores the last-used time of the tokens that were used since the given time.
+func (g *Guard) recordTokenUse(ctx context.Context, since time.Time) {
 	var used []string
 	for id, l := range g.state.Load().logins {
 		if l.used.Load() >= since.Unix() {
@@ -228,7 +228,7 @@ func (g *Guard) noteUse(ctx context.Context, since time.Time) {
 	if len(used) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookWithin)
+	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
 	if err := g.config.Commands.NoteUse(ctx, used); err != nil {
 		g.config.Logger.WarnContext(ctx, "note when tokens were used", "error", err)

@@ -111,7 +111,7 @@ func (g *Guard) bySecret(ctx context.Context, text string) (Identity, error) {
 	}
 	s := g.state.Load()
 	if s.logins[id] == nil {
-		if err := g.lookAgain(ctx); err != nil {
+		if err := g.refreshThrottled(ctx); err != nil {
 			return Identity{}, err
 		}
 		s = g.state.Load()
@@ -178,7 +178,7 @@ func (g *Guard) byTicket(ctx context.Context, text string) (Identity, error) {
 	if err != nil {
 		return Identity{}, err
 	}
-	if err := g.lookAgain(ctx); err != nil { // another broker may have made the session a moment ago
+	if err := g.refreshThrottled(ctx); err != nil { // another broker may have made the session a moment ago
 		return Identity{}, err
 	}
 	s, identity := g.state.Load(), Identity{User: user, login: login}
@@ -229,8 +229,8 @@ func (p *passwords) knows(key [sha256.Size]byte) bool {
 }
 
 func (p *passwords) remember(key [sha256.Size]byte, name, address string) {
-	p.byAddress.giveBack(address)
-	p.byUser.giveBack(name)
+	p.byAddress.refund(address)
+	p.byUser.refund(name)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.known) >= maxKeys {
@@ -270,7 +270,7 @@ func (g *Guard) checkPassword(ctx context.Context, name, password, address strin
 	if err := p.take(name, address); err != nil {
 		return g.named(name), err
 	}
-	looked := g.lookAgain(ctx) // for known users too, so that timing does not reveal who exists
+	looked := g.refreshThrottled(ctx) // for known users too, so that timing does not reveal who exists
 	id := g.named(name)
 	if !commands.CheckPassword(id.password, password) {
 		return id, cmp.Or(looked, errWrongPassword)

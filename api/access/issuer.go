@@ -37,8 +37,8 @@ const (
 	issuerWithin = 5 * time.Second
 	maxTokens    = 1000             // capacity of the cache of verified tokens
 	leeway       = 30 * time.Second // tolerated clock skew
-	// sessionOfPerson is the lifetime of a single sign-on session, after which the browser must authenticate again.
-	sessionOfPerson = time.Hour
+	// ssoSessionLifetime is the lifetime of a single sign-on session, after which the browser must authenticate again.
+	ssoSessionLifetime = time.Hour
 )
 
 // algorithms lists only asymmetric signature algorithms. With a symmetric one, the public key could forge tokens.
@@ -118,8 +118,8 @@ func (i *issuer) discover(url string) (*discovery, error) {
 	return told.(*discovery), nil
 }
 
-// greetIssuer contacts the issuer at startup, so that a misconfiguration is logged early.
-func (g *Guard) greetIssuer(ctx context.Context) {
+// probeIssuer contacts the issuer at startup, so that a misconfiguration is logged early.
+func (g *Guard) probeIssuer(ctx context.Context) {
 	if g.issuer == nil {
 		return
 	}

@@ -47,8 +47,8 @@ func (l *limiter) take(key string) time.Duration {
 	return 0
 }
 
-// giveBack refunds the last action of a key.
-func (l *limiter) giveBack(key string) {
+// refund refunds the last action of a key.
+func (l *limiter) refund(key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.free[key] = l.free[key].Add(-l.every)

@@ -54,7 +54,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 		return Identity{}, issuerAway(err)
 	}
 	ctx = oidc.ClientContext(ctx, &http.Client{Timeout: issuerWithin, Transport: transport})
-	answer, err := client.Exchange(ctx, code, oauth2.VerifierOption(l.Verifier))
+	response, err := client.Exchange(ctx, code, oauth2.VerifierOption(l.Verifier))
 	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok && refusal.Response.StatusCode < http.StatusInternalServerError {
 		e := eventstore.NewError(api.Unauthenticated, "The issuer refused the login: %.300q.", refusal.ErrorCode)
 		e.Cause = err
@@ -63,7 +63,7 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 	if err != nil {
 		return Identity{}, issuerAway(err)
 	}
-	text, _ := answer.Extra("id_token").(string)
+	text, _ := response.Extra("id_token").(string)
 	token, err := g.issuer.verify(ctx, text)
 	if err != nil {
 		return Identity{}, err
@@ -75,8 +75,8 @@ func (g *Guard) ByCode(ctx context.Context, back, code string, l LogIn) (Identit
 	if err != nil {
 		return Identity{}, err
 	}
-	who.claims = slices.Compact(slices.Sorted(slices.Values(append(who.claims, g.issuer.keycloakRoles(ctx, answer.AccessToken, token)...))))
-	who.ends = g.now().Add(sessionOfPerson)
+	who.claims = slices.Compact(slices.Sorted(slices.Values(append(who.claims, g.issuer.keycloakRoles(ctx, response.AccessToken, token)...))))
+	who.ends = g.now().Add(ssoSessionLifetime)
 	return g.state.Load().admit(who)
 }
 

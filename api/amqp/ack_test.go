@@ -42,7 +42,7 @@ func TestBatchedAcksAreStored(t *testing.T) {
 
 	t.Run("without further traffic", func(t *testing.T) {
 		ackTwoOfThree(t, b.dial(t), "idle")
-		require.Eventually(t, func() bool { n, err := held("idle"); return err == nil && n == 1 }, patience, 10*time.Millisecond)
+		require.Eventually(t, func() bool { n, err := held("idle"); return err == nil && n == 1 }, timeout, 10*time.Millisecond)
 	})
 	t.Run("when the channel closes", func(t *testing.T) {
 		require.NoError(t, ackTwoOfThree(t, b.dial(t), "channel").Close())

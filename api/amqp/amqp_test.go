@@ -263,7 +263,7 @@ func TestDeletedUnderItsConsumers(t *testing.T) {
 	select {
 	case tag := <-cancelled:
 		require.Equal(t, "tag", tag)
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		require.Fail(t, "the client was not told")
 	}
 	require.NoError(t, d.Ack(false))
@@ -380,7 +380,7 @@ func TestSharedPrefetch(t *testing.T) {
 		select {
 		case d = <-a:
 		case d = <-c:
-		case <-time.After(patience):
+		case <-time.After(timeout):
 			require.Fail(t, "no message came")
 		}
 		got++
@@ -451,14 +451,14 @@ func TestUsers(t *testing.T) {
 		default:
 			return false
 		}
-	}, patience, 50*time.Millisecond, "a consumer outlives the right to its queue")
+	}, timeout, 50*time.Millisecond, "a consumer outlives the right to its queue")
 
 	gone := conn.NotifyClose(make(chan *rabbit.Error, 1))
 	require.NoError(t, admin.DeleteUser(t.Context(), "shop"))
 	select {
 	case reason := <-gone:
 		require.Equal(t, 320, reason.Code)
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		require.Fail(t, "a deleted user stays connected")
 	}
 }

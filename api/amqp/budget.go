@@ -8,11 +8,11 @@ import (
 )
 
 const (
-	copyCost      = 8 << 10         // memory charged per CC or BCC key, which may need a goroutine
-	mostCached    = 2 << 10         // maximum size of the properties that a channel caches, in bytes
-	mostConsumers = 10_000          // maximum consumers per connection
-	holderWaits   = 5 * time.Second // how long a connection that holds memory waits for more
-	bodyStall     = time.Minute     // timeout between the frames of a message
+	copyCost          = 8 << 10         // memory charged per CC or BCC key, which may need a goroutine
+	mostCached        = 2 << 10         // maximum size of the properties that a channel caches, in bytes
+	mostConsumers     = 10_000          // maximum consumers per connection
+	budgetWaitTimeout = 5 * time.Second // how long a connection that holds memory waits for more
+	bodyStall         = time.Minute     // timeout between the frames of a message
 )
 
 // admit reserves memory for a message when its header arrives, before its body is read.
@@ -31,9 +31,9 @@ func (ch *channel) admit(p *publishing) error {
 		return refuse(preconditionFailed, "uncommitted and unfinished messages exceed the limit of %d bytes per connection; commit more often", share)
 	}
 	began := time.Now()
-	return c.patiently(func(context.Context) error {
+	return c.retryWhileUnavailable(func(context.Context) error {
 		err := ch.charge(cost)
-		if err != nil && (c.account.Held() > 0 || ch.tx != nil) && time.Since(began) > holderWaits {
+		if err != nil && (c.account.Held() > 0 || ch.tx != nil) && time.Since(began) > budgetWaitTimeout {
 			return refuse(contentTooLarge, "the broker has no room for more uncommitted or unfinished messages; try again")
 		}
 		return err

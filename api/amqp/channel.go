@@ -211,7 +211,7 @@ func (ch *channel) timeOut(timeout time.Duration) {
 		<-c.ended
 	}
 	ch.connection.reply(ch.id, &codec.ChannelClose{ReplyCode: f.code, ReplyText: f.Error()})
-	ch.giveBack()
+	ch.requeueUnsettled()
 }
 
 // ignore discards the methods that arrive on a channel that the broker has closed. The client may be closing it at the
@@ -244,9 +244,9 @@ func (ch *channel) release() {
 		s.finish()
 	}
 	if ch.tx != nil {
-		ch.forgetSettled()
+		ch.rollbackTransaction()
 	}
-	ch.giveBack()
+	ch.requeueUnsettled()
 	for _, c := range consumers {
 		c.close()
 	}
@@ -278,12 +278,12 @@ func (ch *channel) rollback() error {
 		return refuse(preconditionFailed, "channel is not transactional")
 	}
 	ch.discharge()
-	ch.forgetSettled()
+	ch.rollbackTransaction()
 	return ch.reply(false, &codec.TxRollbackOK{})
 }
 
-// forgetSettled rolls back the transaction. The deliveries settled in it become unacked again.
-func (ch *channel) forgetSettled() {
+// rollbackTransaction rolls back the transaction. The deliveries settled in it become unacked again.
+func (ch *channel) rollbackTransaction() {
 	ch.mu.Lock()
 	ch.endUncommitted(ch.tx.settled)
 	for _, s := range ch.tx.settled {
@@ -295,12 +295,12 @@ func (ch *channel) forgetSettled() {
 }
 
 // recover handles basic.recover by requeuing all unsettled messages.
-func (ch *channel) recover(requeue bool, answer codec.Method) error {
+func (ch *channel) recover(requeue bool, resp codec.Method) error {
 	if !requeue {
 		return refuse(notImplemented, "requeue=false")
 	}
-	ch.giveBack()
-	return ch.reply(answer == nil, answer)
+	ch.requeueUnsettled()
+	return ch.reply(resp == nil, resp)
 }
 
 // note records an audit event when the user reads messages of an audited queue.

@@ -90,7 +90,7 @@ func connect(t testing.TB, s site) *player {
 					c.openChannel(i)
 				}
 				assert.NoError(attempt, err)
-			}, 3*patience, time.Millisecond, "delete %s at %s", name, s.http)
+			}, 3*timeout, time.Millisecond, "delete %s at %s", name, s.http)
 		}
 		for _, name := range exchanges {
 			if !strings.HasPrefix(name, "amq.") {
@@ -227,7 +227,7 @@ func (c *player) do(call call) string {
 			if closed != nil {
 				reply += fmt.Sprintf(" %d: %s", closed.Code, closed.Reason)
 			}
-		case <-time.After(patience):
+		case <-time.After(timeout):
 			return "error " + err.Error()
 		}
 	}
@@ -249,8 +249,8 @@ func (c *player) probe(connection int) error {
 }
 
 // sees returns the reply, what each channel got, and how some of the queues have changed.
-func (c *player) sees(reply string, some func(place) bool) answer {
-	seen, state := answer{reply}, c.look(some)
+func (c *player) sees(reply string, some func(place) bool) resp {
+	seen, state := resp{reply}, c.look(some)
 	c.latest = state
 	for i, ch := range c.channels {
 		ch.mu.Lock()

@@ -91,13 +91,13 @@ func roundNumber(t *testing.T, n int64) (int64, bool) {
 	return number, true
 }
 
-func difference(known []answered, other answer) string {
-	return fmt.Sprintf("RabbitMQ answers\n%sLeat answers\n%s", text(known), text([]answered{{known[len(known)-1].call, other}}))
+func difference(known []responded, other resp) string {
+	return fmt.Sprintf("RabbitMQ answers\n%sLeat answers\n%s", text(known), text([]responded{{known[len(known)-1].call, other}}))
 }
 
 // slowly pauses before the last calls. Both brokers expire, dead-letter and deliver in the background, so a call can overtake an
 // effect that no client sees.
-func slowly(known []answered) func(*player) *call {
+func slowly(known []responded) func(*player) *call {
 	next, left := each(known), len(known)
 	return func(c *player) *call {
 		if left--; left >= 0 && left < 10 {
@@ -108,7 +108,7 @@ func slowly(known []answered) func(*player) *call {
 }
 
 // shrink minimizes a failing sequence, removing calls as long as the last response still differs.
-func (p pair) shrink(t *testing.T, known []answered, other answer) ([]answered, answer) {
+func (p pair) shrink(t *testing.T, known []responded, other resp) ([]responded, resp) {
 	t.Helper()
 	began := time.Now()
 	for size := len(known) / 2; size > 0; size /= 2 {

@@ -44,36 +44,36 @@ type call struct {
 func (c call) place() place { return place{vhostOf(c.Channel), c.Queue} }
 
 // same compares responses, ignoring the wording of errors.
-func (a answer) same(b answer) bool {
+func (a resp) same(b resp) bool {
 	code := func(reply string) string { code, _, _ := strings.Cut(reply, ": "); return code }
 	return code(a[0]) == code(b[0]) && slices.Equal(a[1:], b[1:])
 }
 
 func (c call) is(flag string) bool { return slices.Contains(strings.Split(c.With, ","), flag) }
 
-// An answer is all that clients see after a call: the reply, the messages, and how many messages and consumers each
+// A resp is all that clients see after a call: the reply, the messages, and how many messages and consumers each
 // queue has.
-type answer []string
+type resp []string
 
-type answered struct {
+type responded struct {
 	call
-	answer
+	resp
 }
 
 // repeat replays a call against Leat and waits for the expected response, which update may complete meanwhile. It
 // returns the actual response if that differs, or nil. Unless thorough is set, it polls only the queues that should
 // change, because polling takes most of the time.
-func (c *player) repeat(known *answered, thorough bool, update func()) answer {
+func (c *player) repeat(known *responded, thorough bool, update func()) resp {
 	reply := c.do(known.call)
-	for deadline, pause := time.Now().Add(patience/2), time.Millisecond; ; pause = min(3*pause, 500*time.Millisecond) {
+	for deadline, pause := time.Now().Add(timeout/2), time.Millisecond; ; pause = min(3*pause, 500*time.Millisecond) {
 		got := c.sees(reply, func(at place) bool {
-			return thorough || slices.ContainsFunc(known.answer, func(line string) bool { return strings.HasPrefix(line, "queue "+at.String()+":") })
+			return thorough || slices.ContainsFunc(known.resp, func(line string) bool { return strings.HasPrefix(line, "queue "+at.String()+":") })
 		})
 		if known.same(got) {
 			c.forget()
 			return nil
 		}
-		if !known.answer[:1].same(got[:1]) || time.Now().After(deadline) {
+		if !known.resp[:1].same(got[:1]) || time.Now().After(deadline) {
 			return got
 		}
 		<-time.After(pause)
@@ -90,7 +90,7 @@ func pairOf(b broker, vhost, second string) pair {
 }
 
 // compare sends calls to RabbitMQ and Leat until they run out or the responses differ.
-func (p pair) compare(t testing.TB, next func(*player) *call) (known []answered, other answer) {
+func (p pair) compare(t testing.TB, next func(*player) *call) (known []responded, other resp) {
 	t.Helper()
 	theirs, ours := connect(t, p.rabbitmq), connect(t, p.leat)
 	defer theirs.close()
@@ -101,8 +101,8 @@ func (p pair) compare(t testing.TB, next func(*player) *call) (known []answered,
 			<-time.After(300 * time.Millisecond)
 		}
 		some := func(at place) bool { return thorough || at.vhost == vhostOf(call.Channel) }
-		last := answered{*call, theirs.sees(reply, some)}
-		other = ours.repeat(&last, thorough, func() { last.answer = theirs.sees(reply, some) })
+		last := responded{*call, theirs.sees(reply, some)}
+		other = ours.repeat(&last, thorough, func() { last.resp = theirs.sees(reply, some) })
 		theirs.forget()
 		if known = append(known, last); other != nil {
 			break
@@ -112,7 +112,7 @@ func (p pair) compare(t testing.TB, next func(*player) *call) (known []answered,
 }
 
 // each returns the calls one after another.
-func each(known []answered) func(*player) *call {
+func each(known []responded) func(*player) *call {
 	next := -1
 	return func(*player) *call {
 		if next++; next >= len(known) {
@@ -122,8 +122,8 @@ func each(known []answered) func(*player) *call {
 	}
 }
 
-// A recording has a call on a line, and below it the answer of RabbitMQ with a tab before each line.
-func read(t *testing.T, file string) (known []answered) {
+// A recording has a call on a line, and below it the response of RabbitMQ with a tab before each line.
+func read(t *testing.T, file string) (known []responded) {
 	t.Helper()
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
@@ -131,23 +131,23 @@ func read(t *testing.T, file string) (known []answered) {
 		line = strings.TrimSuffix(line, "\n")
 		if seen, ok := strings.CutPrefix(line, "\t"); ok {
 			last := &known[len(known)-1]
-			last.answer = append(last.answer, seen)
+			last.resp = append(last.resp, seen)
 			continue
 		}
 		var c call
 		require.NoError(t, json.Unmarshal([]byte(line), &c), line)
-		known = append(known, answered{call: c})
+		known = append(known, responded{call: c})
 	}
 	return known
 }
 
-func text(known []answered) string {
+func text(known []responded) string {
 	var b bytes.Buffer
 	encoder := json.NewEncoder(&b)
 	encoder.SetEscapeHTML(false)
 	for _, k := range known {
 		_ = encoder.Encode(k.call) // encoding a call cannot fail
-		for _, line := range k.answer {
+		for _, line := range k.resp {
 			fmt.Fprintf(&b, "\t%s\n", line)
 		}
 	}
@@ -173,7 +173,7 @@ func TestLikeRabbitMQ(t *testing.T) {
 			defer ours.close()
 			for i := range known {
 				if other := ours.repeat(&known[i], i == len(known)-1, func() {}); other != nil {
-					t.Fatalf("after these calls\n%sLeat answers call %d\n%s", text(known[max(0, i-15):i+1]), i+1, text([]answered{{known[i].call, other}}))
+					t.Fatalf("after these calls\n%sLeat answers call %d\n%s", text(known[max(0, i-15):i+1]), i+1, text([]responded{{known[i].call, other}}))
 				}
 			}
 		})

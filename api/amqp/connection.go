@@ -56,7 +56,7 @@ type connection struct {
 	properties codec.Table     // client properties from the handshake
 	frameMax   int
 	beat       time.Duration // heartbeat interval; 0: no heartbeats
-	impatient  bool          // fail instead of retrying while the database is unavailable; for HTTP requests
+	failFast   bool          // fail instead of retrying while the database is unavailable; for HTTP requests
 
 	life    context.Context //nolint:containedctx // of the session, not of a call
 	end     context.CancelCauseFunc
@@ -109,10 +109,10 @@ func (c *connection) serve() {
 		}
 	}
 	c.end(err)
-	patience := time.AfterFunc(workWithin, c.endWork)
+	timeout := time.AfterFunc(workWithin, c.endWork)
 	c.finish()
 	c.account.Close()
-	patience.Stop()
+	timeout.Stop()
 	c.endWork()
 	c.release()
 	c.out.close()
@@ -377,8 +377,8 @@ func (c *connection) check(now time.Time) {
 	}
 }
 
-// patiently retries do while the database is unavailable. It sends connection.blocked to clients that support it.
-func (c *connection) patiently(do func(context.Context) error) error {
+// retryWhileUnavailable retries do while the database is unavailable. It sends connection.blocked to clients that support it.
+func (c *connection) retryWhileUnavailable(do func(context.Context) error) error {
 	told := false
 	defer func() {
 		if told {
@@ -388,7 +388,7 @@ func (c *connection) patiently(do func(context.Context) error) error {
 	backoff := supervise.Backoff{Min: firstPause, Max: longestPause}
 	for pause := backoff.Min; ; pause = backoff.Next(pause) {
 		err := do(c.work)
-		if !temporary(err) || c.impatient {
+		if !temporary(err) || c.failFast {
 			return err
 		}
 		if !told {

@@ -83,7 +83,7 @@ func (ch *channel) consumed(queue string) (found commands.Declared, err error) {
 	if err != nil {
 		return found, err
 	}
-	err = ch.connection.patiently(func(ctx context.Context) error {
+	err = ch.connection.retryWhileUnavailable(func(ctx context.Context) error {
 		if found, err = ch.findQueue(ctx, name); err != nil {
 			return err
 		}
@@ -98,7 +98,7 @@ func (ch *channel) consumed(queue string) (found commands.Declared, err error) {
 // begin returns the function that runs the consumer.
 func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run func() error, err error) {
 	if c.window = c.channel.prefetch; c.window == 0 || m.NoAck {
-		c.window = mostOutstanding
+		c.window = maxUnacked
 	}
 	if found.Kind == commands.Stream {
 		return c.subscribe(m, c.window)
@@ -117,7 +117,7 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 		Prefetch: prefetch, Lease: lease, Exclusive: m.Exclusive, Priority: int(priority), Single: single,
 	}
 	var opened *commands.Consumer
-	err = c.connection.patiently(func(ctx context.Context) error {
+	err = c.connection.retryWhileUnavailable(func(ctx context.Context) error {
 		opened, err = c.connection.server.Commands.Consume(ctx, request)
 		return err
 	})
@@ -143,8 +143,8 @@ func (c *consumer) begin(m *codec.BasicConsume, found commands.Declared) (run fu
 	}, nil
 }
 
-// mostOutstanding limits the unacked messages of a client that sets no prefetch.
-const mostOutstanding = 65_535
+// maxUnacked limits the unacked messages of a client that sets no prefetch.
+const maxUnacked = 65_535
 
 const idle = time.Hour
 

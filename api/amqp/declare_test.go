@@ -86,7 +86,7 @@ func TestDeclareOK(t *testing.T) {
 	require.Eventually(t, func() bool {
 		_, err := b.Channel(t.Context(), "short-lived") // unlike a declaration, this does not reset the expiry
 		return err != nil && strings.Contains(err.Error(), "short-lived")
-	}, patience, 50*time.Millisecond, "x-expires holds for an exclusive queue")
+	}, timeout, 50*time.Millisecond, "x-expires holds for an exclusive queue")
 }
 
 func TestExclusiveQueueOfDeadBrokerIgnoresLongExpiry(t *testing.T) {
@@ -108,6 +108,6 @@ func TestExclusiveQueueOfDeadBrokerIgnoresLongExpiry(t *testing.T) {
 		return pool.QueryRow(t.Context(), `
 			with aged as (update leat.brokers set since = now() - interval '1 h', resumed_at = now() - interval '1 h')
 			select array(select name from leat.channels where kind = 'queue' and deleted_at is null)`).Scan(&left) == nil && len(left) < 3
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 	require.ElementsMatch(t, []string{"owned", "shared"}, left)
 }

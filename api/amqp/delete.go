@@ -72,7 +72,7 @@ func (ch *channel) deleteExchange(m *codec.ExchangeDelete) error {
 
 // deletable finds a channel, and checks that the client may delete it.
 func (c *connection) deletable(find func(context.Context) (commands.Declared, error)) (found commands.Declared, err error) {
-	err = c.patiently(func(ctx context.Context) error {
+	err = c.retryWhileUnavailable(func(ctx context.Context) error {
 		if found, err = find(ctx); err != nil {
 			return err
 		}
@@ -100,12 +100,12 @@ func (c *connection) deleteFault(err error, noun, name string) error {
 func (c *connection) deleteChannel(name string, only commands.Precondition) error {
 	c.awaitExpiry(only)
 	var sources []commands.Declared
-	err := c.patiently(func(ctx context.Context) (err error) {
+	err := c.retryWhileUnavailable(func(ctx context.Context) (err error) {
 		sources, err = c.sourcesOf(ctx, name)
 		return err
 	})
 	if err == nil {
-		err = c.patiently(func(ctx context.Context) error {
+		err = c.retryWhileUnavailable(func(ctx context.Context) error {
 			_, err := c.server.Commands.Change(ctx, c.actor, commands.DeleteChannel{Name: name, Force: true, If: only})
 			return err
 		})
@@ -182,7 +182,7 @@ func (c *connection) deleteExclusive() {
 	c.mu.Unlock()
 	for name := range queues {
 		var found commands.Declared
-		err := c.patiently(func(ctx context.Context) (err error) {
+		err := c.retryWhileUnavailable(func(ctx context.Context) (err error) {
 			found, err = c.server.Commands.Declared(ctx, name) // ids can repeat after a point-in-time recovery
 			return err
 		})

@@ -47,7 +47,7 @@ func TestExchangeBecomesInternalAtAnotherBroker(t *testing.T) {
 	require.NoError(t, admin.ExchangeDeclare("events", "fanout", true, false, true, false, nil))
 	require.Eventually(t, func() bool {
 		return publisher.Publish("events", "", false, false, rabbit.Publishing{}) != nil
-	}, 3*patience, 100*time.Millisecond)
+	}, 3*timeout, 100*time.Millisecond)
 	require.Equal(t, rabbit.AccessRefused, (<-closed).Code)
 }
 
@@ -86,7 +86,7 @@ func TestDeletionsKeepConfirmedMessages(t *testing.T) {
 			err := pool.QueryRow(t.Context(),
 				`select exists (select from pg_stat_activity where datname = current_database() and wait_event = 'advisory')`).Scan(&waits)
 			return err == nil && waits
-		}, patience, 5*time.Millisecond)
+		}, timeout, 5*time.Millisecond)
 		require.NoError(t, tx.Commit(t.Context()))
 		require.ErrorContains(t, <-deleted, "not empty")
 		require.Equal(t, 1, ready(t, b, "raced"))
@@ -155,7 +155,7 @@ func TestDeletionCancelsAConsumerWithoutRoom(t *testing.T) {
 		cancelled := ch.NotifyCancel(make(chan string, 1))
 		next(t, consume(t, ch, "q"))
 		must(ch.QueueDelete("q", false, false, false))
-		require.Eventually(t, func() bool { return len(cancelled) == 1 }, patience, patience/1000)
+		require.Eventually(t, func() bool { return len(cancelled) == 1 }, timeout, timeout/1000)
 	}
 }
 

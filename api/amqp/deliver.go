@@ -44,8 +44,8 @@ const mostAtOnce = 128 << 10
 
 // deliver sends messages as the prefetch window allows. It returns the unsent messages if the consumer ends or the
 // window stays full until the timeout.
-func (c *consumer) deliver(list []outgoing, patience time.Duration) (unsent []outgoing) {
-	until := time.Now().Add(patience)
+func (c *consumer) deliver(list []outgoing, timeout time.Duration) (unsent []outgoing) {
+	until := time.Now().Add(timeout)
 	for len(list) > 0 {
 		room := c.await(until)
 		if room <= 0 || c.hasReturned() {

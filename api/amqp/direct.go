@@ -23,7 +23,7 @@ import (
 type direct struct{ *channel }
 
 func (s *Server) direct(ctx context.Context, user access.Identity, actor, vhost string) management.Topology {
-	c := &connection{id: rand.Text(), server: s, identity: user, actor: actor, vhost: vhost, work: ctx, impatient: true}
+	c := &connection{id: rand.Text(), server: s, identity: user, actor: actor, vhost: vhost, work: ctx, failFast: true}
 	return direct{newChannel(c, 1)}
 }
 

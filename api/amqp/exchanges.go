@@ -49,14 +49,14 @@ func (ch *channel) declareExchange(m *codec.ExchangeDeclare) error {
 		return refuse(accessRefused, "operation not permitted on the default exchange")
 	}
 	if m.Passive {
-		err := c.patiently(func(ctx context.Context) error { _, err := c.exchange(ctx, m.Exchange); return err })
+		err := c.retryWhileUnavailable(func(ctx context.Context) error { _, err := c.exchange(ctx, m.Exchange); return err })
 		if err != nil {
 			return err
 		}
 		return ch.reply(m.NoWait, &codec.ExchangeDeclareOK{})
 	}
 	a := attributes{Durable: m.Durable, AutoDelete: m.AutoDelete, Internal: m.Internal, Arguments: argumentsOf(m.Arguments)}
-	err := c.patiently(func(ctx context.Context) error { return c.makeExchange(ctx, m, a) })
+	err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.makeExchange(ctx, m, a) })
 	if err != nil {
 		return err
 	}
@@ -168,13 +168,13 @@ func (ch *channel) binding(ctx context.Context, from, to string, toExchange bool
 	return b, cmp.Or(err, locked)
 }
 
-func (ch *channel) bind(from, to string, toExchange bool, key string, arguments codec.Table, noWait bool, answer codec.Method) error {
+func (ch *channel) bind(from, to string, toExchange bool, key string, arguments codec.Table, noWait bool, resp codec.Method) error {
 	to, key, err := ch.bound(to, toExchange, key)
 	if err != nil {
 		return err
 	}
 	c := ch.connection
-	err = c.patiently(func(ctx context.Context) error {
+	err = c.retryWhileUnavailable(func(ctx context.Context) error {
 		b, err := ch.binding(ctx, from, to, toExchange, key, arguments)
 		if err == nil {
 			_, err = c.server.Commands.Change(ctx, c.actor, commands.DeclareLink{Spec: b.spec, SourceID: b.source.ID, TargetID: b.target})
@@ -184,7 +184,7 @@ func (ch *channel) bind(from, to string, toExchange bool, key string, arguments 
 	if err != nil {
 		return err
 	}
-	return ch.reply(noWait, answer)
+	return ch.reply(noWait, resp)
 }
 
 // bound applies AMQP's defaults for an empty queue name and, in that case, an empty routing key.
@@ -199,13 +199,13 @@ func (ch *channel) bound(to string, toExchange bool, key string) (string, string
 	return name, key, err
 }
 
-func (ch *channel) unbind(from, to string, toExchange bool, key string, arguments codec.Table, noWait bool, answer codec.Method) error {
+func (ch *channel) unbind(from, to string, toExchange bool, key string, arguments codec.Table, noWait bool, resp codec.Method) error {
 	to, key, err := ch.bound(to, toExchange, key)
 	if err != nil {
 		return err
 	}
 	c := ch.connection
-	err = c.patiently(func(ctx context.Context) error {
+	err = c.retryWhileUnavailable(func(ctx context.Context) error {
 		b, err := ch.binding(ctx, from, to, toExchange, key, arguments)
 		if isFault(err, notFound, preconditionFailed) {
 			return nil // there cannot be such a binding
@@ -221,7 +221,7 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 			return err
 		}
 		for _, id := range ids {
-			err = c.patiently(func(ctx context.Context) error { return c.server.Commands.DeleteLink(ctx, c.actor, id) })
+			err = c.retryWhileUnavailable(func(ctx context.Context) error { return c.server.Commands.DeleteLink(ctx, c.actor, id) })
 			if err != nil && !isCode(err, eventstore.LinkNotFound) {
 				return err
 			}
@@ -231,7 +231,7 @@ func (ch *channel) unbind(from, to string, toExchange bool, key string, argument
 	if err != nil {
 		return err
 	}
-	return ch.reply(noWait, answer)
+	return ch.reply(noWait, resp)
 }
 
 // links finds the link of a binding, and those that earlier releases stored for it, perhaps without its key.

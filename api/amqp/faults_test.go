@@ -74,10 +74,10 @@ func TestMissedHeartbeats(t *testing.T) {
 	t.Parallel()
 	data := session(t, 1)
 	conn := raw(t, start(t), data)
-	require.NoError(t, conn.SetReadDeadline(time.Now().Add(patience)))
-	answer, err := io.ReadAll(conn)
+	require.NoError(t, conn.SetReadDeadline(time.Now().Add(timeout)))
+	resp, err := io.ReadAll(conn)
 	require.NoError(t, err, "the broker keeps a dead connection")
-	require.Contains(t, string(answer), string(codec.Heartbeat))
+	require.Contains(t, string(resp), string(codec.Heartbeat))
 }
 
 // A client that never reads does not block other clients.
@@ -98,7 +98,7 @@ func TestClientThatNeverReads(t *testing.T) {
 		c, err := b.Channel(t.Context(), "q")
 		require.NoError(t, err)
 		return c.Counts.InFlight > 0
-	}, patience, 20*time.Millisecond)
+	}, timeout, 20*time.Millisecond)
 	declare(t, ch, "other", nil)
 	publish(t, ch, "", "other", texts("a")...)
 	require.Equal(t, "a", string(next(t, consume(t, ch, "other")).Body))
@@ -138,7 +138,7 @@ func TestBlocked(t *testing.T) {
 		case <-confirm.Done():
 			require.False(t, confirm.Acked(), "it is not known whether the first one was stored")
 			confirm = publish()
-		case <-time.After(patience):
+		case <-time.After(timeout):
 			require.Fail(t, "the client was not told")
 		}
 	}
@@ -162,7 +162,7 @@ func TestCloseNamesItsCause(t *testing.T) {
 			data = codec.AppendContent(data, 1, []byte{0, 0}, nil, 8192)
 		}
 		conn := raw(t, b, data)
-		require.NoError(t, conn.SetReadDeadline(time.Now().Add(patience)))
+		require.NoError(t, conn.SetReadDeadline(time.Now().Add(timeout)))
 		var closed *codec.ChannelClose
 		reader := codec.Reader{Source: conn, FrameMax: 8192}
 		for closed == nil {

@@ -17,7 +17,7 @@ func (ch *channel) get(m *codec.BasicGet) error {
 	}
 	broker, c := ch.connection.server.Commands, ch.connection
 	var deliveries []commands.Delivery
-	err = c.patiently(func(ctx context.Context) error {
+	err = c.retryWhileUnavailable(func(ctx context.Context) error {
 		deliveries, err = broker.Poll(ctx, commands.PollRequest{Queue: found.Name, Consumer: c.actor, Max: 1, Lease: lease})
 		return err
 	})
@@ -29,7 +29,7 @@ func (ch *channel) get(m *codec.BasicGet) error {
 	}
 	d := &deliveries[0]
 	if m.NoAck {
-		err := c.patiently(func(ctx context.Context) error {
+		err := c.retryWhileUnavailable(func(ctx context.Context) error {
 			_, err := broker.Ack(ctx, commands.SettleRequest{Queue: found.Name, Actor: c.actor, Receipts: []string{d.Receipt.String()}})
 			return err
 		})

@@ -54,7 +54,7 @@ func (s *Server) connected() (list []management.Connection) {
 			for _, k := range ch.consumers {
 				arguments, _ := toJSON(k.arguments)
 				one.Consumers = append(one.Consumers, management.Consumer{
-					Tag: k.tag, Channel: k.queue, VHost: k.vhost, Number: ch.id, Ack: !k.noAck, Prefetch: k.window % mostOutstanding,
+					Tag: k.tag, Channel: k.queue, VHost: k.vhost, Number: ch.id, Ack: !k.noAck, Prefetch: k.window % maxUnacked,
 					Exclusive: k.exclusive, Arguments: arguments,
 				})
 			}

@@ -26,12 +26,12 @@ func TestManagement(t *testing.T) {
 		request, err := http.NewRequest(method, b.URL()+"/api/connections"+path, nil)
 		require.NoError(t, err)
 		request.SetBasicAuth("guest", "guest")
-		answer, err := http.DefaultClient.Do(request)
+		resp, err := http.DefaultClient.Do(request)
 		require.NoError(t, err)
-		defer answer.Body.Close()
-		body, err = io.ReadAll(answer.Body)
+		defer resp.Body.Close()
+		body, err = io.ReadAll(resp.Body)
 		require.NoError(t, err)
-		return answer.StatusCode, body
+		return resp.StatusCode, body
 	}
 	for _, path := range []string{"", "/"} {
 		var list []struct {
@@ -56,7 +56,7 @@ func TestManagement(t *testing.T) {
 	require.Eventually(t, func() bool {
 		status, _ := call("DELETE", name)
 		return status == http.StatusNotFound
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 
 	_, err := b.CreateUser(t.Context(), api.UserSpec{Name: "admin", Role: "admin", Password: "a long password"})
 	require.NoError(t, err)
@@ -104,7 +104,7 @@ func TestClosedConnectionIsNotServed(t *testing.T) {
 	}
 	declaration := must(codec.AppendMethod(nil, 1, &codec.QueueDeclare{Queue: "orders", Durable: true}))
 	conn := raw(t, u.broker, append(must(codec.AppendMethod(data, 1, &codec.ChannelOpen{})), declaration...))
-	require.NoError(t, conn.SetDeadline(time.Now().Add(patience)))
+	require.NoError(t, conn.SetDeadline(time.Now().Add(timeout)))
 	reader := codec.Reader{Source: conn, FrameMax: 128 << 10}
 	await := func(want codec.Method) {
 		for codec.IDOf(must(codec.Read(must(reader.Next()).Payload, nil))) != codec.IDOf(want) {

@@ -121,5 +121,5 @@ func (c *connection) publish(batch []*publishing) {
 	for more, p := range originals {
 		p.unrouted, p.refused, p.fault = p.unrouted && more.unrouted, p.refused || more.refused, cmp.Or(p.fault, more.fault)
 	}
-	c.answer(batch)
+	c.respond(batch)
 }

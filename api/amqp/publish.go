@@ -101,7 +101,7 @@ func (ch *channel) receive(frame codec.Frame) error {
 		if n := len(ch.tx.published); n == 0 || ch.tx.published[n-1].exchange != p.exchange {
 			ch.connection.forgetExchange(p.exchange) // a missing exchange closes the channel now, not at tx.commit
 		}
-		err := ch.connection.patiently(func(ctx context.Context) error {
+		err := ch.connection.retryWhileUnavailable(func(ctx context.Context) error {
 			_, err := ch.connection.channelOf(ctx, target{p.exchange, p.key})
 			return err
 		})
@@ -161,7 +161,7 @@ func (c *connection) store(t target, group []*publishing) {
 			n++
 		}
 		part := group[:n]
-		err := c.patiently(func(ctx context.Context) error { return c.storeOnce(ctx, t, part) })
+		err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.storeOnce(ctx, t, part) })
 		for _, p := range part {
 			if err != nil && !p.done {
 				p.fault = err
@@ -211,7 +211,7 @@ func (c *connection) storeOnce(ctx context.Context, t target, group []*publishin
 		return c.missing(ctx, t, left)
 	}
 	if err != nil {
-		return c.lostContact(err, left)
+		return c.handleUnknownOutcome(err, left)
 	}
 	var wait error
 	for i, p := range left {
@@ -222,7 +222,7 @@ func (c *connection) storeOnce(ctx context.Context, t target, group []*publishin
 		case outcome.Err.Code == eventstore.QueueFull:
 			p.done, p.refused = true, true
 		case temporary(outcome.Err):
-			if err := c.lostContact(outcome.Err, left[i:i+1]); err != nil {
+			if err := c.handleUnknownOutcome(outcome.Err, left[i:i+1]); err != nil {
 				wait = err
 			}
 		default:
@@ -232,9 +232,9 @@ func (c *connection) storeOnce(ctx context.Context, t target, group []*publishin
 	return wait
 }
 
-// lostContact handles messages whose outcome is unknown because the database did not respond. In confirm mode the
+// handleUnknownOutcome handles messages whose outcome is unknown because the database did not respond. In confirm mode the
 // client is told and decides. Otherwise the publish is retried, since a duplicate is better than a loss.
-func (c *connection) lostContact(err error, left []*publishing) error {
+func (c *connection) handleUnknownOutcome(err error, left []*publishing) error {
 	if e, ok := errors.AsType[*eventstore.Error](err); !ok || !e.Uncertain {
 		return err
 	}
@@ -269,9 +269,9 @@ func (c *connection) missing(ctx context.Context, t target, left []*publishing) 
 	return nil
 }
 
-// answer returns unroutable messages and sends publisher confirms. One cumulative ack covers a channel's messages in
+// respond returns unroutable messages and sends publisher confirms. One cumulative ack covers a channel's messages in
 // the batch and all earlier ones. It must not cover a rejected message, which some clients would then consider stored.
-func (c *connection) answer(batch []*publishing) {
+func (c *connection) respond(batch []*publishing) {
 	last := map[*channel]*publishing{} // last message to confirm on each channel
 	count := map[*channel]int{}
 	failed := map[*channel]bool{} // a cumulative ack would cover the rejected message too

@@ -95,15 +95,15 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 		}
 	}
 	c := ch.connection
-	answer := &codec.QueueDeclareOK{Queue: name}
+	resp := &codec.QueueDeclareOK{Queue: name}
 	if name == directReplies || strings.HasPrefix(name, directReplies+".") {
 		if err := c.findRequester(name); err != nil {
 			return err
 		}
-		answer.ConsumerCount = 1
-		return ch.reply(m.NoWait, answer)
+		resp.ConsumerCount = 1
+		return ch.reply(m.NoWait, resp)
 	}
-	err := c.patiently(func(ctx context.Context) error {
+	err := c.retryWhileUnavailable(func(ctx context.Context) error {
 		// Mark the queue as used first, so that it cannot expire between the lookup and the response.
 		found, err := c.resolve(ctx, c.queueAt(name))
 		if err == nil {
@@ -119,21 +119,21 @@ func (ch *channel) declareQueue(m *codec.QueueDeclare) error {
 		if err != nil {
 			return err
 		}
-		if answer.MessageCount, err = c.depth(found.Name); err != nil {
+		if resp.MessageCount, err = c.depth(found.Name); err != nil {
 			return err
 		}
 		consumers, err := c.server.Commands.Consumers(ctx, found.Name)
 		if isCode(err, eventstore.ChannelNotFound) {
 			return nil // the queue was declared, but a very short x-expires has already deleted it
 		}
-		answer.ConsumerCount = uint32(consumers)
+		resp.ConsumerCount = uint32(consumers)
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	ch.queue = name
-	return ch.reply(m.NoWait, answer)
+	return ch.reply(m.NoWait, resp)
 }
 
 // findRequester checks that the client behind a direct reply-to address is still waiting. RPC servers test this by
@@ -142,7 +142,7 @@ func (c *connection) findRequester(address string) error {
 	if address == directReplies {
 		return nil
 	}
-	return c.patiently(func(ctx context.Context) error {
+	return c.retryWhileUnavailable(func(ctx context.Context) error {
 		found, err := c.resolve(ctx, c.queueAt(address))
 		if err == nil && found.Orphan {
 			return refuse(notFound, "no %s", c.queueAt(address))
@@ -206,8 +206,8 @@ func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
 	if err != nil {
 		return err
 	}
-	answer := &codec.QueuePurgeOK{}
-	err = c.patiently(func(ctx context.Context) error {
+	resp := &codec.QueuePurgeOK{}
+	err = c.retryWhileUnavailable(func(ctx context.Context) error {
 		found, err := ch.findQueue(ctx, name)
 		if err == nil {
 			err = c.allowConsume(found.Name)
@@ -219,13 +219,13 @@ func (ch *channel) purgeQueue(m *codec.QueuePurge) error {
 			return refuse(notImplemented, "queue.purge not supported by stream %s", c.queueAt(name))
 		}
 		purged, err := c.server.Commands.Purge(ctx, c.actor, found.Name)
-		answer.MessageCount = uint32(min(purged, math.MaxUint32))
+		resp.MessageCount = uint32(min(purged, math.MaxUint32))
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return ch.reply(m.NoWait, answer)
+	return ch.reply(m.NoWait, resp)
 }
 
 // consumeReplies implements direct reply-to with an exclusive, auto-delete queue. RabbitMQ uses no queue, and drops
@@ -238,7 +238,7 @@ func (ch *channel) consumeReplies(m *codec.BasicConsume) error {
 		return refuse(preconditionFailed, "reply consumer already set")
 	}
 	name, last := directReplies+"."+rand.Text(), ch.queue
-	err := ch.connection.patiently(func(ctx context.Context) error {
+	err := ch.connection.retryWhileUnavailable(func(ctx context.Context) error {
 		_, err := ch.makeQueue(ctx, name, &codec.QueueDeclare{Exclusive: true, AutoDelete: true})
 		return err
 	})

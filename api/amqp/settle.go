@@ -88,15 +88,15 @@ func (s *source) add(one settling) {
 		s.connection.server.Commands.Go(s.work)
 	}
 	if one.how != acked || len(s.pending) > s.linger {
-		s.hasten()
+		s.flushAcks()
 	}
 }
 
 // ackTick is how often lingering acks are stored. All connections use the same ticks, so their acks share a transaction.
 const ackTick = 20 * time.Millisecond
 
-// hasten flushes the held-back acks without waiting for the next tick. The caller holds mu.
-func (s *source) hasten() {
+// flushAcks flushes the held-back acks without waiting for the next tick. The caller holds mu.
+func (s *source) flushAcks() {
 	if s.hurry != nil {
 		close(s.hurry)
 		s.hurry = nil
@@ -140,7 +140,7 @@ func (s *source) work() {
 func (s *source) finish() {
 	s.mu.Lock()
 	working := s.working
-	s.hasten()
+	s.flushAcks()
 	s.mu.Unlock()
 	if working != nil {
 		<-working
@@ -222,8 +222,8 @@ func (ch *channel) takeAll() (list []delivered) {
 	return list
 }
 
-// giveBack requeues the client's unsettled messages.
-func (ch *channel) giveBack() {
+// requeueUnsettled requeues the client's unsettled messages.
+func (ch *channel) requeueUnsettled() {
 	by := map[*source][]settling{}
 	for _, d := range ch.takeAll() {
 		by[d.from] = append(by[d.from], settling{d, requeued})
@@ -246,7 +246,7 @@ func (s *source) settle(all []settling) {
 		list := by[how]
 		retry := s.connection.retrySettle
 		if how == acked { // a batch of acks has its own deadline
-			retry = s.connection.patiently
+			retry = s.connection.retryWhileUnavailable
 		}
 		for len(list) > 0 {
 			n := min(len(list), mostReceipts)
@@ -263,7 +263,7 @@ func (s *source) settle(all []settling) {
 // retrySettle retries while the database is unavailable, with a deadline for each attempt. A settlement that hung on an
 // unresponsive connection would keep its messages in flight forever, because their leases are still being extended.
 func (c *connection) retrySettle(settle func(context.Context) error) error {
-	return c.patiently(func(ctx context.Context) error {
+	return c.retryWhileUnavailable(func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, workWithin)
 		defer cancel()
 		return settle(ctx)

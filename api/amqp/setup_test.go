@@ -62,7 +62,7 @@ func (b broker) channel(t *testing.T) *rabbit.Channel {
 	return open(t, b.dial(t))
 }
 
-const patience = time.Minute
+const timeout = time.Minute
 
 // next returns the next message of a consumer.
 func next(t *testing.T, deliveries <-chan rabbit.Delivery) rabbit.Delivery {
@@ -71,7 +71,7 @@ func next(t *testing.T, deliveries <-chan rabbit.Delivery) rabbit.Delivery {
 	case d, ok := <-deliveries:
 		require.True(t, ok, "the consumer has ended")
 		return d
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		require.Fail(t, "no message came")
 		return rabbit.Delivery{}
 	}

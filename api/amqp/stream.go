@@ -68,7 +68,7 @@ func (c *consumer) sourcesOf(messages []*eventstore.StreamMessage) (sources map[
 		}
 	}
 	if len(origins) > 0 {
-		err = c.connection.patiently(func(context.Context) error {
+		err = c.connection.retryWhileUnavailable(func(context.Context) error {
 			sources, err = c.connection.server.Commands.PublishedTo(c.life, origins)
 			return err
 		})
@@ -137,7 +137,7 @@ func (h *streamHandle) begin() error {
 }
 
 func (h *streamHandle) subscribe() error {
-	return h.connection.patiently(func(ctx context.Context) error {
+	return h.connection.retryWhileUnavailable(func(ctx context.Context) error {
 		s, err := h.connection.server.Streams.Subscribe(ctx, h.request)
 		if err != nil {
 			return err

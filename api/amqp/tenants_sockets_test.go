@@ -52,7 +52,7 @@ type socketFrame struct {
 // firstFrame opens a WebSocket, and reads one frame.
 func (u tenant) firstFrame(path string, byTicket bool) (frame socketFrame) {
 	u.t.Helper()
-	ctx, cancel := context.WithTimeout(u.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(u.t.Context(), timeout)
 	defer cancel()
 	address, header := must(url.Parse(u.URL()+path)), http.Header{}
 	address.User = nil // the client's URL has the password of the administrator

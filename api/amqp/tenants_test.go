@@ -208,7 +208,7 @@ func (u tenant) call(vhost string, m codec.Method) (replies string, refused bool
 	}
 	conn := raw(u.t, u.broker, must(codec.AppendMethod(data, 0, &codec.ConnectionClose{})))
 	defer conn.Close()
-	require.NoError(u.t, errors.Join(conn.(*net.TCPConn).CloseWrite(), conn.SetDeadline(time.Now().Add(patience))))
+	require.NoError(u.t, errors.Join(conn.(*net.TCPConn).CloseWrite(), conn.SetDeadline(time.Now().Add(timeout))))
 	data = must(io.ReadAll(conn))
 	require.NotContains(u.t, string(data), marker)
 	for reader := (codec.Reader{Source: bytes.NewReader(data), FrameMax: 128 << 10}); ; {

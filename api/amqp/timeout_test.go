@@ -36,7 +36,7 @@ func TestHungConsumers(t *testing.T) {
 		const outcome = `select coalesce(min(e.kind::text), '') from leat.events e
 			where e.channel_id = (leat_core.live_channel('raised')).id and e.kind in ('message.extended', 'message.lease_expired')`
 		var kind string
-		require.Eventually(t, func() bool { return pool.QueryRow(t.Context(), outcome).Scan(&kind) == nil && kind != "" }, patience, 20*time.Millisecond)
+		require.Eventually(t, func() bool { return pool.QueryRow(t.Context(), outcome).Scan(&kind) == nil && kind != "" }, timeout, 20*time.Millisecond)
 		require.Equal(t, "message.extended", kind)
 	})
 
@@ -84,7 +84,7 @@ func testHungConsumers(t *testing.T, b broker, shared int) {
 		case fault := <-closed:
 			require.Equal(t, rabbit.PreconditionFailed, fault.Code)
 			require.Contains(t, fault.Reason, "timed out. Timeout value used: 500 ms")
-		case <-time.After(patience):
+		case <-time.After(timeout):
 			require.Fail(t, "the channel stays open")
 		}
 		require.True(t, next(t, consume(t, open(t, conn), timed)).Redelivered)
@@ -105,7 +105,7 @@ func testHungConsumers(t *testing.T, b broker, shared int) {
 		select {
 		case tag := <-cancelled:
 			require.Equal(t, held.ConsumerTag, tag)
-		case <-time.After(patience):
+		case <-time.After(timeout):
 			require.Fail(t, "the consumer was not cancelled")
 		}
 		require.Equal(t, "1", string(next(t, consume(t, b.channel(t), holding)).Body))

@@ -135,7 +135,7 @@ func TestKEDAReadsItsMetrics(t *testing.T) {
 	require.EventuallyWithT(t, func(t *assert.CollectT) { // rates come from the statistics
 		read(clerk, "shop/orders", &one)
 		assert.Positive(t, min(one.Rates.Publish.Rate, one.Rates.Deliver.Rate))
-	}, 3*patience, 100*time.Millisecond)
+	}, 3*timeout, 100*time.Millisecond)
 	require.Equal(t, []int{3, 2, 1}, []int{one.Messages, one.Ready, one.Unacked})
 	require.InDelta(t, 3, one.Rates.Publish.Rate/one.Rates.Deliver.Rate, 0.01)
 	read(clerk, "shop/"+url.QueryEscape("orders/late"), &one)

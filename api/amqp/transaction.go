@@ -28,7 +28,7 @@ func (ch *channel) commit() error {
 	done, c := *ch.tx, ch.connection
 	defer ch.discharge()
 	u := unit{parts: c.partsOf(done.published), acks: c.acksOf(done.settled), autoCause: recordsCause(done.settled)}
-	switch err := c.patiently(func(ctx context.Context) error { return c.transact(ctx, &u) }); {
+	switch err := c.retryWhileUnavailable(func(ctx context.Context) error { return c.transact(ctx, &u) }); {
 	case isCode(err, eventstore.QueueFull):
 		return refuse(preconditionFailed, "transaction rolled back: a full queue has refused a message")
 	case isCode(err, eventstore.LeaseLost), isCode(err, eventstore.AlreadySettled):
@@ -36,7 +36,7 @@ func (ch *channel) commit() error {
 	case err != nil:
 		return err
 	}
-	c.answer(done.published)
+	c.respond(done.published)
 	ch.beginTransaction()
 	ch.settleCommitted(done.settled)
 	return ch.reply(false, &codec.TxCommitOK{})

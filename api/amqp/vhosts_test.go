@@ -284,7 +284,7 @@ func TestManagementReadsAndDefinitions(t *testing.T) {
 	require.NoError(t, d.Ack(false))
 	require.Eventually(t, func() bool {
 		return strings.Contains(u.expect(200, "GET /api/queues/%2F/orders?columns=message_stats", ""), `"ack":1,`)
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 	require.Regexp(t, `"deliver_get":1,.*"publish":3,`, u.expect(200, "GET /api/queues/%2F/orders?columns=message_stats", ""))
 	require.Regexp(t, `"ack":1,.*"publish":6,`, u.expect(200, "GET /api/overview", ""))
 	u.expect(503, "GET /api/health/checks/protocol-listener/mqtt", "")

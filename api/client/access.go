@@ -19,7 +19,7 @@ func (c *Client) User(ctx context.Context, name string) (api.User, error) {
 	return call[api.User](ctx, c, request{method: http.MethodGet, path: []string{"v1", "users", name}})
 }
 
-// CreateUser creates a user. If spec asks for a token, only this answer has it.
+// CreateUser creates a user. If spec asks for a token, only this response has it.
 func (c *Client) CreateUser(ctx context.Context, spec api.UserSpec) (api.User, error) {
 	return call[api.User](ctx, c, request{method: http.MethodPost, path: []string{"v1", "users"}, body: spec})
 }
@@ -45,7 +45,7 @@ func (c *Client) Tokens(ctx context.Context, user string) ([]api.Token, error) {
 	return list.Tokens, err
 }
 
-// CreateToken creates a token for a user. Only this answer has the token itself.
+// CreateToken creates a token for a user. Only this response has the token itself.
 func (c *Client) CreateToken(ctx context.Context, user string, spec api.TokenSpec) (api.Token, error) {
 	return call[api.Token](ctx, c, request{method: http.MethodPost, path: []string{"v1", "users", user, "tokens"}, body: spec})
 }

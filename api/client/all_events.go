@@ -28,7 +28,7 @@ func (c *Client) requestEvents(ctx context.Context, f EventsFilter) (*http.Respo
 }
 
 // StreamEvents returns all selected events while the server sends them. If it fails, also
-// after a part of the answer, the last pair contains the error.
+// after a part of the response, the last pair contains the error.
 func (c *Client) StreamEvents(ctx context.Context, f EventsFilter) iter.Seq2[api.Event, error] {
 	return func(yield func(api.Event, error) bool) {
 		response, err := c.requestEvents(ctx, f)
@@ -110,16 +110,16 @@ func canResume(err error, resumed bool) bool {
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		return p.Status >= http.StatusInternalServerError
 	}
-	_, broke := errors.AsType[*brokenAnswerError](err)
+	_, broke := errors.AsType[*brokenResponseError](err)
 	return broke || resumed
 }
 
-// brokenAnswerError reports that an answer is not complete.
-type brokenAnswerError struct{ err error }
+// brokenResponseError reports that a response is not complete.
+type brokenResponseError struct{ err error }
 
-func (e *brokenAnswerError) Error() string { return "read events: " + e.err.Error() }
+func (e *brokenResponseError) Error() string { return "read events: " + e.err.Error() }
 
-func (e *brokenAnswerError) Unwrap() error { return e.err }
+func (e *brokenResponseError) Unwrap() error { return e.err }
 
 // lineCopy copies lines without changes.
 type lineCopy struct {
@@ -152,9 +152,9 @@ func (l *lineCopy) all(from io.Reader) error {
 		case errors.Is(err, io.EOF) && rest == 0:
 			return nil
 		case errors.Is(err, io.EOF):
-			return &brokenAnswerError{io.ErrUnexpectedEOF}
+			return &brokenResponseError{io.ErrUnexpectedEOF}
 		case err != nil:
-			return &brokenAnswerError{err}
+			return &brokenResponseError{err}
 		}
 	}
 }
@@ -166,7 +166,7 @@ func (l *lineCopy) write(text []byte) error {
 		text = withoutEmptyLines(text)
 	}
 	begin := bytes.LastIndexByte(text[:max(len(text)-1, 0)], '\n') + 1
-	reason := endOfAnswer(text[begin:])
+	reason := endOfResponse(text[begin:])
 	if reason != nil {
 		text = text[:begin]
 		begin = bytes.LastIndexByte(text[:max(len(text)-1, 0)], '\n') + 1
@@ -191,8 +191,8 @@ func withoutEmptyLines(text []byte) (kept []byte) {
 	return kept
 }
 
-// endOfAnswer returns the problem in a last line, or nil if the line is an event.
-func endOfAnswer(line []byte) error {
+// endOfResponse returns the problem in a last line, or nil if the line is an event.
+func endOfResponse(line []byte) error {
 	if !bytes.HasPrefix(line, []byte(`{"error":`)) {
 		return nil
 	}
@@ -200,7 +200,7 @@ func endOfAnswer(line []byte) error {
 		Error *api.Problem `json:"error"`
 	}
 	if err := json.Unmarshal(line, &end); err != nil || end.Error == nil {
-		return &brokenAnswerError{fmt.Errorf("a line that is not an event: %.200q", line)}
+		return &brokenResponseError{fmt.Errorf("a line that is not an event: %.200q", line)}
 	}
 	return end.Error
 }

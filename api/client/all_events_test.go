@@ -15,7 +15,7 @@ import (
 	"leat/eventstore"
 )
 
-// CopyEvents writes complete lines without heartbeats, whatever parts the answer arrives
+// CopyEvents writes complete lines without heartbeats, whatever parts the response arrives
 // in. With Follow, it continues after the last line when a connection breaks.
 func TestCopyEvents(t *testing.T) {
 	t.Parallel()
@@ -23,7 +23,7 @@ func TestCopyEvents(t *testing.T) {
 		return `{"position":` + n + `,"pad":"` + strings.Repeat("x", 300<<10) + `"}` + "\n"
 	}
 	var queries []string
-	answers := []func(w http.ResponseWriter){
+	responses := []func(w http.ResponseWriter){
 		func(w http.ResponseWriter) {
 			_, _ = w.Write([]byte("\n" + line("1") + "\n\n" + line("5") + line("9")[:1000]))
 			panic(http.ErrAbortHandler)
@@ -36,7 +36,7 @@ func TestCopyEvents(t *testing.T) {
 	}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		queries = append(queries, r.URL.RawQuery)
-		answers[len(queries)-1](w)
+		responses[len(queries)-1](w)
 	}))
 	t.Cleanup(server.Close)
 	c, err := client.New(server.URL, client.Options{})
@@ -57,7 +57,7 @@ func TestCopyEvents(t *testing.T) {
 	}, queries)
 }
 
-// Without Follow, a broken answer is an error, and the returned position is that of the
+// Without Follow, a broken response is an error, and the returned position is that of the
 // last line.
 func TestCopyEventsBreaksOff(t *testing.T) {
 	t.Parallel()
@@ -80,7 +80,7 @@ func TestCopyEventsBreaksOff(t *testing.T) {
 func TestCopyEventsFollows(t *testing.T) {
 	t.Parallel()
 	c := setup(t)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	_, err := c.DeclareChannel(ctx, "a", api.ChannelSpec{})
 	require.NoError(t, err)

@@ -50,8 +50,8 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 		return api.PublishResult{}, fmt.Errorf("append to %s: %w", stream, err)
 	}
 	began := time.Now()
-	result, lost, err := untilAnswered(ctx, func() (api.PublishResult, error) {
-		return c.publishPatiently(ctx, request{raw: data, contentType: api.ContentJSON}, stream, appendSilence)
+	result, lost, err := retryUntilKnown(ctx, func() (api.PublishResult, error) {
+		return c.publishWithRetries(ctx, request{raw: data, contentType: api.ContentJSON}, stream, appendSilence)
 	})
 	switch {
 	case err == nil || lost == nil || len(messages) == 0 || refusedWith(err, domain.DedupConflict):
@@ -61,7 +61,7 @@ func (c *Client) AppendIf(ctx context.Context, stream, key string, expected int6
 	}
 	// If the stream's dedup window has passed, the conflict may come from our own earlier attempt, whose response was
 	// lost.
-	ch, _, failed := untilAnswered(ctx, func() (api.Channel, error) { return c.Channel(ctx, stream) })
+	ch, _, failed := retryUntilKnown(ctx, func() (api.Channel, error) { return c.Channel(ctx, stream) })
 	if failed != nil || ch.Policy == nil || time.Since(began) >= time.Duration(ch.Policy.DedupWindow) {
 		return result, &UnansweredError{lost}
 	}
@@ -73,9 +73,9 @@ const (
 	repeatFor     = time.Minute
 )
 
-// untilAnswered makes an idempotent call. If the outcome is unknown, it retries until the call succeeds or fails
+// retryUntilKnown makes an idempotent call. If the outcome is unknown, it retries until the call succeeds or fails
 // permanently. lost is the error that left the outcome unknown.
-func untilAnswered[T any](ctx context.Context, call func() (T, error)) (result T, lost, err error) {
+func retryUntilKnown[T any](ctx context.Context, call func() (T, error)) (result T, lost, err error) {
 	if err := ctx.Err(); err != nil {
 		return result, nil, err
 	}
@@ -126,7 +126,7 @@ func (c *Client) UpdateWith(ctx context.Context, stream, key string, config Upda
 ) (api.PublishResult, error) {
 	retries := supervise.Backoff{Min: 2 * time.Millisecond, Max: 200 * time.Millisecond}
 	for pause := time.Duration(0); ; {
-		history, _, err := untilAnswered(ctx, func() (KeyHistory, error) { return c.loadAfter(ctx, stream, key, config.Snapshot, config.DedupID) })
+		history, _, err := retryUntilKnown(ctx, func() (KeyHistory, error) { return c.loadAfter(ctx, stream, key, config.Snapshot, config.DedupID) })
 		if err != nil {
 			return api.PublishResult{}, err
 		}

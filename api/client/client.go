@@ -154,21 +154,21 @@ type request struct {
 	also        int // a status that counts as success, too
 }
 
-// call sends the request and decodes the answer into a T.
+// call sends the request and decodes the response into a T.
 func call[T any](ctx context.Context, c *Client, r request) (T, error) {
-	var answer T
+	var reply T
 	response, err := c.send(ctx, r)
 	if err != nil {
-		return answer, err
+		return reply, err
 	}
 	defer drain(response)
 	if response.StatusCode == http.StatusNoContent {
-		return answer, nil
+		return reply, nil
 	}
-	if err := json.UnmarshalRead(response.Body, &answer, wire.Any); err != nil {
-		return answer, fmt.Errorf("read response of %s: %w", r.name(), err)
+	if err := json.UnmarshalRead(response.Body, &reply, wire.Any); err != nil {
+		return reply, fmt.Errorf("read response of %s: %w", r.name(), err)
 	}
-	return answer, nil
+	return reply, nil
 }
 
 func (r request) name() string { return r.method + " /" + strings.Join(r.path, "/") }
@@ -295,7 +295,7 @@ func retryAfter(header http.Header) time.Duration {
 	return min(time.Duration(seconds)*time.Second, time.Hour)
 }
 
-// drain reads the rest of an answer, so that the next call can use the connection. It gives
+// drain reads the rest of a response, so that the next call can use the connection. It gives
 // up if the rest is long.
 func drain(response *http.Response) {
 	_, _ = io.CopyN(io.Discard, response.Body, maxProblem)

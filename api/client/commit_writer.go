@@ -27,7 +27,7 @@ const (
 type offsets = map[domain.Lease]domain.Offset
 
 // commitWriter writes the acks and commits of a subscription to one connection. New commits gather
-// while earlier ones wait for an answer.
+// while earlier ones wait for a response.
 type commitWriter struct {
 	s    *subscription
 	sock *socket
@@ -35,17 +35,17 @@ type commitWriter struct {
 	auto bool          // auto-commit: acks count as commits, so only the final commit needs a frame
 
 	// The subscription's mu protects these fields.
-	seen       domain.Offset // offset after the last message received on this connection
-	frames     []any         // frames to write
-	unanswered offsets       // commits that wait for an answer
-	committed  offsets
-	acked      offsets // last acked offset of each lease
-	ackedAt    time.Time
-	settled    int       // number of handled messages at the last commit
-	at         time.Time // time of the last commit
-	busy       bool      // the last commit covered several messages
-	again      bool      // a rejected commit must be retried
-	notBefore  time.Time // earliest time of the retry
+	seen        domain.Offset // offset after the last message received on this connection
+	frames      []any         // frames to write
+	unconfirmed offsets       // commits that wait for a response
+	committed   offsets
+	acked       offsets // last acked offset of each lease
+	ackedAt     time.Time
+	settled     int       // number of handled messages at the last commit
+	at          time.Time // time of the last commit
+	busy        bool      // the last commit covered several messages
+	again       bool      // a rejected commit must be retried
+	notBefore   time.Time // earliest time of the retry
 }
 
 func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) *commitWriter {
@@ -53,7 +53,7 @@ func newCommitWriter(s *subscription, sock *socket, frame *api.SubscribedFrame) 
 	defer s.mu.Unlock()
 	p := &commitWriter{
 		s: s, sock: sock, gone: make(chan struct{}), seen: frame.Next, at: time.Now(),
-		unanswered: offsets{}, committed: offsets{}, acked: offsets{}, settled: s.handled,
+		unconfirmed: offsets{}, committed: offsets{}, acked: offsets{}, settled: s.handled,
 	}
 	s.told = s.handled
 	if p.auto = frame.AutoCommit && s.commits() && s.config.CommitEvery == 0 && s.config.CommitInterval == 0; p.auto {
@@ -137,20 +137,20 @@ func (p *commitWriter) write(last bool) (frame any, wait time.Duration) {
 	return frame, 0
 }
 
-// commit adds commit frames, unless earlier commits wait for an answer. It returns how long
+// commit adds commit frames, unless earlier commits wait for a response. It returns how long
 // to wait.
 func (p *commitWriter) commit(last bool) (wait time.Duration) {
-	if !p.s.commits() || len(p.unanswered) > 0 {
+	if !p.s.commits() || len(p.unconfirmed) > 0 {
 		return longTime
 	}
 	for by, next := range p.beyond(p.committed) {
 		if wait = p.due(last); wait > 0 {
 			return wait
 		}
-		p.unanswered[by], p.acked[by] = next, next
+		p.unconfirmed[by], p.acked[by] = next, next
 		p.frames = append(p.frames, api.CommitFrame{Type: api.FrameCommit, Lease: by, Offset: next - 1, Epoch: p.s.epoch})
 	}
-	if len(p.unanswered) > 0 {
+	if len(p.unconfirmed) > 0 {
 		p.busy = p.s.handled-p.settled > 1
 		p.settled, p.s.told, p.at, p.again = p.s.handled, p.s.handled, time.Now(), false
 	}
@@ -200,7 +200,7 @@ func (p *commitWriter) quiet() bool {
 	for range p.beyond(p.committed) {
 		return false
 	}
-	return len(p.unanswered) == 0
+	return len(p.unconfirmed) == 0
 }
 
 // saw records the offset that follows a received frame.
@@ -213,15 +213,15 @@ func (p *commitWriter) saw(next domain.Offset) {
 	p.seen = next
 }
 
-// done handles the answer to a commit.
+// done handles the response to a commit.
 func (p *commitWriter) done(by domain.Lease, offset domain.Offset, err error) {
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
-	next, ok := p.unanswered[by]
+	next, ok := p.unconfirmed[by]
 	if !ok || next-1 != offset {
 		return
 	}
-	delete(p.unanswered, by)
+	delete(p.unconfirmed, by)
 	if err == nil {
 		p.committed[by] = next
 		p.s.confirmed = next

@@ -55,7 +55,7 @@ func TestConsume(t *testing.T) {
 		defer running.Add(-1)
 		return nil
 	})
-	require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 	acked, _ := q.settled()
 	slices.Sort(acked)
@@ -151,7 +151,7 @@ func TestConsumeExtendsLeases(t *testing.T) {
 		}
 		return nil
 	})
-	require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 	require.Empty(t, q.nacks)
 	require.Greater(t, q.extended, 3)
@@ -189,11 +189,11 @@ func TestConsumeLeaseLost(t *testing.T) {
 			select {
 			case cause := <-causes:
 				require.ErrorIs(t, cause, client.ErrLeaseLost)
-			case <-time.After(patience):
+			case <-time.After(timeout):
 				t.Fatal("the handler was not told")
 			}
 			if name == "cut" {
-				require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, patience, time.Millisecond)
+				require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, timeout, time.Millisecond)
 			}
 			require.NoError(t, stop())
 			require.Empty(t, q.nacks, "it is not this consumer's to refuse")
@@ -227,7 +227,7 @@ func TestConsumeReconnects(t *testing.T) {
 					p.cut()
 				}
 			}
-			require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, patience, time.Millisecond)
+			require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, timeout, time.Millisecond)
 			require.NoError(t, stop())
 			acked, _ := q.settled()
 			require.Len(t, acked, 300)
@@ -246,11 +246,11 @@ func TestConsumeSettlesAgain(t *testing.T) {
 		handled.Add(1)
 		return nil
 	})
-	require.Eventually(t, func() bool { return handled.Load() == 5 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return handled.Load() == 5 }, timeout, time.Millisecond)
 	q.mu.Lock()
 	q.refuse = nil
 	q.mu.Unlock()
-	require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 	require.EqualValues(t, 5, handled.Load(), "each once")
 }
@@ -271,7 +271,7 @@ func TestConsumeKeepsTheOrderOfKeys(t *testing.T) {
 		handled[d.RoutingKey] = append(handled[d.RoutingKey], number(d))
 		return nil
 	})
-	require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { _, left := q.settled(); return left == 0 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 	require.Equal(t, map[string][]int{"a": {0, 1, 2, 4}, "b": {3, 5}}, handled)
 }
@@ -312,7 +312,7 @@ func TestConsumeStops(t *testing.T) {
 			}
 		}
 		return true
-	}, patience, time.Millisecond, "no attempt counts")
+	}, timeout, time.Millisecond, "no attempt counts")
 }
 
 // With an older broker, a snooze becomes a delayed retry, and nacks carry no stack trace. Handler errors are logged.
@@ -339,7 +339,7 @@ func TestConsumeLogsLostConnections(t *testing.T) {
 	t.Parallel()
 	_, server := newFakeQueue(t, "standard", time.Minute)
 	server.Close()
-	ctx, stop := context.WithTimeout(t.Context(), patience)
+	ctx, stop := context.WithTimeout(t.Context(), timeout)
 	defer stop()
 	var logged []string
 	logger := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {

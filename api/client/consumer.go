@@ -228,16 +228,16 @@ func (k *consumer) settle(h *held, err error, ending bool) (nacked bool) {
 	}
 	k.outbox = append(k.outbox, s)
 	if k.fifo {
-		k.giveBack(h.delivery.RoutingKey)
+		k.releaseKey(h.delivery.RoutingKey)
 		k.blockKey(h)
 	}
 	signal(k.changed)
 	return s.nack != nil
 }
 
-// giveBack releases the waiting messages of a routing key, so that they do not overtake an earlier message that will be
+// releaseKey releases the waiting messages of a routing key, so that they do not overtake an earlier message that will be
 // redelivered. The caller holds mu.
-func (k *consumer) giveBack(key string) {
+func (k *consumer) releaseKey(key string) {
 	waiting := k.lanes.drop(func(h *held) bool { return h.delivery.RoutingKey == key })
 	for _, h := range waiting {
 		h.waiting = false

@@ -15,9 +15,9 @@ import (
 
 var errNoFailurePolicy = errors.New("ReportFailures needs a point, commits, and a Concurrency of 1")
 
-// errNotOurs says that a message is no longer this reader's: the point was reset, or another member has its partition.
+// errAssignmentLost says that a message is no longer this reader's: the point was reset, or another member has its partition.
 // The server refuses its commit too, so it can count as handled.
-var errNotOurs = errors.New("the message was withdrawn")
+var errAssignmentLost = errors.New("the message was withdrawn")
 
 // ReportFailure reports a failed attempt at a message of a subscription, whose earlier messages are processed. The
 // failure policy of the point decides the outcome. It is also parked if the point has passed the message
@@ -27,7 +27,7 @@ var errNotOurs = errors.New("the message was withdrawn")
 // If the response is lost, it repeats the report for up to a minute, and the attempt counts once.
 func (c *Client) ReportFailure(ctx context.Context, stream, point string, m Message, reason string) (api.PointOutcome, error) {
 	id := 1 + int64(rand.Int32())
-	result, _, err := untilAnswered(ctx, func() (api.PointOutcome, error) { return c.sendFailure(ctx, stream, point, m, reason, id) })
+	result, _, err := retryUntilKnown(ctx, func() (api.PointOutcome, error) { return c.sendFailure(ctx, stream, point, m, reason, id) })
 	if refusedWith(err, domain.UnknownField) { // an older broker would count each repetition
 		return c.sendFailure(ctx, stream, point, m, reason, 0)
 	}
@@ -57,11 +57,11 @@ type failurePolicy struct {
 	ending <-chan struct{}
 	// revoked holds the assignments that the server has rejected. Their buffered messages must not overtake the failed
 	// one.
-	revoked map[tenure]bool
+	revoked map[assignment]bool
 }
 
-// tenure identifies one assignment of a point or partition to a reader.
-type tenure struct {
+// assignment identifies one assignment of a point or partition to a reader.
+type assignment struct {
 	lease      domain.Lease
 	generation domain.Position
 }
@@ -69,7 +69,7 @@ type tenure struct {
 // batch handles a failed batch again message by message, to find the one that fails.
 func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 	withdrawn := p.s.withdrawal()
-	defer delete(p.revoked, tenure{}) // an older server does not distinguish successive assignments
+	defer delete(p.revoked, assignment{}) // an older server does not distinguish successive assignments
 	if len(p.revoked) > 0 {
 		batch = slices.DeleteFunc(slices.Clone(batch), p.isRevoked)
 	}
@@ -84,7 +84,7 @@ func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 			continue
 		}
 		switch err := p.one(ctx, m, withdrawn); {
-		case errors.Is(err, errNotOurs):
+		case errors.Is(err, errAssignmentLost):
 		case errors.Is(err, ErrStop):
 			stop = err // the whole batch counts as handled, so finish it before stopping
 		case err != nil:
@@ -94,14 +94,14 @@ func (p failurePolicy) batch(ctx context.Context, batch []Message) error {
 	return stop
 }
 
-func (p failurePolicy) isRevoked(m Message) bool { return p.revoked[tenure{m.Lease, m.Generation}] }
+func (p failurePolicy) isRevoked(m Message) bool { return p.revoked[assignment{m.Lease, m.Generation}] }
 
 // one calls the handler until it succeeds, or the point has given up on the message.
 func (p failurePolicy) one(ctx context.Context, m Message, withdrawn <-chan struct{}) error {
 	for wait := (backoff{}); ; {
 		select {
 		case <-withdrawn:
-			return errNotOurs
+			return errAssignmentLost
 		default:
 		}
 		failure := safely(func() error { return p.handle(ctx, []Message{m}) })
@@ -118,8 +118,8 @@ func (p failurePolicy) one(ctx context.Context, m Message, withdrawn <-chan stru
 		case result.Outcome == "parked":
 			return nil
 		case refusedWith(err, domain.PointTaken) && m.Lease != domain.Lease{}, refusedWith(err, domain.PointMoved):
-			p.revoked[tenure{m.Lease, m.Generation}] = true
-			return errNotOurs
+			p.revoked[assignment{m.Lease, m.Generation}] = true
+			return errAssignmentLost
 		case err != nil && !outcomeOf(err).temporary:
 			return errors.Join(failure, err)
 		case result.Outcome == "stopped":

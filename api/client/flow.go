@@ -59,7 +59,7 @@ func (c *settlementWriter) flowFrame() any {
 
 // returnWaiting releases the prefetched messages if one has waited for a handler this long, so that other consumers
 // can have them. It releases all, and pauses until they are back in the queue, so that none overtakes another.
-func (k *consumer) returnWaiting(patience time.Duration) {
+func (k *consumer) returnWaiting(timeout time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	var (
@@ -68,7 +68,7 @@ func (k *consumer) returnWaiting(patience time.Duration) {
 	)
 	for _, h := range k.held {
 		if h.waiting && !h.lost {
-			waiting, overdue = append(waiting, h), overdue || time.Since(h.received) >= patience
+			waiting, overdue = append(waiting, h), overdue || time.Since(h.received) >= timeout
 		}
 	}
 	if !overdue {

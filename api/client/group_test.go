@@ -134,7 +134,7 @@ func (g *group) shared(names ...string) {
 		}
 		slices.Sort(all)
 		return len(all) == groupPartitions && len(slices.Compact(all)) == groupPartitions
-	}, patience, time.Millisecond, "%v", names)
+	}, timeout, time.Millisecond, "%v", names)
 }
 
 // commits returns the ends of each partition's commits from the log.
@@ -188,7 +188,7 @@ func TestG7GroupOfClients(t *testing.T) {
 	g.publish()
 	g.shared("b", "c", "d")
 	g.publish()
-	require.Eventually(t, g.committed, patience, 10*time.Millisecond)
+	require.Eventually(t, g.committed, timeout, 10*time.Millisecond)
 	for _, name := range []string{"b", "c", "d"} {
 		g.leave(name)
 		require.NotZero(t, g.members[name].handled, name)

@@ -72,12 +72,12 @@ func (c *Client) publishBatch(ctx context.Context, channel string, batch Batch, 
 	if batch.Partial {
 		r.query = url.Values{"partial": {"true"}}
 	}
-	return c.publishPatiently(ctx, r, channel, 0)
+	return c.publishWithRetries(ctx, r, channel, 0)
 }
 
-// publishPatiently sends a publish, and retries on backpressure while the context's deadline allows. silence is the
+// publishWithRetries sends a publish, and retries on backpressure while the context's deadline allows. silence is the
 // timeout of each attempt, or 0 for none.
-func (c *Client) publishPatiently(ctx context.Context, r request, channel string, silence time.Duration) (api.PublishResult, error) {
+func (c *Client) publishWithRetries(ctx context.Context, r request, channel string, silence time.Duration) (api.PublishResult, error) {
 	r.method, r.path = http.MethodPost, []string{"v1", "channels", channel, "messages"}
 	attempt := func(ctx context.Context) (api.PublishResult, error) {
 		if silence > 0 {

@@ -59,7 +59,7 @@ var ErrClosed = errors.New("the publisher is closed")
 // UnansweredError reports that the client sent a message, but does not know whether the
 // server stored it. A caller can safely publish the message again if it has a dedupId.
 type UnansweredError struct {
-	Err error // why there is no answer
+	Err error // why there is no response
 }
 
 // Error returns the text of the error.
@@ -67,7 +67,7 @@ func (e *UnansweredError) Error() string {
 	return fmt.Sprintf("publish: it is not known whether the message was stored: %v", e.Err)
 }
 
-// Unwrap returns the reason for the missing answer.
+// Unwrap returns the reason for the missing response.
 func (e *UnansweredError) Unwrap() error { return e.Err }
 
 // Publisher batches the messages of many callers into few requests. New messages accumulate while a request is in

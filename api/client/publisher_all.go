@@ -11,7 +11,7 @@ import (
 )
 
 // PublishAll stores all messages or none, in this order, with a request of their own. Like
-// Publish, it repeats the request after a lost answer only if each message has a dedupId.
+// Publish, it repeats the request after a lost response only if each message has a dedupId.
 func (p *Publisher) PublishAll(ctx context.Context, messages []api.Message) ([]api.Published, error) {
 	weight, deduplicated := int64(0), true
 	for i := range messages {

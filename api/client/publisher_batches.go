@@ -80,7 +80,7 @@ func (p *Publisher) send(ctx context.Context, f *flight, batch []*publication, p
 	}
 	switch {
 	case err == nil:
-		p.answer(f, batch, result.Messages)
+		p.respond(f, batch, result.Messages)
 		return nil
 	case len(batch) == 1 || !separable(err):
 		return err
@@ -133,8 +133,8 @@ func separable(err error) bool {
 	}
 }
 
-// answer passes the results to the callers, and postpones the messages that failed with a temporary error.
-func (p *Publisher) answer(f *flight, batch []*publication, results []api.Published) {
+// respond passes the results to the callers, and postpones the messages that failed with a temporary error.
+func (p *Publisher) respond(f *flight, batch []*publication, results []api.Published) {
 	p.mu.Lock()
 	for i, m := range batch {
 		if results[i].Error == nil {
@@ -202,7 +202,7 @@ func outcomeOfProblem(problem *api.Problem) outcome {
 		return outcome{temporary: true, unsure: problem.Uncertain}
 	case problem.Code == domain.Internal:
 		return outcome{unsure: true}
-	case problem.Status >= http.StatusInternalServerError: // the answer of a proxy
+	case problem.Status >= http.StatusInternalServerError: // the response of a proxy
 		return outcome{temporary: true, unsure: true}
 	default:
 		return outcome{}

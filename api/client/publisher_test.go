@@ -73,8 +73,8 @@ func publisher(t *testing.T, url string, config client.PublisherConfig) *client.
 	return p
 }
 
-// patience is the longest wait for an expected event, on a machine with other load.
-const patience = time.Minute
+// timeout is the longest wait for an expected event, on a machine with other load.
+const timeout = time.Minute
 
 func message(n int) api.Message { return api.Message{Payload: fmt.Appendf(nil, "%d", n)} }
 
@@ -99,11 +99,11 @@ func TestPublisherGathers(t *testing.T) {
 		})
 	}
 	publish(0)
-	require.Eventually(t, func() bool { return server.requests.Load() == 1 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return server.requests.Load() == 1 }, timeout, time.Millisecond)
 	for n := range 500 {
 		publish(n)
 	}
-	require.Eventually(t, func() bool { return client.Waiting(p) == 500 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return client.Waiting(p) == 500 }, timeout, time.Millisecond)
 	close(first)
 	group.Wait()
 	require.EqualValues(t, 2, server.requests.Load())
@@ -192,8 +192,8 @@ func TestPublisherRetries(t *testing.T) {
 				require.NoError(t, err)
 				return
 			}
-			_, unanswered := errors.AsType[*client.UnansweredError](err)
-			require.Equal(t, !strings.HasPrefix(name, "no channel"), unanswered, "%v", err)
+			_, unconfirmed := errors.AsType[*client.UnansweredError](err)
+			require.Equal(t, !strings.HasPrefix(name, "no channel"), unconfirmed, "%v", err)
 		})
 	}
 	t.Run("nobody answers", func(t *testing.T) {
@@ -201,8 +201,8 @@ func TestPublisherRetries(t *testing.T) {
 		p := publisher(t, "http://127.0.0.1:1", client.PublisherConfig{RetryFor: -1})
 		_, err := p.Publish(t.Context(), message(1))
 		require.Error(t, err)
-		_, unanswered := errors.AsType[*client.UnansweredError](err)
-		require.False(t, unanswered, "it never left")
+		_, unconfirmed := errors.AsType[*client.UnansweredError](err)
+		require.False(t, unconfirmed, "it never left")
 	})
 }
 
@@ -255,14 +255,14 @@ func TestPublisherContext(t *testing.T) {
 	var group sync.WaitGroup
 	for i := range errs {
 		group.Go(func() { _, errs[i] = p.Publish(ctx, message(i)) })
-		require.Eventually(t, func() bool { return server.requests.Load() == 1 && client.Waiting(p) == i }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return server.requests.Load() == 1 && client.Waiting(p) == i }, timeout, time.Millisecond)
 	}
 	cancel()
 	group.Wait()
-	_, unanswered := errors.AsType[*client.UnansweredError](errs[0])
-	require.True(t, unanswered, "%v", errs[0])
-	_, unanswered = errors.AsType[*client.UnansweredError](errs[1])
-	require.False(t, unanswered, "%v", errs[1])
+	_, unconfirmed := errors.AsType[*client.UnansweredError](errs[0])
+	require.True(t, unconfirmed, "%v", errs[0])
+	_, unconfirmed = errors.AsType[*client.UnansweredError](errs[1])
+	require.False(t, unconfirmed, "%v", errs[1])
 	require.ErrorIs(t, errs[1], context.Canceled)
 
 	// Close does not wait forever, either.
@@ -301,8 +301,8 @@ func TestPublishAll(t *testing.T) {
 	})
 	p = publisher(t, server.URL, client.PublisherConfig{})
 	_, err = p.PublishAll(ctx, messages)
-	var unanswered *client.UnansweredError
-	require.ErrorAs(t, err, &unanswered)
+	var unconfirmed *client.UnansweredError
+	require.ErrorAs(t, err, &unconfirmed)
 	lost.Store(false)
 	for i := range messages {
 		messages[i].DedupID = fmt.Sprint(i)
@@ -334,13 +334,13 @@ func TestPublishersWaitForRoom(t *testing.T) {
 		channel, err := c.Channel(t.Context(), "q")
 		return err == nil && *channel.Counts.Full == 1
 	}
-	require.Eventually(t, full, patience, 10*time.Millisecond, "what fits is stored at once")
+	require.Eventually(t, full, timeout, 10*time.Millisecond, "what fits is stored at once")
 	_, err = c.Publish(t.Context(), "q", message(25))
 	var refused *api.Problem
 	require.ErrorAs(t, err, &refused)
 	require.Equal(t, eventstore.QueueFull, refused.Code)
 
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	publishes.Go(func() {
 		if _, err := c.Publish(ctx, "q", message(25)); err != nil {

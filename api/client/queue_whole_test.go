@@ -95,11 +95,11 @@ func TestConsumeWhole(t *testing.T) {
 	stop := consume(t, connect(t, p.url()), client.ConsumeConfig{Concurrency: 4}, w.handle)
 	for from := 1; from < workMessages; from += 50 {
 		publish(from, min(from+50, workMessages))
-		require.Eventually(t, func() bool { return w.handled() > from/2 }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return w.handled() > from/2 }, timeout, time.Millisecond)
 		p.cut()
 	}
 	const dead = workMessages / 10
-	require.Eventually(t, func() bool { return w.handled() == workMessages-dead-1 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return w.handled() == workMessages-dead-1 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 
 	// A short lease begins only now: on a busy machine, it could end while the consumer reconnects.
@@ -107,14 +107,14 @@ func TestConsumeWhole(t *testing.T) {
 	require.NoError(t, err)
 	stop = consume(t, direct, client.ConsumeConfig{Concurrency: 4}, w.handle)
 	long := publish(workLong, workLong+1)
-	require.Eventually(t, func() bool { return w.handled() == workMessages-dead }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return w.handled() == workMessages-dead }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 
 	require.EventuallyWithT(t, func(t *assert.CollectT) { // the broker may notice the end of a connection late
 		channel, err := direct.Channel(ctx, "q")
 		require.NoError(t, err)
 		require.Equal(t, &api.Counts{Dead: dead, Consumers: new(int64)}, channel.Counts)
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 	page, err := direct.DeadLetters(ctx, "q", client.DeadLettersFilter{})
 	require.NoError(t, err)
 	require.Len(t, page.DeadLetters, dead)

@@ -117,8 +117,8 @@ func (q *fakeQueue) serve(w http.ResponseWriter, r *http.Request) {
 // ping closes a connection whose client is silent, as the broker does.
 func ping(ctx context.Context, conn *websocket.Conn) {
 	for {
-		answer, cancel := context.WithTimeout(ctx, time.Second)
-		err := conn.Ping(answer)
+		reply, cancel := context.WithTimeout(ctx, time.Second)
+		err := conn.Ping(reply)
 		cancel()
 		if err != nil {
 			_ = conn.CloseNow()
@@ -134,7 +134,7 @@ func ping(ctx context.Context, conn *websocket.Conn) {
 
 func (q *fakeQueue) send(conn *websocket.Conn, frame any) {
 	data, _ := api.Marshal(frame)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	_ = conn.Write(ctx, websocket.MessageText, data) // the reader notices an error
 }
@@ -194,17 +194,17 @@ func (q *fakeQueue) receive(conn *websocket.Conn, data []byte) {
 		q.send(conn, api.ErrorFrame{Type: api.FrameError, Problem: problem, ID: &f.ID})
 		return
 	}
-	answer := api.SettledFrame{Type: api.FrameSettled, ID: f.ID, Failed: []api.FailedReceipt{}}
+	reply := api.SettledFrame{Type: api.FrameSettled, ID: f.ID, Failed: []api.FailedReceipt{}}
 	for _, receipt := range f.Receipts {
 		if q.settle(&f, receipt) {
-			answer.Settled++
+			reply.Settled++
 		} else {
-			answer.Failed = append(answer.Failed, api.FailedReceipt{Receipt: receipt, Code: eventstore.LeaseLost})
+			reply.Failed = append(reply.Failed, api.FailedReceipt{Receipt: receipt, Code: eventstore.LeaseLost})
 		}
 	}
 	q.wake()
 	q.mu.Unlock()
-	q.send(conn, answer)
+	q.send(conn, reply)
 }
 
 func (q *fakeQueue) settle(f *anyFrame, receipt string) bool {

@@ -12,15 +12,15 @@ import (
 const (
 	// maxReceipts is the maximum number of receipts per frame.
 	maxReceipts = 500
-	// maxUnanswered is the maximum number of settlements that await a response.
-	maxUnanswered = 8
+	// maxUnconfirmed is the maximum number of settlements that await a response.
+	maxUnconfirmed = 8
 	// settleAgain is the delay before retrying a settlement that failed on the server.
 	settleAgain = 250 * time.Millisecond
 )
 
 // settlementWriter writes to one connection of a consumer: it settles the messages that handlers have
 // finished, and extends the leases of the others. New acks gather while earlier ones wait
-// for an answer.
+// for a response.
 type settlementWriter struct {
 	k       *consumer
 	sock    *socket
@@ -32,11 +32,11 @@ type settlementWriter struct {
 	gone    chan struct{} // closed when the connection has ended
 
 	// The consumer's mu protects these fields.
-	last       int64                // id of the last frame
-	unanswered map[int64]settlement // waiting for an answer, by frame id
-	extensions map[int64]extension  // waiting for a response, by frame id
-	notBefore  time.Time            // earliest retry of a rejected settlement
-	paused     *bool                // the state sent in the last FlowFrame; nil before the first
+	last        int64                // id of the last frame
+	unconfirmed map[int64]settlement // waiting for a response, by frame id
+	extensions  map[int64]extension  // waiting for a response, by frame id
+	notBefore   time.Time            // earliest retry of a rejected settlement
+	paused      *bool                // the state sent in the last FlowFrame; nil before the first
 }
 
 // extension is a pending request to extend leases, with their earliest expiry if the server grants it.
@@ -48,7 +48,7 @@ type extension struct {
 func newSettlementWriter(k *consumer, sock *socket, session int, lease time.Duration) *settlementWriter {
 	return &settlementWriter{
 		k: k, sock: sock, session: session, lease: positive(lease, 30*time.Second),
-		gone: make(chan struct{}), unanswered: map[int64]settlement{}, extensions: map[int64]extension{},
+		gone: make(chan struct{}), unconfirmed: map[int64]settlement{}, extensions: map[int64]extension{},
 	}
 }
 
@@ -125,7 +125,7 @@ func (c *settlementWriter) next() any {
 	if frame := c.flowFrame(); frame != nil {
 		return frame
 	}
-	if len(c.unanswered) >= maxUnanswered || len(c.k.outbox) == 0 || time.Now().Before(c.notBefore) {
+	if len(c.unconfirmed) >= maxUnconfirmed || len(c.k.outbox) == 0 || time.Now().Before(c.notBefore) {
 		return nil
 	}
 	s := c.gather()
@@ -133,7 +133,7 @@ func (c *settlementWriter) next() any {
 		s = s.asRetry()
 	}
 	c.last++
-	c.unanswered[c.last] = s
+	c.unconfirmed[c.last] = s
 	switch {
 	case s.nack != nil:
 		frame := *s.nack
@@ -196,7 +196,7 @@ func (c *settlementWriter) extend() bool {
 func (c *settlementWriter) wait() time.Duration {
 	c.k.mu.Lock()
 	defer c.k.mu.Unlock()
-	if len(c.k.outbox) == 0 || len(c.unanswered) >= maxUnanswered {
+	if len(c.k.outbox) == 0 || len(c.unconfirmed) >= maxUnconfirmed {
 		return longTime
 	}
 	return max(time.Until(c.notBefore), time.Millisecond)
@@ -206,15 +206,15 @@ func (c *settlementWriter) wait() time.Duration {
 func (c *settlementWriter) quiet() bool {
 	c.k.mu.Lock()
 	defer c.k.mu.Unlock()
-	return len(c.k.outbox) == 0 && len(c.unanswered) == 0
+	return len(c.k.outbox) == 0 && len(c.unconfirmed) == 0
 }
 
-// settled handles the answer to a settlement or an extension.
+// settled handles the response to a settlement or an extension.
 func (c *settlementWriter) settled(frame api.SettledFrame) {
 	c.k.mu.Lock()
 	defer c.k.mu.Unlock()
-	s, settling := c.unanswered[frame.ID]
-	delete(c.unanswered, frame.ID)
+	s, settling := c.unconfirmed[frame.ID]
+	delete(c.unconfirmed, frame.ID)
 	c.k.failed(frame.Failed, settling)
 	if e, ok := c.extensions[frame.ID]; ok {
 		delete(c.extensions, frame.ID)
@@ -234,8 +234,8 @@ func (c *settlementWriter) settled(frame api.SettledFrame) {
 func (c *settlementWriter) refused(id int64, problem *api.Problem) {
 	c.k.mu.Lock()
 	defer c.k.mu.Unlock()
-	s, settling := c.unanswered[id]
-	delete(c.unanswered, id)
+	s, settling := c.unconfirmed[id]
+	delete(c.unconfirmed, id)
 	delete(c.extensions, id)
 	if !settling {
 		return // a lease extension failed; the next tick retries it
@@ -263,7 +263,7 @@ func (c *settlementWriter) refused(id int64, problem *api.Problem) {
 func (c *settlementWriter) abandon() {
 	c.k.mu.Lock()
 	defer c.k.mu.Unlock()
-	for _, s := range c.unanswered {
+	for _, s := range c.unconfirmed {
 		if s.ack() {
 			c.k.outbox = append(c.k.outbox, s)
 			continue

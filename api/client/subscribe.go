@@ -166,7 +166,7 @@ func (c *Client) subscribe(ctx context.Context, stream string, config SubscribeC
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	if config.ReportFailures {
-		s.handle = failurePolicy{s, handle, running.Done(), map[tenure]bool{}}.batch
+		s.handle = failurePolicy{s, handle, running.Done(), map[assignment]bool{}}.batch
 	}
 	workers := s.work(working, stop)
 	ended := context.AfterFunc(running, func() {

@@ -44,7 +44,7 @@ func newRiver(t *testing.T) *river {
 	}))
 	p := newProxy(t, web.URL)
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		require.NoError(t, server.Shutdown(ctx))
 		web.Close()
@@ -132,13 +132,13 @@ func TestSubscribe(t *testing.T) {
 		got.add(m)
 		return nil
 	})
-	require.Eventually(t, func() bool { return r.stream.Committed("p") == 3 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return r.stream.Committed("p") == 3 }, timeout, time.Millisecond)
 	r.publish(3, 10)
-	require.Eventually(t, func() bool { return got.len() == 10 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return got.len() == 10 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 	got.each(t, 10)
 	require.EqualValues(t, 10, r.stream.Committed("p"), "the end commits")
-	require.Eventually(t, func() bool { return r.stream.Subscribers() == 0 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return r.stream.Subscribers() == 0 }, timeout, time.Millisecond)
 
 	// The next subscription continues.
 	r.publish(10, 20)
@@ -197,19 +197,19 @@ func TestF33SubscribeReconnects(t *testing.T) {
 				const all = 300
 				breaks := []func(){r.proxy.cut, r.proxy.stall, r.proxy.halfOpen, r.proxy.cut}
 				for i := range len(breaks) {
-					require.Eventually(t, func() bool { return got.len() >= 10+i*40 }, patience, time.Millisecond)
+					require.Eventually(t, func() bool { return got.len() >= 10+i*40 }, timeout, time.Millisecond)
 					r.publish(10+i*40, 30+i*40)
 					breaks[i]()
 					r.publish(30+i*40, 50+i*40)
 					select {
 					case err := <-lost:
 						require.Error(t, err)
-					case <-time.After(patience):
+					case <-time.After(timeout):
 						t.Fatal("nobody noticed")
 					}
 				}
 				r.publish(10+len(breaks)*40, all)
-				require.Eventually(t, func() bool { return got.len() >= all }, patience, time.Millisecond)
+				require.Eventually(t, func() bool { return got.len() >= all }, timeout, time.Millisecond)
 				require.NoError(t, stop())
 				got.each(t, all)
 				if point != "" {
@@ -235,13 +235,13 @@ func TestF33CommitsContiguousPrefix(t *testing.T) {
 		got.add(m)
 		return nil
 	})
-	require.Eventually(t, func() bool { return got.len() == 5 && r.stream.Committed("p") == 2 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return got.len() == 5 && r.stream.Committed("p") == 2 }, timeout, time.Millisecond)
 	r.proxy.cut()
 	r.stream.PublishKeys("c", "slow")
-	require.Eventually(t, func() bool { return got.len() == 6 }, patience, time.Millisecond, "others go on over a new connection")
+	require.Eventually(t, func() bool { return got.len() == 6 }, timeout, time.Millisecond, "others go on over a new connection")
 	require.EqualValues(t, 2, r.stream.Committed("p"))
 	close(release)
-	require.Eventually(t, func() bool { return r.stream.Committed("p") == 9 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return r.stream.Committed("p") == 9 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 	require.Len(t, got.offsets, 9, "each once")
 	slow := []int{}
@@ -293,7 +293,7 @@ func TestSubscribeEnds(t *testing.T) {
 			go func() {
 				done <- r.Subscribe(t.Context(), "s", client.SubscribeConfig{Point: "p", Member: "m"}, func(context.Context, client.Message) error { return nil })
 			}()
-			require.Eventually(t, func() bool { return r.stream.Subscribers() == 1 }, patience, time.Millisecond)
+			require.Eventually(t, func() bool { return r.stream.Subscribers() == 1 }, timeout, time.Millisecond)
 			r.stream.End(&eventstore.Error{Code: code, Message: "It is over.", Index: -1, Resume: resume})
 			problem, ok := errors.AsType[*api.Problem](<-done)
 			require.True(t, ok)
@@ -323,10 +323,10 @@ func TestSubscribeEnds(t *testing.T) {
 			return nil
 		})
 		for i := range 3 {
-			require.Eventually(t, func() bool { return r.stream.Subscribers() == 1 }, patience, time.Millisecond)
+			require.Eventually(t, func() bool { return r.stream.Subscribers() == 1 }, timeout, time.Millisecond)
 			r.stream.End(&eventstore.Error{Code: eventstore.DatabaseUnavailable, Message: "Away.", Index: -1})
 			r.publish(i, i+1)
-			require.Eventually(t, func() bool { return got.len() == i+1 }, patience, time.Millisecond)
+			require.Eventually(t, func() bool { return got.len() == i+1 }, timeout, time.Millisecond)
 		}
 		require.NoError(t, stop())
 		got.each(t, 3)
@@ -351,14 +351,14 @@ func TestSubscribePointMoved(t *testing.T) {
 				got.add(m)
 				return nil
 			})
-			require.Eventually(t, func() bool { return r.stream.Committed("p") == 10 }, patience, time.Millisecond)
-			// The client sends the next commit only after the answer to the first one.
+			require.Eventually(t, func() bool { return r.stream.Committed("p") == 10 }, timeout, time.Millisecond)
+			// The client sends the next commit only after the response to the first one.
 			r.publish(10, 11)
-			require.Eventually(t, func() bool { return r.stream.Committed("p") == 11 }, patience, time.Millisecond)
-			require.Eventually(t, func() bool { return r.stream.Subscribers() == 1 }, patience, time.Millisecond)
+			require.Eventually(t, func() bool { return r.stream.Committed("p") == 11 }, timeout, time.Millisecond)
+			require.Eventually(t, func() bool { return r.stream.Subscribers() == 1 }, timeout, time.Millisecond)
 			r.stream.MovePoint("p", 4)
 			tell(r)
-			require.Eventually(t, func() bool { return got.len() == 18 && r.stream.Committed("p") == 11 }, patience, time.Millisecond)
+			require.Eventually(t, func() bool { return got.len() == 18 && r.stream.Committed("p") == 11 }, timeout, time.Millisecond)
 			require.NoError(t, stop())
 			require.Equal(t, []int{4, 5, 6, 7, 8, 9, 10}, got.offsets[11:])
 		})
@@ -376,10 +376,10 @@ func TestFS10CommitIsRepeated(t *testing.T) {
 		got.add(m)
 		return nil
 	})
-	require.Eventually(t, func() bool { return got.len() == 5 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return got.len() == 5 }, timeout, time.Millisecond)
 	require.Zero(t, r.stream.Committed("p"))
 	r.stream.FailCommits(nil)
-	require.Eventually(t, func() bool { return r.stream.Committed("p") == 5 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return r.stream.Committed("p") == 5 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 }
 
@@ -395,7 +395,7 @@ func TestSubscribeCommitsRarely(t *testing.T) {
 		return nil
 	}
 	stop := r.subscribe(t, config, handle)
-	require.Eventually(t, func() bool { return got.len() == 100 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return got.len() == 100 }, timeout, time.Millisecond)
 	require.Less(t, int(r.stream.Committed("p")), 100)
 	require.GreaterOrEqual(t, int(r.stream.Committed("p")), 80)
 	require.NoError(t, stop())
@@ -404,13 +404,13 @@ func TestSubscribeCommitsRarely(t *testing.T) {
 	r.publish(100, 110)
 	config.CommitEvery, config.CommitInterval = 0, 20*time.Millisecond
 	stop = r.subscribe(t, config, handle)
-	require.Eventually(t, func() bool { return r.stream.Committed("p") == 110 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return r.stream.Committed("p") == 110 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 
 	r.publish(110, 120)
 	config.NoCommit = true
 	stop = r.subscribe(t, config, handle)
-	require.Eventually(t, func() bool { return got.len() == 120 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return got.len() == 120 }, timeout, time.Millisecond)
 	require.NoError(t, stop())
 	require.EqualValues(t, 110, r.stream.Committed("p"))
 }
@@ -432,7 +432,7 @@ func TestBusySubscriptionMergesCommits(t *testing.T) {
 			return nil
 		})
 	}()
-	require.Eventually(t, func() bool { return r.stream.Committed("p") == 200 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return r.stream.Committed("p") == 200 }, timeout, time.Millisecond)
 	require.LessOrEqual(t, r.stream.Commits(), int(time.Since(began)/(25*time.Millisecond))+3)
 	cancel()
 	require.NoError(t, <-ended)

@@ -47,7 +47,7 @@ func (s *subscription) session(running context.Context, sock *socket) (began boo
 		switch {
 		case problem.Code == domain.PointMoved:
 			s.movedAway()
-		case problem.Code == domain.PointTaken && s.tookItself(running):
+		case problem.Code == domain.PointTaken && s.displacedByOwnConnection(running):
 			err = problem // not a finalError, so the client reconnects
 		}
 	}
@@ -56,9 +56,9 @@ func (s *subscription) session(running context.Context, sock *socket) (began boo
 	return true, err
 }
 
-// tookItself reports whether the point was taken by an earlier connection of this subscription. Such a
+// displacedByOwnConnection reports whether the point was taken by an earlier connection of this subscription. Such a
 // connection was cut, and may still reach the broker after its successor.
-func (s *subscription) tookItself(ctx context.Context) bool {
+func (s *subscription) displacedByOwnConnection(ctx context.Context) bool {
 	if s.config.Member != "" {
 		return false // a configured name is not unique: another consumer may use it
 	}

@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
 }
 
-const patience = time.Minute
+const timeout = time.Minute
 
 // broker is a broker that the test uses through both Durable Streams and Leat's own API.
 type broker struct {
@@ -49,7 +49,7 @@ func serve(t *testing.T, database string) broker {
 	return broker{b.URL, leat, b.Stop}
 }
 
-// reply is an answer that was read to its end.
+// reply is a response that was read to its end.
 type reply struct {
 	status int
 	header http.Header
@@ -199,7 +199,7 @@ func TestForkOfTrimmedStream(t *testing.T) {
 	messages := int64(3)
 	_, err := b.AlterChannel(t.Context(), "source", api.ChannelPatch{Policy: api.PolicyPatch{Retention: api.RetentionPatch{Messages: &messages}}})
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return b.call(t, http.MethodGet, "source", "").body == "cde" }, patience, 20*time.Millisecond)
+	require.Eventually(t, func() bool { return b.call(t, http.MethodGet, "source", "").body == "cde" }, timeout, 20*time.Millisecond)
 
 	b.must(t, http.StatusCreated, http.MethodPut, "fork", "x", isText, "Stream-Forked-From: /ds/source", "Stream-Fork-Offset: "+places[3])
 	require.Equal(t, "cdx", b.must(t, http.StatusOK, http.MethodGet, "fork", "").body)

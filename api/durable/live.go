@@ -132,8 +132,8 @@ const slowestReader = 64 << 10
 // send writes and flushes part of a response.
 func (s *Server) send(ctx context.Context, w http.ResponseWriter, data []byte) error {
 	to := http.NewResponseController(w)
-	patience := s.config.Stuck + time.Duration(len(data)/slowestReader)*time.Second
-	if err := to.SetWriteDeadline(time.Now().Add(patience)); err != nil || ctx.Err() != nil {
+	timeout := s.config.Stuck + time.Duration(len(data)/slowestReader)*time.Second
+	if err := to.SetWriteDeadline(time.Now().Add(timeout)); err != nil || ctx.Err() != nil {
 		return cmp.Or(err, ctx.Err())
 	}
 	if _, err := w.Write(data); err != nil {

@@ -80,9 +80,9 @@ func (s *server) note(c *call, r route, err error) {
 	s.Access.Note(c.r, err, c.identity, c.actor, access.Denied{Route: strings.TrimSpace(r.method + " " + r.path), Channel: c.channel})
 }
 
-// endless returns the context for a streaming response. At shutdown, or when the caller's access is revoked, the
+// streamingContext returns the context for a streaming response. At shutdown, or when the caller's access is revoked, the
 // context is cancelled and hurry is called.
-func (s *server) endless(c *call, hurry func()) (context.Context, func()) {
+func (s *server) streamingContext(c *call, hurry func()) (context.Context, func()) {
 	held, end := s.Access.Hold(c.ctx(), c.identity, c.need, c.channel)
 	hurried := make(chan struct{})
 	stop := context.AfterFunc(held, func() {

@@ -362,7 +362,7 @@ func TestCredentials(t *testing.T) {
 		require.Equal(t, 200, r.status, "%s", r.body)
 		require.Equal(t, "ann", read[api.Session](r).User)
 	}
-	require.Eventually(t, func() bool { return ask("Bearer "+expired).status == 401 }, patience, 20*time.Millisecond)
+	require.Eventually(t, func() bool { return ask("Bearer "+expired).status == 401 }, timeout, 20*time.Millisecond)
 	for authorization, says := range map[string]string{
 		"Bearer " + expired:                                   "expired",
 		"Bearer " + revoked.Token:                             "revoked",
@@ -392,7 +392,7 @@ func TestCredentials(t *testing.T) {
 	require.Equal(t, 401, do(t, request).status)
 }
 
-// An Authorization header of 10 MB costs the broker little, and gets an answer or a closed connection.
+// An Authorization header of 10 MB costs the broker little, and gets a response or a closed connection.
 func TestHugeAuthorization(t *testing.T) {
 	t.Parallel()
 	s := setupUsers(t)
@@ -631,7 +631,7 @@ func TestDenialsAreBounded(t *testing.T) {
 	require.Eventually(t, func() bool {
 		events = read[api.EventPage](s.must(200, "GET", "/v1/events?kind=access.denied", "")).Events
 		return len(events) >= 5
-	}, patience, 20*time.Millisecond)
+	}, timeout, 20*time.Millisecond)
 	require.Equal(t, "reader/web", events[0].Actor)
 	require.Contains(t, string(events[0].Data), `"channel": "q"`)
 	require.Contains(t, string(events[0].Data), `POST /v1/channels/{name}/messages`)

@@ -40,7 +40,7 @@ const piecesAhead = 2
 // allEvents streams all selected events. An error from ReadLog comes early enough to set the response status.
 func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter) error {
 	control := http.NewResponseController(c.w)
-	ctx, release := s.endless(c, func() {
+	ctx, release := s.streamingContext(c, func() {
 		// A client that does not read must not delay shutdown.
 		_ = control.SetWriteDeadline(time.Now().Add(endWithin))
 	})
@@ -55,7 +55,7 @@ func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter)
 	if c.r.Method == http.MethodHead {
 		return nil
 	}
-	w := lineWriter{c: c, control: control, patience: s.Stuck}
+	w := lineWriter{c: c, control: control, timeout: s.Stuck}
 	err = w.write(ctx, nil)
 	if err == nil {
 		r := &eventWriter{LogReader: log, framing: f, head: s.Head, follow: filter.Follow, plain: filter.WithoutPayload, heartbeat: s.Heartbeat}
@@ -66,7 +66,7 @@ func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter)
 	if err == nil {
 		return nil
 	}
-	info.end = clientWent
+	info.end = clientClosed
 	if err = endOf(ctx, err); w.broken || errors.Is(err, context.Canceled) {
 		return nil
 	}
@@ -77,7 +77,7 @@ func (s *server) allEvents(c *call, f eventFraming, filter queries.EventsFilter)
 	return nil
 }
 
-// eventWriter writes the events of a log reader into an answer.
+// eventWriter writes the events of a log reader into a response.
 type eventWriter struct {
 	*queries.LogReader
 	framing   eventFraming

@@ -122,7 +122,7 @@ func TestFollowEndsWithTheBroker(t *testing.T) {
 	require.False(t, l.text.Scan())
 }
 
-// If an answer cannot be completed, its last line has the reason. So an incomplete answer
+// If a response cannot be completed, its last line has the reason. So an incomplete response
 // never looks complete.
 func TestReadLogBreaksOff(t *testing.T) {
 	t.Parallel()
@@ -143,7 +143,7 @@ func TestReadLogBreaksOff(t *testing.T) {
 	require.NoError(t, lines.text.Err())
 }
 
-// HEAD returns the headers of the answer, without its lines.
+// HEAD returns the headers of the response, without its lines.
 func TestHeadOfLog(t *testing.T) {
 	t.Parallel()
 	s := setup(t)

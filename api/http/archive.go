@@ -23,8 +23,8 @@ func OfArchive(r *archive.Reader, logger *slog.Logger) http.Handler {
 
 var takeOverArchiveDoc = operation{
 	id: "takeOverArchive", summary: "Let a restored database write to the continuous archive of its original",
-	about:   "The original can no longer continue the archive, and the erasures of this database are applied to it. The request is idempotent.",
-	answers: []answer{{status: http.StatusNoContent, doc: "The archive belongs to this database."}},
+	about:     "The original can no longer continue the archive, and the erasures of this database are applied to it. The request is idempotent.",
+	responses: []response{{status: http.StatusNoContent, doc: "The archive belongs to this database."}},
 }
 
 func (s *server) takeOverArchive(c *call) error {

@@ -96,9 +96,9 @@ func TestPollsThatAreCutOff(t *testing.T) {
 	go func() {
 		r, err := http.NewRequestWithContext(ctx, http.MethodPost, server.URL+"/v1/queues/q/poll", strings.NewReader(call))
 		if assert.NoError(t, err) {
-			var answer *http.Response
-			if answer, err = http.DefaultClient.Do(r); err == nil {
-				err = errors.Join(errors.New("an answer came"), answer.Body.Close())
+			var response *http.Response
+			if response, err = http.DefaultClient.Do(r); err == nil {
+				err = errors.Join(errors.New("an answer came"), response.Body.Close())
 			}
 		}
 		ended <- err
@@ -128,10 +128,10 @@ func TestSlowBodies(t *testing.T) {
 			_, err = io.WriteString(conn, "x")
 			require.NoError(t, err)
 		}
-		answer, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		response, err := http.ReadResponse(bufio.NewReader(conn), nil)
 		require.NoError(t, err)
-		defer answer.Body.Close()
-		return answer.StatusCode, answer.Header.Get("Content-Type")
+		defer response.Body.Close()
+		return response.StatusCode, response.Header.Get("Content-Type")
 	}
 	status, _ := send(10)
 	require.Equal(t, http.StatusCreated, status, "in 3 s, which is more than 2 s")
@@ -149,7 +149,7 @@ func TestPublishesThatWait(t *testing.T) {
 	release := sync.OnceFunc(func() { close(broker.publish) })
 	t.Cleanup(release)
 	payload := make([]byte, 1<<20)
-	client := http.Client{Transport: &http.Transport{ExpectContinueTimeout: patience}}
+	client := http.Client{Transport: &http.Transport{ExpectContinueTimeout: timeout}}
 	defer client.CloseIdleConnections()
 	publish := func(body io.Reader) (int, string) {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, server.URL+"/v1/channels/q/messages", body)
@@ -157,17 +157,17 @@ func TestPublishesThatWait(t *testing.T) {
 			return 0, ""
 		}
 		r.Header.Set("Expect", "100-continue") // the refusal comes before the client sends the body
-		answer, err := client.Do(r)
+		response, err := client.Do(r)
 		if !assert.NoError(t, err) {
 			return 0, ""
 		}
-		defer answer.Body.Close()
-		text, err := io.ReadAll(answer.Body)
+		defer response.Body.Close()
+		text, err := io.ReadAll(response.Body)
 		assert.NoError(t, err)
-		if answer.StatusCode == http.StatusServiceUnavailable {
-			assert.Equal(t, "1", answer.Header.Get("Retry-After"))
+		if response.StatusCode == http.StatusServiceUnavailable {
+			assert.Equal(t, "1", response.Header.Get("Retry-After"))
 		}
-		return answer.StatusCode, string(text)
+		return response.StatusCode, string(text)
 	}
 	const publishers = 200
 	ended := make(chan int, publishers)

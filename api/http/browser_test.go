@@ -22,8 +22,8 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// browserPatience is longer than the usual timeout, because a browser starts slowly.
-const browserPatience = 90 * time.Second
+// browserTimeout is longer than the usual timeout, because a browser starts slowly.
+const browserTimeout = 90 * time.Second
 
 // report is a message from the page's script.
 type report struct {
@@ -38,7 +38,7 @@ type pages struct {
 	t       *testing.T
 	url     string
 	reports chan report
-	orders  chan string // each report gets an order as its answer; "" means none
+	orders  chan string // each report gets an order as its response; "" means none
 }
 
 // reporter is a script before the page's own script. It sends one report at a time.
@@ -101,7 +101,7 @@ func (p *pages) expect(order string, want report) {
 	case said := <-p.reports:
 		p.orders <- order
 		require.Equal(p.t, want, said)
-	case <-time.After(browserPatience):
+	case <-time.After(browserTimeout):
 		require.FailNow(p.t, "the page says nothing", "instead of %+v", want)
 	}
 }
@@ -166,7 +166,7 @@ func (p *pages) skipTo(t *testing.T, state string) report {
 			if said.State == state {
 				return said
 			}
-		case <-time.After(browserPatience):
+		case <-time.After(browserTimeout):
 			require.FailNow(t, "the page says nothing", "instead of "+state)
 		}
 	}
@@ -211,7 +211,7 @@ func startBrowser(t *testing.T, path, page string) (stop func()) {
 			}
 		}
 		// The browser's child processes may still write for a moment.
-		require.Eventually(t, func() bool { return os.RemoveAll(dir) == nil }, patience, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return os.RemoveAll(dir) == nil }, timeout, 10*time.Millisecond)
 	}
 	t.Cleanup(stop)
 	return stop

@@ -125,8 +125,8 @@ func (c *call) decodeUpTo(most int64, into any) error {
 	return strict.Decode(data, into)
 }
 
-// answer writes a type of package api as JSON. Payloads keep their bytes.
-func (c *call) answer(status int, v any) error {
+// respond writes a type of package api as JSON. Payloads keep their bytes.
+func (c *call) respond(status int, v any) error {
 	buffer := wire.TakeBuffer()
 	defer wire.GiveBuffer(buffer)
 	data, err := api.Append(*buffer, v)

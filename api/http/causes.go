@@ -34,7 +34,7 @@ var getFlowDoc = operation{
 	query: paging(query[string]("scope",
 		"ancestors or descendants of the message, or direct for both; default all: its ancestors, and everything that descends from them"),
 		query[string]("wait", "wait up to this long, at most 30s, until the message and its descendants are finished or one has failed, whatever the scope; the response has the outcome")),
-	answers: ok[api.Flow]("A page of the flow."),
+	responses: ok[api.Flow]("A page of the flow."),
 }
 
 func (s *server) getFlow(c *call) error {
@@ -48,9 +48,9 @@ func (s *server) getFlow(c *call) error {
 	if q.err != nil {
 		return q.err
 	}
-	answer := api.Flow{MessageID: id, Messages: []api.FlowMessage{}}
+	response := api.Flow{MessageID: id, Messages: []api.FlowMessage{}}
 	if wait > 0 {
-		if err := s.awaitFlow(c, wait, &answer); err != nil {
+		if err := s.awaitFlow(c, wait, &response); err != nil {
 			return err
 		}
 	}
@@ -62,19 +62,19 @@ func (s *server) getFlow(c *call) error {
 	if err != nil {
 		return err
 	}
-	answer.NextCursor, answer.Truncated = flow.Next, flow.Truncated
+	response.NextCursor, response.Truncated = flow.Next, flow.Truncated
 	var channels []string
-	for _, step := range answer.Unfinished {
+	for _, step := range response.Unfinished {
 		channels = append(channels, step.Channel)
 	}
 	for i := range flow.Messages {
 		m := &flow.Messages[i]
-		answer.Messages, channels = append(answer.Messages, flowMessageOf(m)), append(channels, m.Channel)
+		response.Messages, channels = append(response.Messages, flowMessageOf(m)), append(channels, m.Channel)
 	}
 	if err := s.allowRead(c, id, channels...); err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, answer)
+	return c.respond(http.StatusOK, response)
 }
 
 func flowMessageOf(m *queries.FlowMessage) api.FlowMessage {
@@ -106,7 +106,7 @@ var listFlowsDoc = operation{
 		query[string]("channel", "only flows from or to this channel"),
 		query[string]("since", "count from the beginning of this day in UTC; default: 7 days ago"),
 	},
-	answers: ok[api.ObservedFlows]("The flows."),
+	responses: ok[api.ObservedFlows]("The flows."),
 }
 
 func (s *server) listFlows(c *call) (err error) {
@@ -121,10 +121,10 @@ func (s *server) listFlows(c *call) (err error) {
 	if err != nil {
 		return err
 	}
-	answer := api.ObservedFlows{Flows: make([]api.ObservedFlow, len(flows)), Complete: complete}
+	response := api.ObservedFlows{Flows: make([]api.ObservedFlow, len(flows)), Complete: complete}
 	for i, f := range flows {
 		f.LastAt = f.LastAt.UTC()
-		answer.Flows[i] = api.ObservedFlow(f)
+		response.Flows[i] = api.ObservedFlow(f)
 	}
-	return c.answer(http.StatusOK, answer)
+	return c.respond(http.StatusOK, response)
 }

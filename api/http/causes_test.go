@@ -45,7 +45,7 @@ func (s site) awaitCauses() {
 	last := s.sql("select max(position) from leat.events")
 	require.Eventually(s.t, func() bool {
 		return s.sql("select min(position) >= "+last+" and count(*) = 1 from leat.projections where name = 'causes'") == "true"
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 }
 
 func TestEveryReaderGetsTheCauses(t *testing.T) {

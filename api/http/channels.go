@@ -19,7 +19,7 @@ var listChannelsDoc = operation{
 		query[string]("search", "only channels with this text in their name, in any case"),
 		query[string]("kind", "only channels of this kind: queue, stream or exchange"),
 		query[string]("sort", "name (the default); dead: most dead letters first; ready: most ready messages first; oldest: oldest ready message first")),
-	answers: ok[api.ChannelList]("All channels on which the user has any right, or a page of them."),
+	responses: ok[api.ChannelList]("All channels on which the user has any right, or a page of them."),
 }
 
 func (s *server) listChannels(c *call) error {
@@ -60,13 +60,13 @@ func (s *server) listChannels(c *call) error {
 	if paged {
 		list.Total, list.Counts = &page.Total, countsOf(page.Sum)
 	}
-	return c.answer(http.StatusOK, list)
+	return c.respond(http.StatusOK, list)
 }
 
 var declareChannelDoc = operation{
 	id: "declareChannel", summary: "Declare a channel (idempotent)",
 	bodies: mayTake[api.ChannelSpec](),
-	answers: []answer{
+	responses: []response{
 		gives[api.Channel](http.StatusCreated, "The channel did not exist before."),
 		gives[api.Channel](http.StatusOK, "The channel exists with these settings."),
 	},
@@ -102,13 +102,13 @@ func (s *server) declareChannel(c *call) error {
 	if created {
 		status = http.StatusCreated
 	}
-	return c.answer(status, channelOf(channel))
+	return c.respond(status, channelOf(channel))
 }
 
 var getChannelDoc = operation{
 	id: "getChannel", shared: true, summary: "Get a channel, with counts", about: asOfAbout,
-	query:   []parameter{asOfParameter()},
-	answers: ok[api.Channel]("The channel."),
+	query:     []parameter{asOfParameter()},
+	responses: ok[api.Channel]("The channel."),
 }
 
 func (s *server) getChannel(c *call) error {
@@ -125,13 +125,13 @@ func (s *server) getChannel(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, channelWithCounts(channel))
+	return c.respond(http.StatusOK, channelWithCounts(channel))
 }
 
 var alterChannelDoc = operation{
 	id: "alterChannel", summary: "Change settings of a channel's policy",
-	bodies:  takes[api.ChannelPatch](),
-	answers: ok[api.Channel]("The channel as it is now."),
+	bodies:    takes[api.ChannelPatch](),
+	responses: ok[api.Channel]("The channel as it is now."),
 }
 
 func (s *server) alterChannel(c *call) error {
@@ -148,13 +148,13 @@ func (s *server) alterChannel(c *call) error {
 	}
 	channel := channelOf(changed[0].Channel)
 	channel.Dropped = changed[0].Messages
-	return c.answer(http.StatusOK, channel)
+	return c.respond(http.StatusOK, channel)
 }
 
 var deleteChannelDoc = operation{
 	id: "deleteChannel", summary: "Delete a channel and its links; the log keeps its history",
-	query:   []parameter{query[bool]("force", "delete the channel even if it holds messages, or takes the dead letters of queues; default false")},
-	answers: []answer{{status: http.StatusNoContent, doc: "The channel is deleted."}},
+	query:     []parameter{query[bool]("force", "delete the channel even if it holds messages, or takes the dead letters of queues; default false")},
+	responses: []response{{status: http.StatusNoContent, doc: "The channel is deleted."}},
 }
 
 func (s *server) deleteChannel(c *call) error {

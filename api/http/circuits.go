@@ -17,7 +17,7 @@ var listCircuitsDoc = operation{
 		query[string]("channel", "only circuits of this queue"),
 		query[string]("routingKey", "only circuits of this key"),
 		query[string]("state", "only circuits in this state: open, halfOpen or closing")),
-	answers: ok[api.CircuitPage]("A page of circuits."),
+	responses: ok[api.CircuitPage]("A page of circuits."),
 }
 
 // circuitStates maps the names that clients use to states.
@@ -51,7 +51,7 @@ func (s *server) listCircuits(c *call) error {
 	for i, circuit := range circuits {
 		page.Circuits[i] = circuitOf(circuit)
 	}
-	return c.answer(http.StatusOK, page)
+	return c.respond(http.StatusOK, page)
 }
 
 func circuitOf(q queries.Circuit) api.KeyCircuit {
@@ -72,7 +72,7 @@ func circuitOf(q queries.Circuit) api.KeyCircuit {
 const (
 	openSummary  = "Open a circuit breaker: dead-letter all waiting and new messages of the routing key"
 	closeSummary = "Close a circuit, and recover the dead letters of the routing key if asked to"
-	turnAnswer   = "The circuit is in this state now."
+	turnResponse = "The circuit is in this state now."
 )
 
 // A path cannot contain an empty key. So there are also routes that take the key from the query.
@@ -81,19 +81,19 @@ var circuitKey = []parameter{query[string]("routingKey", "routing key of the cir
 var (
 	openCircuitDoc = operation{
 		id: "openCircuit", summary: openSummary, query: circuitKey,
-		bodies: mayTake[struct{}](), answers: ok[api.CircuitResult](turnAnswer),
+		bodies: mayTake[struct{}](), responses: ok[api.CircuitResult](turnResponse),
 	}
 	openCircuitOfDoc = operation{
 		id: "openCircuitOf", summary: openSummary,
-		bodies: mayTake[struct{}](), answers: ok[api.CircuitResult](turnAnswer),
+		bodies: mayTake[struct{}](), responses: ok[api.CircuitResult](turnResponse),
 	}
 	closeCircuitDoc = operation{
 		id: "closeCircuit", summary: closeSummary, query: circuitKey,
-		bodies: mayTake[api.CloseCircuitRequest](), answers: ok[api.CircuitResult](turnAnswer),
+		bodies: mayTake[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](turnResponse),
 	}
 	closeCircuitOfDoc = operation{
 		id: "closeCircuitOf", summary: closeSummary,
-		bodies: mayTake[api.CloseCircuitRequest](), answers: ok[api.CircuitResult](turnAnswer),
+		bodies: mayTake[api.CloseCircuitRequest](), responses: ok[api.CircuitResult](turnResponse),
 	}
 )
 
@@ -110,7 +110,7 @@ func (s *server) openCircuit(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.CircuitResult(result))
+	return c.respond(http.StatusOK, api.CircuitResult(result))
 }
 
 func (s *server) closeCircuit(c *call) error {
@@ -126,7 +126,7 @@ func (s *server) closeCircuit(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.CircuitResult(result))
+	return c.respond(http.StatusOK, api.CircuitResult(result))
 }
 
 // circuitRequest reads the routing key from the path or from the query.

@@ -47,7 +47,7 @@ func (s *server) withAliases(routes []route) []route {
 		return r
 	}
 	list := alias("listReplays", get, "/v1/replays", "/v1/republishes")
-	list.run, list.op.answers = s.listReplays, ok[api.ReplayPage]("A page of republishes.")
+	list.run, list.op.responses = s.listReplays, ok[api.ReplayPage]("A page of republishes.")
 	return append(routes, list,
 		alias("replay", post, "/v1/replays", "/v1/republishes"),
 		alias("getReplay", get, "/v1/replays/{id}", "/v1/republishes/{id}"),
@@ -63,7 +63,7 @@ func (s *server) listReplays(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.ReplayPage{Replays: page.Republishes, NextCursor: page.NextCursor})
+	return c.respond(http.StatusOK, api.ReplayPage{Replays: page.Republishes, NextCursor: page.NextCursor})
 }
 
 // fillBrokerTails sets brokers[].tail and brokers[].reason. Brokers do not store their mode, so it is

@@ -28,9 +28,9 @@ func ParseConfiguration(data []byte) (api.Configuration, error) {
 
 var getConfigurationDoc = operation{
 	id: "getConfiguration", summary: "Get a configuration that declares everything as it is now, or as it was",
-	about:   "Settings that have their defaults are left out. Users and virtual hosts are there for administrators only, and replication points only without asOf.",
-	query:   []parameter{asOfParameter()},
-	answers: ok[api.Configuration]("The configuration."),
+	about:     "Settings that have their defaults are left out. Users and virtual hosts are there for administrators only, and replication points only without asOf.",
+	query:     []parameter{asOfParameter()},
+	responses: ok[api.Configuration]("The configuration."),
 }
 
 func (s *server) getConfiguration(c *call) error {
@@ -45,7 +45,7 @@ func (s *server) getConfiguration(c *call) error {
 		return err
 	}
 	all := commands.Export(declared.Catalog(), s.Access.Check(c.identity, access.Administer, "") == nil)
-	return c.answer(http.StatusOK, all)
+	return c.respond(http.StatusOK, all)
 }
 
 var configurationBodies = []body{
@@ -62,24 +62,24 @@ var planConfigurationDoc = operation{
 	id: "planConfiguration", summary: "Compare a configuration with what is declared now",
 	about: "Without a body, this is the configuration that was applied last: so the plan shows what was changed by hand since. " +
 		"Who may configure channels may plan changes of them and of their links, without prune.",
-	bodies:  configurationBodies,
-	query:   configurationQuery,
-	answers: ok[api.Plan]("What POST /v1/config/apply would do. Nothing has changed."),
+	bodies:    configurationBodies,
+	query:     configurationQuery,
+	responses: ok[api.Plan]("What POST /v1/config/apply would do. Nothing has changed."),
 }
 
 var applyConfigurationDoc = operation{
 	id: "applyConfiguration", summary: "Apply a configuration atomically",
-	about:   "Without a body, this is the configuration that was applied last. A configuration with users or virtual hosts needs an administrator.",
-	bodies:  configurationBodies,
-	query:   configurationQuery,
-	answers: ok[api.Plan]("What was done."),
+	about:     "Without a body, this is the configuration that was applied last. A configuration with users or virtual hosts needs an administrator.",
+	bodies:    configurationBodies,
+	query:     configurationQuery,
+	responses: ok[api.Plan]("What was done."),
 }
 
-func (s *server) planConfiguration(c *call) error { return s.answerPlan(c, false) }
+func (s *server) planConfiguration(c *call) error { return s.respondWithPlan(c, false) }
 
-func (s *server) applyConfiguration(c *call) error { return s.answerPlan(c, true) }
+func (s *server) applyConfiguration(c *call) error { return s.respondWithPlan(c, true) }
 
-func (s *server) answerPlan(c *call, apply bool) error {
+func (s *server) respondWithPlan(c *call, apply bool) error {
 	how := commands.ConfigureRequest{
 		Reader: s.Queries, Actor: c.actor, Apply: apply, Prune: c.query.flag("prune", false), Force: c.query.flag("force", false),
 	}
@@ -121,7 +121,7 @@ func (s *server) answerPlan(c *call, apply bool) error {
 	if apply {
 		s.changed(c)
 	}
-	return c.answer(http.StatusOK, plan)
+	return c.respond(http.StatusOK, plan)
 }
 
 // allowPlan lets operators plan any configuration, and other users only the resources that they could declare directly.

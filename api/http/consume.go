@@ -23,7 +23,7 @@ var consumeDoc = operation{
 		query[int]("priority", "a broker gives messages to its waiting consumers with the highest priority first; default 0"),
 		ticketParameter,
 	},
-	answers: []answer{{http.StatusSwitchingProtocols, "A WebSocket that carries frames.", nil, ""}},
+	responses: []response{{http.StatusSwitchingProtocols, "A WebSocket that carries frames.", nil, ""}},
 	frames: []reflect.Type{
 		reflect.TypeFor[api.ConsumingFrame](), reflect.TypeFor[api.DeliveriesFrame](), reflect.TypeFor[api.SettledFrame](),
 		reflect.TypeFor[api.HeartbeatFrame](), reflect.TypeFor[api.ErrorFrame](), reflect.TypeFor[api.RevokedFrame](), reflect.TypeFor[api.FlowFrame](),

@@ -15,7 +15,7 @@ import (
 // connect opens a WebSocket.
 func (s site) connect(path string, headers http.Header) *websocket.Conn {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
 	defer cancel()
 	conn, _, err := websocket.Dial(ctx, s.url+path, &websocket.DialOptions{HTTPHeader: headers}) //nolint:bodyclose // the library closes it
 	require.NoError(s.t, err)
@@ -25,7 +25,7 @@ func (s site) connect(path string, headers http.Header) *websocket.Conn {
 
 func readFrame[T any](t *testing.T, conn *websocket.Conn) (v T) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	_, data, err := conn.Read(ctx)
 	require.NoError(t, err)

@@ -19,12 +19,12 @@ import (
 	httpapi "leat/api/http"
 )
 
-// contract is the served OpenAPI document, with which the test validates answers.
+// contract is the served OpenAPI document, with which the test validates responses.
 type contract struct {
 	t        *testing.T
 	doc      map[string]any
 	compiler *jsonschema.Compiler
-	seen     map[string]bool // operations with a valid answer so far
+	seen     map[string]bool // operations with a valid response so far
 }
 
 const documentURL = "mem:///openapi.json"
@@ -67,7 +67,7 @@ func (c *contract) find(path string) string {
 	return ""
 }
 
-// check validates an answer with the schema from the document.
+// check validates a response with the schema from the document.
 func (c *contract) check(method, path string, r reply) {
 	c.t.Helper()
 	template := c.find(path)
@@ -79,14 +79,14 @@ func (c *contract) check(method, path string, r reply) {
 		status = "default"
 	}
 	operation := c.doc["paths"].(map[string]any)[template].(map[string]any)[strings.ToLower(method)].(map[string]any)
-	answer, ok := operation["responses"].(map[string]any)[status].(map[string]any)
+	response, ok := operation["responses"].(map[string]any)[status].(map[string]any)
 	require.True(c.t, ok, "%s %s: status %s is not in the document", method, template, status)
 	c.seen[method+" "+template] = true
 	if len(r.body) == 0 {
-		require.Empty(c.t, answer["content"])
+		require.Empty(c.t, response["content"])
 		return
 	}
-	require.Contains(c.t, answer["content"], media)
+	require.Contains(c.t, response["content"], media)
 	if !strings.HasSuffix(media, "json") {
 		return
 	}
@@ -98,7 +98,7 @@ func (c *contract) check(method, path string, r reply) {
 	require.NoError(c.t, schema.Validate(value), "%s %s: %s", method, path, r.body)
 }
 
-// The document contains exactly the existing routes, and the answer of each route matches
+// The document contains exactly the existing routes, and the response of each route matches
 // its schema.
 func TestContract(t *testing.T) {
 	t.Parallel()
@@ -294,7 +294,7 @@ func TestContract(t *testing.T) {
 	call(200, "GET", "/v1/relays", "")
 	_, err = s.pool.Exec(t.Context(), `insert into watermill_t values (7, 'u', '1', '{"a": "\u0000"}', pg_current_xact_id())`)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return read[api.Relay](s.must(200, "GET", "/v1/relays/r", "")).Lag == 1 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return read[api.Relay](s.must(200, "GET", "/v1/relays/r", "")).Lag == 1 }, timeout, 10*time.Millisecond)
 	call(200, "GET", "/v1/relays/r", "")
 	call(422, "POST", "/v1/relays/r/skip", `{"offset":6}`)
 	call(200, "POST", "/v1/relays/r/skip", `{"offset":7}`)
@@ -373,7 +373,7 @@ func TestContract(t *testing.T) {
 	}
 }
 
-// The schemas refuse invalid answers.
+// The schemas refuse invalid responses.
 func TestContractRefuses(t *testing.T) {
 	t.Parallel()
 	c := loadContract(t, setup(t))

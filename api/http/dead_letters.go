@@ -49,7 +49,7 @@ var groupDeadLettersDoc = operation{
 		query[string]("channel", "only dead letters of this queue; default: of all queues whose dead letters the user may see"),
 		query[string]("by", "reason (the default); errorClass: ignores the details; routingKey: divides the groups by routing key, too"),
 		query[int]("limit", "maximum number of groups, 1 to 1000; default 100")),
-	answers: ok[api.DeadLetterGroups]("The groups."),
+	responses: ok[api.DeadLetterGroups]("The groups."),
 }
 
 func (s *server) groupDeadLetters(c *call) (err error) {
@@ -86,13 +86,13 @@ func (s *server) groupDeadLetters(c *call) (err error) {
 			Messages: g.Messages, FirstAt: g.FirstAt.UTC(), LastAt: g.LastAt.UTC(), LastMessageID: g.LastMessage,
 		}
 	}
-	return c.answer(http.StatusOK, groups)
+	return c.respond(http.StatusOK, groups)
 }
 
 var listDeadLettersDoc = operation{
 	id: "listDeadLetters", summary: "List the dead letters of a queue, by message id", about: asOfAbout, reads: true,
-	query:   paging(selecting(asOfParameter(), payloadParameter, payloadLimitParameter)...),
-	answers: ok[api.DeadLetterPage]("A page of dead letters."),
+	query:     paging(selecting(asOfParameter(), payloadParameter, payloadLimitParameter)...),
+	responses: ok[api.DeadLetterPage]("A page of dead letters."),
 }
 
 func (s *server) listDeadLetters(c *call) error {
@@ -110,17 +110,17 @@ func (s *server) listDeadLetters(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.DeadLetterPage{DeadLetters: storedMessages(messages, filter.Payload > 0), NextCursor: next})
+	return c.respond(http.StatusOK, api.DeadLetterPage{DeadLetters: storedMessages(messages, filter.Payload > 0), NextCursor: next})
 }
 
-const progressAnswer = "If Accept asks for NDJSON: a line with the results so far after each step. The last line is the response."
+const progressResponse = "If Accept asks for NDJSON: a line with the results so far after each step. The last line is the response."
 
 var recoverDoc = operation{
 	id: "recoverDeadLetters", summary: "Recover or redrive dead letters, in batches of about 100,000",
 	bodies: takes[api.RecoverRequest](),
-	answers: []answer{
+	responses: []response{
 		gives[api.RecoverResult](http.StatusOK, "The result for all selected dead letters. If the request ends earlier, the steps before its end stay done."),
-		{http.StatusOK, progressAnswer, nil, ndjsonType},
+		{http.StatusOK, progressResponse, nil, ndjsonType},
 	},
 }
 
@@ -151,9 +151,9 @@ func (s *server) recoverDeadLetters(c *call) error {
 
 var correctDoc = operation{
 	id: "correctDeadLetter", summary: "Replace a dead letter with a corrected message; the log keeps both",
-	about:   "The caller also needs the right publish on the channel that gets the correction. A repeated request gets message_not_dead, and publishes nothing.",
-	bodies:  takes[api.CorrectRequest](),
-	answers: []answer{gives[api.CorrectResult](http.StatusCreated, "The correction is stored, and the dead letter has left its queue.")},
+	about:     "The caller also needs the right publish on the channel that gets the correction. A repeated request gets message_not_dead, and publishes nothing.",
+	bodies:    takes[api.CorrectRequest](),
+	responses: []response{gives[api.CorrectResult](http.StatusCreated, "The correction is stored, and the dead letter has left its queue.")},
 }
 
 func (s *server) correctDeadLetter(c *call) error {
@@ -187,7 +187,7 @@ func (s *server) correctDeadLetter(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusCreated, api.CorrectResult{
+	return c.respond(http.StatusCreated, api.CorrectResult{
 		MessageID: r.MessageID, Channel: req.To, CircuitOpen: r.CircuitOpen, DeadLettered: r.DeadLettered, Position: r.Position,
 	})
 }
@@ -213,9 +213,9 @@ func (s *server) correctedType(c *call, req *commands.CorrectRequest) (string, e
 var purgeDeadLettersDoc = operation{
 	id: "purgeDeadLetters", summary: "Purge dead letters, in batches of about 100,000; the log keeps them",
 	bodies: takes[api.PurgeDeadLettersRequest](),
-	answers: []answer{
+	responses: []response{
 		gives[api.PurgeDeadLettersResult](http.StatusOK, "The result for all selected dead letters."),
-		{http.StatusOK, progressAnswer, nil, ndjsonType},
+		{http.StatusOK, progressResponse, nil, ndjsonType},
 	},
 }
 
@@ -259,7 +259,7 @@ func (c *call) deadLetters(ids []eventstore.MessageID, filter *api.DeadLettersFi
 	return d, nil
 }
 
-// inSteps runs a command that may take many steps. If Accept asks for NDJSON, the answer has a line
+// inSteps runs a command that may take many steps. If Accept asks for NDJSON, the response has a line
 // for each step. An error after the first line breaks the connection.
 func inSteps[R, T any](c *call, wire func(R) T, run func(progress func(R)) (R, error)) error {
 	c.wrote = true // each step commits
@@ -268,7 +268,7 @@ func inSteps[R, T any](c *call, wire func(R) T, run func(progress func(R)) (R, e
 		if err != nil {
 			return err
 		}
-		return c.answer(http.StatusOK, wire(result))
+		return c.respond(http.StatusOK, wire(result))
 	}
 	began := false
 	line := func(r R) error {

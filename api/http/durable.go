@@ -63,7 +63,7 @@ func (s *server) serveDurable(c *call) error {
 		return s.durable.Serve(c.w, request)
 	}
 	control := http.NewResponseController(c.w)
-	ctx, release := s.endless(c, func() {
+	ctx, release := s.streamingContext(c, func() {
 		// A client that does not read must not delay shutdown.
 		_ = control.SetWriteDeadline(time.Now().Add(endWithin))
 	})

@@ -17,7 +17,7 @@ var eraseDoc = operation{
 		"proofs stay valid. In place of their payloads, the messages have the header leat-erased. Its value is the position of that event.\n\n" +
 		"If the request ends early, what it has erased stays erased. Repeat it for the rest. A broker with --archive then erases the messages there, also those that the log has dropped, and its dry run includes them. Other archives are erased by leat archive.",
 	bodies: takes[api.EraseRequest](),
-	answers: []answer{
+	responses: []response{
 		gives[api.Erasure](http.StatusOK, "The messages are erased."),
 		{http.StatusOK, "If Accept asks for NDJSON: a line with the progress after each step. The last line is the response.", nil, ndjsonType},
 	},

@@ -36,7 +36,7 @@ var listEventsDoc = operation{
 		payloadParameter,
 		ticketParameter),
 	headers: []parameter{header[string]("Last-Event-ID", "Server-Sent Events only: continue after this position, instead of from; browsers send it")},
-	answers: []answer{
+	responses: []response{
 		gives[api.EventPage](http.StatusOK, "A page of events. An index finds those of a routingKey, a dedupId or a channel. Otherwise a page searches a bounded part of the log, so it may be empty. There may be more events as long as there is a nextCursor."),
 		{http.StatusOK, "If Accept asks for NDJSON: all selected events, one in each line.", nil, ndjsonType},
 		{http.StatusOK, "", nil, sseType},
@@ -82,7 +82,7 @@ func (s *server) listEvents(c *call) error {
 			page[i].Payload, page[i].PayloadBase64 = nil, nil
 		}
 	}
-	return c.answer(http.StatusOK, api.EventPage{Events: page, NextCursor: next, SettledPosition: settled})
+	return c.respond(http.StatusOK, api.EventPage{Events: page, NextCursor: next, SettledPosition: settled})
 }
 
 func eventsFilter(c *call, f eventFraming, most int64) (filter queries.EventsFilter, err error) {

@@ -11,8 +11,8 @@ var sinceParameter = query[int64]("since", "size of an older checkpoint; the res
 
 var getCheckpointDoc = operation{
 	id: "getCheckpoint", summary: "Get the last signed checkpoint of the log, and the broker's public keys",
-	query:   []parameter{sinceParameter},
-	answers: ok[api.LogCheckpoint]("The checkpoint of the last seal."),
+	query:     []parameter{sinceParameter},
+	responses: ok[api.LogCheckpoint]("The checkpoint of the last seal."),
 }
 
 func (s *server) getCheckpoint(c *call) error {
@@ -24,7 +24,7 @@ func (s *server) getCheckpoint(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, CheckpointOf(&last))
+	return c.respond(http.StatusOK, CheckpointOf(&last))
 }
 
 // CheckpointOf returns a checkpoint as the API shows it.
@@ -36,8 +36,8 @@ var getProofDoc = operation{
 	id: "getProof", summary: "Get the history of a message's lineage with inclusion proofs, for leat verify --proof",
 	about: "The broker seals the log if necessary. Events of channels that the caller may not read are left out, " +
 		"and the routing keys of other messages are withheld.",
-	query:   []parameter{sinceParameter},
-	answers: ok[api.Proof]("The proof."),
+	query:     []parameter{sinceParameter},
+	responses: ok[api.Proof]("The proof."),
 }
 
 // proofEvents limits the events in a proof, beyond the first ones of each message.
@@ -73,7 +73,7 @@ func (s *server) getProof(c *call) error {
 		return err
 	}
 	proof.Truncated = proof.Truncated || family.Truncated
-	return c.answer(http.StatusOK, proof)
+	return c.respond(http.StatusOK, proof)
 }
 
 var logSegmentsDoc = operation{
@@ -82,7 +82,7 @@ var logSegmentsDoc = operation{
 		query[eventstore.Position]("from", "first position; required"),
 		query[eventstore.Position]("to", "last position; required"),
 	},
-	answers: ok[api.LogSegments]("The first segments of the range. Continue after the last one until the list is empty."),
+	responses: ok[api.LogSegments]("The first segments of the range. Continue after the last one until the list is empty."),
 }
 
 func (s *server) logSegments(c *call) error {
@@ -94,5 +94,5 @@ func (s *server) logSegments(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.LogSegments{Segments: page})
+	return c.respond(http.StatusOK, api.LogSegments{Segments: page})
 }

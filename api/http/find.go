@@ -13,7 +13,7 @@ var findDoc = operation{
 	id: "findMessages", summary: "Find messages by any text, or by their routing key, dedupId, headers or payload, the newest first",
 	about:  "A search by routingKey or dedupId uses an index, and covers the whole log. Any other scans the log from its end, where a million messages take some seconds.",
 	bodies: takes[api.FindRequest](),
-	answers: []answer{
+	responses: []response{
 		gives[api.Found](http.StatusOK, "The messages, with their present state."),
 		{http.StatusOK, "If Accept asks for NDJSON: a line for each part of the log, with the messages that were found there. The last line says how the search ended, and has no messages.", nil, ndjsonType},
 	},
@@ -50,7 +50,7 @@ func (s *server) find(c *call) error {
 	if err := s.noteRead(c, 0, names...); err != nil {
 		return err
 	}
-	ctx, release := s.endless(c, func() {})
+	ctx, release := s.streamingContext(c, func() {})
 	defer release()
 	return inSteps(c, foundOf, func(progress func(queries.Found)) (queries.Found, error) {
 		found, err := s.Queries.Find(ctx, filter, progress)

@@ -213,7 +213,7 @@ func TestPartial(t *testing.T) {
 	}
 	require.Equal(t, before+2, s.events())
 
-	// If nothing was stored, the answer is an error.
+	// If nothing was stored, the response is an error.
 	none := s.must(422, http.MethodPost, "/v1/channels/q/messages?partial=true", `{"messages":[{"payload":0,"priority":11}]}`)
 	require.Equal(t, 0, *none.problem().Errors[0].Index)
 }

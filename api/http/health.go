@@ -10,12 +10,12 @@ import (
 func healthDoc(id string) operation {
 	return operation{
 		id: id, summary: "Check liveness", hot: true,
-		answers: ok[api.Readiness]("The process is alive."),
+		responses: ok[api.Readiness]("The process is alive."),
 	}
 }
 
 func (s *server) live(c *call) error {
-	return c.answer(http.StatusOK, api.Readiness{Status: "ok"})
+	return c.respond(http.StatusOK, api.Readiness{Status: "ok"})
 }
 
 var readyDoc = operation{
@@ -24,7 +24,7 @@ var readyDoc = operation{
 		query[bool]("verbose", "list all checks; default false"),
 		query[bool]("views", "require the queue views; with false, the broker stays ready during a rebuild, when it can still publish and stream; default true"),
 	},
-	answers: []answer{
+	responses: []response{
 		gives[api.Readiness](http.StatusOK, "The broker can serve."),
 		gives[api.Readiness](http.StatusServiceUnavailable, "The broker cannot serve now; the checks say why."),
 	},
@@ -38,11 +38,11 @@ func (s *server) ready(c *call) error {
 	checks := s.Readiness.Ready(c.ctx())
 	if slices.ContainsFunc(checks, func(check api.Check) bool { return !check.OK && (views || check.Name != "views") }) {
 		c.w.Header().Set("Retry-After", "1")
-		return c.answer(http.StatusServiceUnavailable, api.Readiness{Status: "unavailable", Checks: checks})
+		return c.respond(http.StatusServiceUnavailable, api.Readiness{Status: "unavailable", Checks: checks})
 	}
-	answer := api.Readiness{Status: "ok"}
+	response := api.Readiness{Status: "ok"}
 	if verbose {
-		answer.Checks = checks
+		response.Checks = checks
 	}
-	return c.answer(http.StatusOK, answer)
+	return c.respond(http.StatusOK, response)
 }

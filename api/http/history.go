@@ -9,8 +9,8 @@ import (
 
 var getHistoryDoc = operation{
 	id: "getHistory", summary: "List a message's events in order, with its lineage",
-	query:   paging(query[bool]("lineage", "whether the first page also has the family of the message; default true")),
-	answers: ok[api.History]("A page of the message's history."),
+	query:     paging(query[bool]("lineage", "whether the first page also has the family of the message; default true")),
+	responses: ok[api.History]("A page of the message's history."),
 }
 
 func (s *server) getHistory(c *call) error {
@@ -31,7 +31,7 @@ func (s *server) getHistory(c *call) error {
 	if visible := s.visibleEvents(c, history.Events); len(visible) > 0 { // if none is visible, keep them all, so that the check below denies access
 		history.Events = visible
 	}
-	answer := api.History{MessageID: id, OriginMessageID: history.OriginID, Events: eventsOf(history.Events), NextCursor: next}
+	response := api.History{MessageID: id, OriginMessageID: history.OriginID, Events: eventsOf(history.Events), NextCursor: next}
 	var channels []string
 	for i := range history.Events {
 		channels = append(channels, history.Events[i].Channel) // an event without a channel needs the right on all channels
@@ -44,12 +44,12 @@ func (s *server) getHistory(c *call) error {
 		s.hideForeignMembers(c, &family)
 		channels = append(channels, channelsOf(&family)...)
 		lineage := lineageOf(&family)
-		answer.Lineage = &lineage
+		response.Lineage = &lineage
 	}
 	if err := s.allowRead(c, id, channels...); err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, answer)
+	return c.respond(http.StatusOK, response)
 }
 
 var getLineageDoc = operation{
@@ -58,7 +58,7 @@ var getLineageDoc = operation{
 		query[string]("cursor", "nextCopies of the message. Then the response has the message, its next copies, and their copies"),
 		query[int]("limit", "how many messages, 1 to 1000; default 100. Messages between the origin and this message do not count"),
 	},
-	answers: ok[api.Lineage]("The family. It is the same for each of its messages. For a large family, the response has the messages that are closest to the path from the origin to the message."),
+	responses: ok[api.Lineage]("The family. It is the same for each of its messages. For a large family, the response has the messages that are closest to the path from the origin to the message."),
 }
 
 func (s *server) getLineage(c *call) error {
@@ -78,7 +78,7 @@ func (s *server) getLineage(c *call) error {
 	if err := s.allowRead(c, id, channelsOf(&family)...); err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, lineageOf(&family))
+	return c.respond(http.StatusOK, lineageOf(&family))
 }
 
 // channelsOf returns the channel of each member of a family.

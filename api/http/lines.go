@@ -16,7 +16,7 @@ import (
 // subscription ends.
 func (s *server) subscribeLines(c *call, f framing, request eventstore.SubscribeRequest) error {
 	control := http.NewResponseController(c.w)
-	ctx, release := s.endless(c, func() {
+	ctx, release := s.streamingContext(c, func() {
 		// A client that does not read must not delay shutdown.
 		_ = control.SetWriteDeadline(time.Now().Add(endWithin))
 	})
@@ -47,13 +47,13 @@ func (s *server) subscribeLines(c *call, f framing, request eventstore.Subscribe
 	}
 	c.w.WriteHeader(http.StatusOK)
 
-	w := lineWriter{c: c, control: control, patience: s.Stuck}
+	w := lineWriter{c: c, control: control, timeout: s.Stuck}
 	err = w.write(ctx, f.begin(nil, at))
 	for err == nil {
 		err = w.next(ctx, f, subscription, s.Heartbeat)
 	}
 	info := infoOf(c.r)
-	info.messages, info.end = w.messages, clientWent
+	info.messages, info.end = w.messages, clientClosed
 	if err = endOf(ctx, err); w.broken || errors.Is(err, context.Canceled) {
 		return nil
 	}
@@ -79,7 +79,7 @@ func endOf(ctx context.Context, err error) error {
 type lineWriter struct {
 	c        *call
 	control  *http.ResponseController
-	patience time.Duration
+	timeout  time.Duration
 	buffer   []byte
 	messages int64
 	broken   bool
@@ -136,8 +136,8 @@ func (w *lineWriter) write(ctx context.Context, data []byte) error {
 }
 
 func (w *lineWriter) put(ctx context.Context, data []byte) error {
-	patience := w.patience + time.Duration(len(data)/slowestReader)*time.Second
-	err := w.control.SetWriteDeadline(time.Now().Add(patience))
+	timeout := w.timeout + time.Duration(len(data)/slowestReader)*time.Second
+	err := w.control.SetWriteDeadline(time.Now().Add(timeout))
 	// A shutdown also sets a deadline, which the call above may have replaced.
 	if err == nil && ctx.Err() != nil {
 		err = w.control.SetWriteDeadline(time.Now().Add(endWithin))
@@ -149,8 +149,8 @@ func (w *lineWriter) put(ctx context.Context, data []byte) error {
 	return err
 }
 
-// openAnswers tracks the streaming responses, so that shutdown can end them.
-type openAnswers struct {
+// streamingResponses tracks the streaming responses, so that shutdown can end them.
+type streamingResponses struct {
 	mu      sync.Mutex
 	stopped bool
 	last    int
@@ -160,8 +160,8 @@ type openAnswers struct {
 var errShuttingDown = eventstore.NewError(eventstore.ShuttingDown, "The broker stops; connect again.")
 
 // context returns a context that ends with its parent, or when the broker stops. The stop also calls
-// hurry. release must be called when the answer ends.
-func (o *openAnswers) context(parent context.Context, hurry func()) (ctx context.Context, release func()) {
+// hurry. release must be called when the response ends.
+func (o *streamingResponses) context(parent context.Context, hurry func()) (ctx context.Context, release func()) {
 	ctx, cancel := context.WithCancelCause(parent)
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -185,8 +185,8 @@ func (o *openAnswers) context(parent context.Context, hurry func()) (ctx context
 	}
 }
 
-// stop ends all open answers, and later ones as soon as they begin.
-func (o *openAnswers) stop() {
+// stop ends all open responses, and later ones as soon as they begin.
+func (o *streamingResponses) stop() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.stopped = true

@@ -14,7 +14,7 @@ import (
 var declareLinkDoc = operation{
 	id: "declareLink", summary: "Declare a link (idempotent)",
 	bodies: takes[api.LinkSpec](),
-	answers: []answer{
+	responses: []response{
 		gives[api.Link](http.StatusCreated, "The link did not exist before."),
 		gives[api.Link](http.StatusOK, "The link exists with these settings."),
 	},
@@ -36,7 +36,7 @@ func (s *server) declareLink(c *call) error {
 	if created {
 		status = http.StatusCreated
 	}
-	return c.answer(status, linkOf(link))
+	return c.respond(status, linkOf(link))
 }
 
 // notNull returns nil for null. So null means the same as a missing field.
@@ -52,7 +52,7 @@ var listLinksDoc = operation{
 	query: paging(
 		query[string]("source", "only links that lead from this channel"),
 		query[string]("target", "only links that lead to this channel")),
-	answers: ok[api.LinkPage]("A page of links."),
+	responses: ok[api.LinkPage]("A page of links."),
 }
 
 func (s *server) listLinks(c *call) error {
@@ -71,12 +71,12 @@ func (s *server) listLinks(c *call) error {
 	for i, link := range links {
 		page.Links[i] = storedLink(link)
 	}
-	return c.answer(http.StatusOK, page)
+	return c.respond(http.StatusOK, page)
 }
 
 var getLinkDoc = operation{
 	id: "getLink", summary: "Get a link",
-	answers: ok[api.Link]("The link."),
+	responses: ok[api.Link]("The link."),
 }
 
 func (s *server) getLink(c *call) error {
@@ -84,13 +84,13 @@ func (s *server) getLink(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, storedLink(link))
+	return c.respond(http.StatusOK, storedLink(link))
 }
 
 var alterLinkDoc = operation{
 	id: "alterLink", summary: "Enable or disable a link, or change the routing key of its copies",
-	bodies:  takes[api.LinkPatch](),
-	answers: ok[api.Link]("The link as it is now."),
+	bodies:    takes[api.LinkPatch](),
+	responses: ok[api.Link]("The link as it is now."),
 }
 
 func (s *server) alterLink(c *call) error {
@@ -121,12 +121,12 @@ func (s *server) alterLink(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, linkOf(link))
+	return c.respond(http.StatusOK, linkOf(link))
 }
 
 var deleteLinkDoc = operation{
 	id: "deleteLink", summary: "Delete a link; the copies that it has made stay",
-	answers: []answer{{status: http.StatusNoContent, doc: "The link is deleted."}},
+	responses: []response{{status: http.StatusNoContent, doc: "The link is deleted."}},
 }
 
 func (s *server) deleteLink(c *call) error {

@@ -10,7 +10,7 @@ import (
 
 var getLogDoc = operation{
 	id: "getLog", shared: true, summary: "List the partitions of the log, and what keeps each from being dropped",
-	answers: ok[api.Log]("The log. Partitions before begin are compacted: they hold only the events of needed messages."),
+	responses: ok[api.Log]("The log. Partitions before begin are compacted: they hold only the events of needed messages."),
 }
 
 func (s *server) getLog(c *call) error {
@@ -22,14 +22,14 @@ func (s *server) getLog(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.LogOf(state, api.SealOf(seal, at)))
+	return c.respond(http.StatusOK, api.LogOf(state, api.SealOf(seal, at)))
 }
 
 var sealDoc = operation{
 	id: "sealLog", summary: "Seal the log up to its settled position, now",
 	about:  "A seal is a log.sealed event. It has a digest of all events since the seal before, and of the digest of that seal.",
 	bodies: mayTake[struct{}](),
-	answers: ok[api.SealResult](
+	responses: ok[api.SealResult](
 		"The last seal. It is an older one if there are no new events, or if another broker is sealing the log."),
 }
 
@@ -45,7 +45,7 @@ func (s *server) seal(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.SealResult{Seal: api.SealOf(seal, at)})
+	return c.respond(http.StatusOK, api.SealResult{Seal: api.SealOf(seal, at)})
 }
 
 var verifyLogDoc = operation{
@@ -57,7 +57,7 @@ var verifyLogDoc = operation{
 		query[string]("cursor", "nextCursor of the page before; default: the beginning of the log"),
 		query[string]("expect", "a digest that a seal of the chain must have; met says whether this page has it"),
 	},
-	answers: ok[api.ChainPage]("The result for this page."),
+	responses: ok[api.ChainPage]("The result for this page."),
 }
 
 func (s *server) verifyLog(c *call) error {
@@ -83,7 +83,7 @@ func (s *server) verifyLog(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.ChainPageOf(page))
+	return c.respond(http.StatusOK, api.ChainPageOf(page))
 }
 
 func (s *server) chainPoint(c *call) (eventstore.ChainPoint, error) {
@@ -103,7 +103,7 @@ var logTransactionsDoc = operation{
 		query[eventstore.Position]("from", "first position; required"),
 		query[eventstore.Position]("to", "last position; required"),
 	},
-	answers: ok[api.LogTransactions]("The spans."),
+	responses: ok[api.LogTransactions]("The spans."),
 }
 
 // positionRange reads the required parameters from and to.
@@ -127,14 +127,14 @@ func (s *server) logTransactions(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.LogTransactions{Spans: spans})
+	return c.respond(http.StatusOK, api.LogTransactions{Spans: spans})
 }
 
 var noteArchiveDoc = operation{
 	id: "noteArchive", summary: "Record that an archive has a range of the log; leat archive does this",
-	about:   "This appends a log.archived event, and is idempotent.",
-	bodies:  takes[api.ArchivedRange](),
-	answers: ok[api.ArchiveResult]("The log has the event."),
+	about:     "This appends a log.archived event, and is idempotent.",
+	bodies:    takes[api.ArchivedRange](),
+	responses: ok[api.ArchiveResult]("The log has the event."),
 }
 
 func (s *server) noteArchive(c *call) error {
@@ -171,5 +171,5 @@ func (s *server) noteArchive(c *call) error {
 			return err
 		}
 	}
-	return c.answer(http.StatusOK, result)
+	return c.respond(http.StatusOK, result)
 }

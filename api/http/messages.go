@@ -19,7 +19,7 @@ var peekDoc = operation{
 		query[string]("state", "only messages in this state: ready, delayed, inFlight or dead; default: all"),
 		query[string]("routingKey", "only messages with this routing key"),
 		payloadParameter, payloadLimitParameter),
-	answers: ok[api.MessagePage]("A page of messages."),
+	responses: ok[api.MessagePage]("A page of messages."),
 }
 
 func (s *server) peek(c *call) error {
@@ -42,13 +42,13 @@ func (s *server) peek(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.MessagePage{Messages: storedMessages(messages, filter.Payload > 0), NextCursor: next})
+	return c.respond(http.StatusOK, api.MessagePage{Messages: storedMessages(messages, filter.Payload > 0), NextCursor: next})
 }
 
 var alterMessageDoc = operation{
 	id: "alterMessage", summary: "Reschedule a ready or delayed message, or change its priority",
 	about:  "A message of a FIFO queue keeps its place: until it is due, the rest of its routing key waits behind it.",
-	bodies: takes[api.MessagePatch](), answers: ok[api.WaitingMessage]("The message as it waits now."),
+	bodies: takes[api.MessagePatch](), responses: ok[api.WaitingMessage]("The message as it waits now."),
 }
 
 func (s *server) alterMessage(c *call) error {
@@ -67,14 +67,14 @@ func (s *server) alterMessage(c *call) error {
 		Delay: (*time.Duration)(patch.Delay), DeliverAt: patch.DeliverAt, Priority: patch.Priority,
 	})
 	if err != nil {
-		return s.whereElse(c, id, err)
+		return s.explainNotWaiting(c, id, err)
 	}
-	return c.answer(http.StatusOK, api.WaitingMessage{MessageID: id, DueAt: m.DueAt.UTC(), Priority: m.Priority})
+	return c.respond(http.StatusOK, api.WaitingMessage{MessageID: id, DueAt: m.DueAt.UTC(), Priority: m.Priority})
 }
 
 var cancelMessageDoc = operation{
 	id: "cancelMessage", summary: "Cancel a ready or delayed message: it leaves its queue; the log keeps it",
-	answers: []answer{{status: http.StatusNoContent, doc: "The message has left the queue."}},
+	responses: []response{{status: http.StatusNoContent, doc: "The message has left the queue."}},
 }
 
 func (s *server) cancelMessage(c *call) error {
@@ -83,7 +83,7 @@ func (s *server) cancelMessage(c *call) error {
 		return err
 	}
 	if err := s.Commands.CancelMessage(c.ctx(), c.actor, c.name(), id); err != nil {
-		return s.whereElse(c, id, err)
+		return s.explainNotWaiting(c, id, err)
 	}
 	c.w.WriteHeader(http.StatusNoContent)
 	return nil
@@ -91,7 +91,7 @@ func (s *server) cancelMessage(c *call) error {
 
 var cancelDoc = operation{
 	id: "cancel", summary: "Cancel the ready and delayed messages of a routing key; messages in flight and dead letters stay",
-	bodies: takes[api.CancelRequest](), answers: ok[api.CancelResult]("The number of cancelled messages."),
+	bodies: takes[api.CancelRequest](), responses: ok[api.CancelResult]("The number of cancelled messages."),
 }
 
 func (s *server) cancel(c *call) error {
@@ -103,12 +103,12 @@ func (s *server) cancel(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.CancelResult{Cancelled: cancelled})
+	return c.respond(http.StatusOK, api.CancelResult{Cancelled: cancelled})
 }
 
-// whereElse adds the message's current state to a message_not_waiting error. If the queue never had the message, it
+// explainNotWaiting adds the message's current state to a message_not_waiting error. If the queue never had the message, it
 // returns message_not_found.
-func (s *server) whereElse(c *call, id eventstore.MessageID, err error) error {
+func (s *server) explainNotWaiting(c *call, id eventstore.MessageID, err error) error {
 	if !errors.Is(err, &eventstore.Error{Code: eventstore.MessageNotWaiting}) {
 		return err
 	}
@@ -125,8 +125,8 @@ func (s *server) whereElse(c *call, id eventstore.MessageID, err error) error {
 
 var getMessageDoc = operation{
 	id: "getMessage", summary: "Get a message and its state, even after it has left its queue", about: asOfAbout,
-	query:   []parameter{asOfParameter(), payloadParameter},
-	answers: ok[api.StoredMessage]("The message."),
+	query:     []parameter{asOfParameter(), payloadParameter},
+	responses: ok[api.StoredMessage]("The message."),
 }
 
 func (s *server) getMessage(c *call) error {
@@ -154,7 +154,7 @@ func (s *server) getMessage(c *call) error {
 	if err := s.allowRead(c, id, m.Channel); err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, storedMessage(&m, withPayload))
+	return c.respond(http.StatusOK, storedMessage(&m, withPayload))
 }
 
 // allowRead checks the right to read the channels of a message, and notes the request for those that are audited.
@@ -205,7 +205,7 @@ var (
 	payloadLimitParameter = query[int]("payloadLimit", "bytes after which payloads are cut; default: they are whole")
 )
 
-// payload returns how many bytes of each payload the answer has.
+// payload returns how many bytes of each payload the response has.
 func (v *values) payload() int {
 	switch most := int(v.upTo("payloadLimit", queries.WholePayload)); {
 	case !v.flag("payload", true):

@@ -15,7 +15,7 @@ import (
 
 var metricsDoc = operation{
 	id: "getMetrics", summary: "Get Prometheus metrics", hot: true,
-	answers: []answer{{http.StatusOK, "The metrics, in a text format of Prometheus.", nil, "text/plain"}},
+	responses: []response{{http.StatusOK, "The metrics, in a text format of Prometheus.", nil, "text/plain"}},
 }
 
 // metrics has what the server measures itself, and the handler for all metrics.
@@ -53,8 +53,8 @@ func (s *server) getMetrics(c *call) error {
 	return nil
 }
 
-// answered records the metrics of a completed request. It labels by route, because raw paths have unbounded
+// observeRequest records the metrics of a completed request. It labels by route, because raw paths have unbounded
 // cardinality.
-func (m *metrics) answered(info *requestInfo, status int, took time.Duration) {
+func (m *metrics) observeRequest(info *requestInfo, status int, took time.Duration) {
 	m.requests.WithLabelValues(info.method, info.route, strconv.Itoa(status)).Observe(took.Seconds())
 }

@@ -68,7 +68,7 @@ func (s *server) finish(w *recorder, r *http.Request, started time.Time) {
 		s.Logger.ErrorContext(r.Context(), "handler panicked", "request", requestID(r), "method", r.Method,
 			"path", r.URL.EscapedPath(), "panic", fault, "stack", string(debug.Stack()))
 		if w.status != 0 {
-			panic(http.ErrAbortHandler) // a part of the answer was sent already
+			panic(http.ErrAbortHandler) // a part of the response was sent already
 		}
 		p := api.NewProblem(eventstore.Internal, "The broker failed; its log tells why.")
 		p.RequestID = requestID(r)
@@ -78,7 +78,7 @@ func (s *server) finish(w *recorder, r *http.Request, started time.Time) {
 	}
 	info := infoOf(r)
 	if !w.hijacked && info.end == "" {
-		s.measured.answered(info, w.status, time.Since(started))
+		s.measured.observeRequest(info, w.status, time.Since(started))
 	}
 	if w.hijacked || !s.Logger.Enabled(r.Context(), levelOf(r)) { // logLater logs WebSockets
 		return
@@ -129,7 +129,7 @@ func (s *server) logLater(r *http.Request) func(bytes int64, more ...slog.Attr) 
 	return func(bytes int64, more ...slog.Attr) { e.log(http.StatusSwitchingProtocols, bytes, more...) }
 }
 
-// recorder notes the status and the size of an answer.
+// recorder notes the status and the size of a response.
 type recorder struct {
 	http.ResponseWriter
 	status   int

@@ -10,7 +10,7 @@ import (
 
 var listMirrorsDoc = operation{
 	id: "listMirrors", shared: true, summary: "List mirrors by name, with their lag",
-	answers: ok[api.MirrorList]("All mirrors."),
+	responses: ok[api.MirrorList]("All mirrors."),
 }
 
 func (s *server) listMirrors(c *call) error {
@@ -22,13 +22,13 @@ func (s *server) listMirrors(c *call) error {
 	for i := range mirrors {
 		list.Mirrors[i] = mirrorOf(&mirrors[i])
 	}
-	return c.answer(http.StatusOK, list)
+	return c.respond(http.StatusOK, list)
 }
 
 var declareMirrorDoc = operation{
 	id: "declareMirror", summary: "Create or update a mirror",
 	bodies: takes[api.MirrorSpec](),
-	answers: []answer{
+	responses: []response{
 		gives[api.Mirror](http.StatusCreated, "The mirror did not exist before."),
 		gives[api.Mirror](http.StatusOK, "The mirror has these settings now, and keeps its offset."),
 	},
@@ -51,28 +51,28 @@ func (s *server) declareMirror(c *call) error {
 	if created {
 		status = http.StatusCreated
 	}
-	return s.answerMirror(c, status)
+	return s.respondWithMirror(c, status)
 }
 
 var getMirrorDoc = operation{
 	id: "getMirror", summary: "Get a mirror",
-	answers: ok[api.Mirror]("The mirror."),
+	responses: ok[api.Mirror]("The mirror."),
 }
 
-func (s *server) getMirror(c *call) error { return s.answerMirror(c, http.StatusOK) }
+func (s *server) getMirror(c *call) error { return s.respondWithMirror(c, http.StatusOK) }
 
-func (s *server) answerMirror(c *call, status int) error {
+func (s *server) respondWithMirror(c *call, status int) error {
 	c.wrote = true
 	mirror, err := s.Queries.Mirror(c.ctx(), c.name())
 	if err != nil {
 		return err
 	}
-	return c.answer(status, mirrorOf(&mirror))
+	return c.respond(status, mirrorOf(&mirror))
 }
 
 var deleteMirrorDoc = operation{
 	id: "deleteMirror", summary: "Delete a mirror; copied messages stay at the target",
-	answers: []answer{{status: http.StatusNoContent, doc: "The mirror is deleted."}},
+	responses: []response{{status: http.StatusNoContent, doc: "The mirror is deleted."}},
 }
 
 func (s *server) deleteMirror(c *call) error {
@@ -85,8 +85,8 @@ func (s *server) deleteMirror(c *call) error {
 
 var skipMirrorDoc = operation{
 	id: "skipMirror", summary: "Skip the next message if the target rejects it",
-	bodies:  takes[api.MirrorSkip](),
-	answers: ok[api.Mirror]("The mirror as it is now."),
+	bodies:    takes[api.MirrorSkip](),
+	responses: ok[api.Mirror]("The mirror as it is now."),
 }
 
 func (s *server) skipMirror(c *call) error {
@@ -97,7 +97,7 @@ func (s *server) skipMirror(c *call) error {
 	if err := s.Commands.SkipMirror(c.ctx(), c.actor, c.name(), skip.Offset); err != nil {
 		return err
 	}
-	return s.answerMirror(c, http.StatusOK)
+	return s.respondWithMirror(c, http.StatusOK)
 }
 
 func mirrorOf(m *queries.Mirror) api.Mirror {

@@ -11,8 +11,8 @@ import (
 // noRoute responds with 404 to an unknown path.
 func (s *server) noRoute(c *call) error {
 	path := c.r.URL.EscapedPath()
-	if meant := s.meant(c.r.Method, path); meant != "" {
-		return eventstore.NewError(eventstore.NotFound, "There is nothing at %.300s. Use %.300s.", path, meant)
+	if suggestedRoute := s.suggestedRoute(c.r.Method, path); suggestedRoute != "" {
+		return eventstore.NewError(eventstore.NotFound, "There is nothing at %.300s. Use %.300s.", path, suggestedRoute)
 	}
 	return eventstore.NewError(eventstore.NotFound, "There is nothing at %.300s. GET /openapi.json lists all addresses.", path)
 }
@@ -20,22 +20,22 @@ func (s *server) noRoute(c *call) error {
 // noMethod responds with 405 to a method that the path does not accept.
 func (s *server) noMethod(c *call) error {
 	path, method := c.r.URL.EscapedPath(), c.r.Method
-	meant := s.meant(method, path)
-	if method == http.MethodPost && !strings.HasPrefix(meant, method) {
-		meant = s.declaration(path)
+	suggestedRoute := s.suggestedRoute(method, path)
+	if method == http.MethodPost && !strings.HasPrefix(suggestedRoute, method) {
+		suggestedRoute = s.declaration(path)
 	}
-	if meant == "" || strings.HasSuffix(meant, " "+path) {
+	if suggestedRoute == "" || strings.HasSuffix(suggestedRoute, " "+path) {
 		return eventstore.NewError(eventstore.MethodNotAllowed, "%.300s takes %s, not %s.", path, c.w.Header().Get("Allow"), method)
 	}
-	return eventstore.NewError(eventstore.MethodNotAllowed, "%.300s takes %s, not %s. Use %.300s.", path, c.w.Header().Get("Allow"), method, meant)
+	return eventstore.NewError(eventstore.MethodNotAllowed, "%.300s takes %s, not %s. Use %.300s.", path, c.w.Header().Get("Allow"), method, suggestedRoute)
 }
 
 // nouns are the leading path segments that callers easily confuse.
 var nouns = []string{"channels", "queues", "streams"}
 
-// meant returns the route that the caller probably meant. The path may have the wrong collection name, no /v1, or a
+// suggestedRoute returns the route that the caller probably meant. The path may have the wrong collection name, no /v1, or a
 // trailing slash. A route with the same method is preferred.
-func (s *server) meant(method, path string) (found string) {
+func (s *server) suggestedRoute(method, path string) (found string) {
 	words := strings.Split(strings.Trim(path, "/"), "/")
 	if words[0] != "v1" {
 		words = append([]string{"v1"}, words...)

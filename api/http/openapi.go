@@ -20,7 +20,7 @@ import (
 
 var openAPIDoc = operation{
 	id: "openapi", summary: "Get this document",
-	answers: ok[map[string]any]("The document, in OpenAPI 3.1."),
+	responses: ok[map[string]any]("The document, in OpenAPI 3.1."),
 }
 
 func (s *server) openAPI(c *call) error {
@@ -96,7 +96,7 @@ func (r route) document(registry huma.Registry) *huma.Operation {
 	for _, b := range r.op.bodies {
 		op.RequestBody.Content[b.contentType] = &huma.MediaType{Schema: schemaOf(registry, b.of)}
 	}
-	for _, a := range r.op.answers {
+	for _, a := range r.op.responses {
 		status := strconv.Itoa(a.status)
 		response := op.Responses[status]
 		if response == nil {

@@ -93,7 +93,7 @@ type Origins = origin.Origins
 // allows every origin.
 func ParseOrigins(patterns []string) (Origins, error) { return origin.Parse(patterns) }
 
-// readable reports whether pages of allowed origins may read the answers of a route.
+// readable reports whether pages of allowed origins may read the responses of a route.
 func (r route) readable() bool {
 	return r.method == http.MethodGet && strings.HasPrefix(r.path, "/v1/streams/") ||
 		slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, r.method) && strings.HasPrefix(r.path, durable.Root)

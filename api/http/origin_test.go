@@ -65,7 +65,7 @@ func TestHosts(t *testing.T) {
 	}
 }
 
-// WebSocket connections get the same answer as other subscriptions.
+// WebSocket connections get the same response as other subscriptions.
 func TestOrigins(t *testing.T) {
 	t.Parallel()
 	origins, err := httpapi.ParseOrigins([]string{"https://*.shop.example", "http://[::1]:3000"})

@@ -16,8 +16,8 @@ const overviewRows = 10
 
 var getOverviewDoc = operation{
 	id: "getOverview", shared: true, summary: "Get what is stuck: firing alerts, the longest backlogs and consumer lag",
-	about:   "A user who may not read all channels gets only what concerns their own.",
-	answers: ok[api.Overview]("The overview."),
+	about:     "A user who may not read all channels gets only what concerns their own.",
+	responses: ok[api.Overview]("The overview."),
 }
 
 func (s *server) getOverview(c *call) error {
@@ -52,7 +52,7 @@ func (s *server) getOverview(c *call) error {
 		overview.InFlight += b.InFlight
 		overview.Dead += b.Dead
 	}
-	return c.answer(http.StatusOK, overview)
+	return c.respond(http.StatusOK, overview)
 }
 
 // namedBy returns the queues and replication points that the findings of alerts name.

@@ -35,7 +35,7 @@ func (s *server) awaitPoint(c *call) error {
 			return err
 		}
 		if outcome != "pending" || time.Now().After(deadline) {
-			return s.answerOutcome(c, offset, outcome)
+			return s.respondWithOutcome(c, offset, outcome)
 		}
 		s.Points.Flush(c.ctx(), c.name(), c.param("point"))
 		supervise.Sleep(c.ctx(), pause) // zero the first time, because the flush may have been enough
@@ -43,8 +43,8 @@ func (s *server) awaitPoint(c *call) error {
 	}
 }
 
-// answerOutcome responds with the outcome of waiting for an offset.
-func (s *server) answerOutcome(c *call, offset eventstore.Offset, outcome string) error {
+// respondWithOutcome responds with the outcome of waiting for an offset.
+func (s *server) respondWithOutcome(c *call, offset eventstore.Offset, outcome string) error {
 	point, err := s.Queries.Point(c.ctx(), c.name(), c.param("point"))
 	if err != nil {
 		return err
@@ -52,7 +52,7 @@ func (s *server) answerOutcome(c *call, offset eventstore.Offset, outcome string
 	if outcome != "pending" {
 		wire := pointOf(&point)
 		wire.Outcome = outcome
-		return c.answer(http.StatusOK, wire)
+		return c.respond(http.StatusOK, wire)
 	}
 	e := eventstore.NewError(eventstore.Busy, "Point %s has not committed offset %d yet.", point.Name, offset)
 	if point.Paused != "" {
@@ -90,7 +90,7 @@ func (s *server) patchPoint(c *call, patch api.PointPatch) error {
 
 var failPointDoc = operation{
 	id: "failPoint", summary: "Count a failed attempt at the next message of a point, and apply its failure policy",
-	bodies: takes[api.PointFailure](), answers: ok[api.PointOutcome]("What became of the message."),
+	bodies: takes[api.PointFailure](), responses: ok[api.PointOutcome]("What became of the message."),
 }
 
 func (s *server) failPoint(c *call) error {
@@ -109,12 +109,12 @@ func (s *server) failPoint(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.PointOutcome{Outcome: outcome, RetryAfterSeconds: api.SecondsOf(delay)})
+	return c.respond(http.StatusOK, api.PointOutcome{Outcome: outcome, RetryAfterSeconds: api.SecondsOf(delay)})
 }
 
 var skipPointDoc = operation{
 	id: "skipPoint", summary: "Skip the next message of a point, and resume the point if it has stopped at that message",
-	bodies: takes[api.PointSkip](), answers: ok[api.Point]("The point as it is now."),
+	bodies: takes[api.PointSkip](), responses: ok[api.Point]("The point as it is now."),
 }
 
 func (s *server) skipPoint(c *call) error {
@@ -130,5 +130,5 @@ func (s *server) skipPoint(c *call) error {
 		return err
 	}
 	s.Points.Changed()
-	return s.answerPoint(c, http.StatusOK)
+	return s.respondWithPoint(c, http.StatusOK)
 }

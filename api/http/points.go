@@ -10,7 +10,7 @@ import (
 
 var listPointsDoc = operation{
 	id: "listPoints", shared: true, summary: "List the replication points of a stream by name, with lag and readers",
-	answers: ok[api.PointPage]("All points of the stream."),
+	responses: ok[api.PointPage]("All points of the stream."),
 }
 
 func (s *server) listPoints(c *call) error {
@@ -22,13 +22,13 @@ func (s *server) listPoints(c *call) error {
 	for i := range points {
 		page.Points[i] = pointOf(&points[i])
 	}
-	return c.answer(http.StatusOK, page)
+	return c.respond(http.StatusOK, page)
 }
 
 var declarePointDoc = operation{
 	id: "declarePoint", summary: "Create a replication point; an existing point does not move",
 	bodies: mayTake[api.PointSpec](),
-	answers: []answer{
+	responses: []response{
 		gives[api.Point](http.StatusCreated, "The point did not exist before."),
 		gives[api.Point](http.StatusOK, "The point exists already. It may be at another offset."),
 	},
@@ -48,28 +48,28 @@ func (s *server) declarePoint(c *call) error {
 		return err
 	}
 	if created {
-		return s.answerPoint(c, http.StatusCreated)
+		return s.respondWithPoint(c, http.StatusCreated)
 	}
-	return s.answerPoint(c, http.StatusOK)
+	return s.respondWithPoint(c, http.StatusOK)
 }
 
 var getPointDoc = operation{
 	id: "getPoint", summary: "Get a replication point, with lag and readers",
-	query:   waitParameters,
-	answers: ok[api.Point]("The point."),
+	query:     waitParameters,
+	responses: ok[api.Point]("The point."),
 }
 
 func (s *server) getPoint(c *call) error {
 	if c.query.has("minOffset") {
 		return s.awaitPoint(c)
 	}
-	return s.answerPoint(c, http.StatusOK)
+	return s.respondWithPoint(c, http.StatusOK)
 }
 
 var alterPointDoc = operation{
 	id: "alterPoint", summary: "Pause or resume a replication point, or change its filter or failure policy",
-	bodies:  takes[api.PointPatch](),
-	answers: ok[api.Point]("The point as it is now."),
+	bodies:    takes[api.PointPatch](),
+	responses: ok[api.Point]("The point as it is now."),
 }
 
 func (s *server) alterPoint(c *call) error {
@@ -80,12 +80,12 @@ func (s *server) alterPoint(c *call) error {
 	if err := s.patchPoint(c, patch); err != nil {
 		return err
 	}
-	return s.answerPoint(c, http.StatusOK)
+	return s.respondWithPoint(c, http.StatusOK)
 }
 
 var deletePointDoc = operation{
 	id: "deletePoint", summary: "Delete a replication point, and end the subscriptions that read with it",
-	answers: []answer{{status: http.StatusNoContent, doc: "The point is deleted."}},
+	responses: []response{{status: http.StatusNoContent, doc: "The point is deleted."}},
 }
 
 func (s *server) deletePoint(c *call) error {
@@ -97,10 +97,10 @@ func (s *server) deletePoint(c *call) error {
 }
 
 var commitPointDoc = operation{
-	id:      "commitPoint",
-	summary: "Commit an offset: all messages up to it are processed, in all partitions or in the partition of a lease",
-	bodies:  takes[api.PointCommit](),
-	answers: ok[api.Point]("The point as it is now."),
+	id:        "commitPoint",
+	summary:   "Commit an offset: all messages up to it are processed, in all partitions or in the partition of a lease",
+	bodies:    takes[api.PointCommit](),
+	responses: ok[api.Point]("The point as it is now."),
 }
 
 func (s *server) commitPoint(c *call) error {
@@ -115,14 +115,14 @@ func (s *server) commitPoint(c *call) error {
 	if err := s.Points.CommitAs(c.ctx(), c.actor, c.name(), c.param("point"), commit.Reader, commit.Generation, commit.Lease, last); err != nil {
 		return err
 	}
-	return s.answerPoint(c, http.StatusOK)
+	return s.respondWithPoint(c, http.StatusOK)
 }
 
 var resetPointDoc = operation{
-	id:      "resetPoint",
-	summary: "Reset a replication point to any offset; its consumers are disconnected and resume there",
-	bodies:  takes[api.PointStart](),
-	answers: ok[api.Point]("The point as it is now."),
+	id:        "resetPoint",
+	summary:   "Reset a replication point to any offset; its consumers are disconnected and resume there",
+	bodies:    takes[api.PointStart](),
+	responses: ok[api.Point]("The point as it is now."),
 }
 
 func (s *server) resetPoint(c *call) error {
@@ -140,14 +140,14 @@ func (s *server) resetPoint(c *call) error {
 	if err := s.Points.Reset(c.ctx(), c.actor, c.name(), c.param("point"), start); err != nil {
 		return err
 	}
-	return s.answerPoint(c, http.StatusOK)
+	return s.respondWithPoint(c, http.StatusOK)
 }
 
 var alignPointDoc = operation{
 	id: "alignPoint", summary: "Compare a point with the offsets that its read model has stored, and reset it if messages are missing",
 	about: "The projectors of the clients call this every few seconds, before the first batch of each connection or lease, and when " +
 		"the stored offsets are not those that they wrote last.",
-	bodies: takes[domain.AlignRequest](), answers: ok[domain.Alignment]("How the projector continues."),
+	bodies: takes[domain.AlignRequest](), responses: ok[domain.Alignment]("How the projector continues."),
 }
 
 func (s *server) alignPoint(c *call) error {
@@ -162,17 +162,17 @@ func (s *server) alignPoint(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, alignment.Response)
+	return c.respond(http.StatusOK, alignment.Response)
 }
 
-// answerPoint responds with the current state of the point in the path.
-func (s *server) answerPoint(c *call, status int) error {
+// respondWithPoint responds with the current state of the point in the path.
+func (s *server) respondWithPoint(c *call, status int) error {
 	c.wrote = true
 	point, err := s.Queries.Point(c.ctx(), c.name(), c.param("point"))
 	if err != nil {
 		return err
 	}
-	return c.answer(status, pointOf(&point))
+	return c.respond(status, pointOf(&point))
 }
 
 func pointOf(p *eventstore.Point) api.Point {

@@ -12,8 +12,8 @@ import (
 
 var pollDoc = operation{
 	id: "poll", summary: "Poll a queue and lease its messages, with optional long polling", hot: true,
-	bodies:  mayTake[api.PollRequest](),
-	answers: ok[api.PollResult]("The messages. The list is empty if no message came in time."),
+	bodies:    mayTake[api.PollRequest](),
+	responses: ok[api.PollResult]("The messages. The list is empty if no message came in time."),
 }
 
 // defaultMax is how many messages a poll takes at most, unless the request says.
@@ -50,12 +50,12 @@ func (s *server) poll(c *call) error {
 	}
 	err = context.Cause(ctx)
 	if err == nil {
-		err = c.answer(http.StatusOK, api.PollResult{Deliveries: wire.Deliveries(deliveries), Acked: c.acked})
+		err = c.respond(http.StatusOK, api.PollResult{Deliveries: wire.Deliveries(deliveries), Acked: c.acked})
 	}
 	if len(deliveries) == 0 || err == nil && c.flush() == nil {
 		return err
 	}
-	s.takeBack(c, request, deliveries)
+	s.releaseUndelivered(c, request, deliveries)
 	return err
 }
 
@@ -72,12 +72,12 @@ func (s *server) ackAndPoll(ctx context.Context, c *call, receipts []string, req
 	return result.Deliveries, err
 }
 
-// takeBackWithin is the timeout for releasing messages that the client did not get.
-const takeBackWithin = 5 * time.Second
+// releaseTimeout is the timeout for releasing messages that the client did not get.
+const releaseTimeout = 5 * time.Second
 
-// takeBack releases messages that the client did not get.
-func (s *server) takeBack(c *call, request commands.PollRequest, deliveries []commands.Delivery) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(c.ctx()), takeBackWithin)
+// releaseUndelivered releases messages that the client did not get.
+func (s *server) releaseUndelivered(c *call, request commands.PollRequest, deliveries []commands.Delivery) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(c.ctx()), releaseTimeout)
 	defer cancel()
 	receipts := make([]string, len(deliveries))
 	for i := range deliveries {

@@ -11,7 +11,7 @@ import (
 	"leat/eventstore"
 )
 
-// errBroken marks errors after the first part of an answer was sent. The connection is closed then.
+// errBroken marks errors after the first part of a response was sent. The connection is closed then.
 var errBroken = errors.New("response interrupted")
 
 // refuse sends an error as a problem response. All handler errors pass through it.

@@ -97,7 +97,7 @@ func TestProblems(t *testing.T) {
 	require.Equal(t, 404, s.call("HEAD", "/nope", "").status)
 }
 
-// For a wrong path or body, the answer contains the right one.
+// For a wrong path or body, the response contains the right one.
 func TestHints(t *testing.T) {
 	t.Parallel()
 	s, _ := serveFake(t, fake{})
@@ -225,7 +225,7 @@ func TestPollEndsWithClient(t *testing.T) {
 	select {
 	case err := <-ended:
 		require.ErrorIs(t, err, context.Canceled)
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Fatal("the poll goes on without its client")
 	}
 }

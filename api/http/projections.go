@@ -11,7 +11,7 @@ import (
 
 var listProjectionsDoc = operation{
 	id: "listProjections", shared: true, summary: "List the projections, with their lag",
-	answers: ok[api.ProjectionList]("The projections."),
+	responses: ok[api.ProjectionList]("The projections."),
 }
 
 func (s *server) listProjections(c *call) error {
@@ -19,7 +19,7 @@ func (s *server) listProjections(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, api.ProjectionList{Projections: list})
+	return c.respond(http.StatusOK, api.ProjectionList{Projections: list})
 }
 
 func (s *server) projections(ctx context.Context) ([]api.Projection, error) {
@@ -43,7 +43,7 @@ func projectionOf(p *queries.Projection) api.Projection {
 }
 
 func turnDoc(id, summary string) operation {
-	return operation{id: id, summary: summary, bodies: mayTake[struct{}](), answers: ok[api.ProjectionResult]("The response says whether anything changed.")}
+	return operation{id: id, summary: summary, bodies: mayTake[struct{}](), responses: ok[api.ProjectionResult]("The response says whether anything changed.")}
 }
 
 var (
@@ -60,7 +60,7 @@ var rebuildProjectionDoc = operation{
 	query: []parameter{
 		query[bool]("force", "rebuild the projection even if the log has lost its beginning, and lose what the old projection has of these events; default false"),
 	},
-	answers: ok[api.ProjectionResult]("The response says whether anything changed."),
+	responses: ok[api.ProjectionResult]("The response says whether anything changed."),
 }
 
 func (s *server) rebuildProjection(c *call) error {
@@ -84,6 +84,6 @@ func (s *server) turn(do func(*async.Service, context.Context, string, string) (
 		if err != nil {
 			return err
 		}
-		return c.answer(http.StatusOK, api.ProjectionResult{Changed: changed})
+		return c.respond(http.StatusOK, api.ProjectionResult{Changed: changed})
 	}
 }

@@ -32,7 +32,7 @@ var publishDoc = operation{
 		{ndjsonType, nil, false},
 		{"*/*", nil, false},
 	},
-	answers: []answer{gives[api.PublishResult](http.StatusCreated,
+	responses: []response{gives[api.PublishResult](http.StatusCreated,
 		"The messages are stored. With partial=true, the response says for each message whether it is stored, or why not. If none is, the response is a problem.")},
 }
 
@@ -86,7 +86,7 @@ func (s *server) publish(c *call) error {
 	if err != nil {
 		return p.reindex(err)
 	}
-	wire, err := p.answer(result)
+	wire, err := p.respond(result)
 	if err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func (s *server) publish(c *call) error {
 		first, _ := api.ProblemOf(&p.faults[0])
 		s.refusedItems(c, len(p.faults), first.Code, first.Detail)
 	}
-	return c.answer(http.StatusCreated, wire)
+	return c.respond(http.StatusCreated, wire)
 }
 
 // unpack reads the messages of a request, in any of the accepted content types.
@@ -166,7 +166,7 @@ func unpackJSON(c *call, data []byte) (*publishBody, error) {
 		p, err = unpackEach(c, data, func(item *json.RawMessage) (commands.Message, error) { return messageFrom(*item) })
 	}
 	if isMalformed(err) {
-		err = wrapIt(err)
+		err = addBodyExample(err)
 	}
 	return p, err
 }
@@ -200,8 +200,8 @@ func (p *publishBody) admit(c *call) error {
 	}
 }
 
-// wrapIt adds an example of a correct body to the error. New users often send only the payload.
-func wrapIt(err error) error {
+// addBodyExample adds an example of a correct body to the error. New users often send only the payload.
+func addBodyExample(err error) error {
 	e, ok := errors.AsType[*eventstore.Error](err)
 	if !ok || e.Code == eventstore.InvalidRequest {
 		return err
@@ -286,8 +286,8 @@ func (p *publishBody) place(index int) int {
 	return p.indexes[index]
 }
 
-// answer builds the response, with the results in request order. If no message was stored, it returns an error.
-func (p *publishBody) answer(result commands.PublishResult) (api.PublishResult, error) {
+// respond builds the response, with the results in request order. If no message was stored, it returns an error.
+func (p *publishBody) respond(result commands.PublishResult) (api.PublishResult, error) {
 	wire := api.PublishResult{Messages: make([]api.Published, p.size), Position: result.Position}
 	for i := range wire.Messages {
 		wire.Messages[i].RoutedTo = []string{}

@@ -15,8 +15,8 @@ var reconcileDoc = operation{
 	id: "reconcile", summary: "Check that each message of one channel has caused exactly one message in another",
 	about: "The user needs the right read on the channels that the request names. Other channels on the way are followed too, " +
 		"but a message that has stopped in one that the user may not read is only counted as undecided.",
-	bodies:  takes[api.ReconcileRequest](),
-	answers: ok[api.Reconciliation]("A page of the result."),
+	bodies:    takes[api.ReconcileRequest](),
+	responses: ok[api.Reconciliation]("A page of the result."),
 }
 
 func (s *server) reconcile(c *call) error {
@@ -47,7 +47,7 @@ func (s *server) reconcile(c *call) error {
 	if err := s.noteRead(c, 0, wire.Source, wire.Target); err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, reconciliationOf(&page))
+	return c.respond(http.StatusOK, reconciliationOf(&page))
 }
 
 func reconciliationOf(page *queries.Reconciliation) api.Reconciliation {

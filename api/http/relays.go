@@ -10,7 +10,7 @@ import (
 
 var listRelaysDoc = operation{
 	id: "listRelays", shared: true, summary: "List relays by name, with the numbers of moved and waiting rows",
-	answers: ok[api.RelayList]("All relays."),
+	responses: ok[api.RelayList]("All relays."),
 }
 
 func (s *server) listRelays(c *call) error {
@@ -22,13 +22,13 @@ func (s *server) listRelays(c *call) error {
 	for i := range relays {
 		list.Relays[i] = relayOf(&relays[i])
 	}
-	return c.answer(http.StatusOK, list)
+	return c.respond(http.StatusOK, list)
 }
 
 var declareRelayDoc = operation{
 	id: "declareRelay", summary: "Declare a relay (idempotent)",
 	bodies: takes[api.RelaySpec](),
-	answers: []answer{
+	responses: []response{
 		gives[api.Relay](http.StatusCreated, "The relay did not exist before."),
 		gives[api.Relay](http.StatusOK, "The relay exists with these settings."),
 	},
@@ -51,28 +51,28 @@ func (s *server) declareRelay(c *call) error {
 	if created {
 		status = http.StatusCreated
 	}
-	return s.answerRelay(c, status)
+	return s.respondWithRelay(c, status)
 }
 
 var getRelayDoc = operation{
 	id: "getRelay", summary: "Get a relay",
-	answers: ok[api.Relay]("The relay."),
+	responses: ok[api.Relay]("The relay."),
 }
 
-func (s *server) getRelay(c *call) error { return s.answerRelay(c, http.StatusOK) }
+func (s *server) getRelay(c *call) error { return s.respondWithRelay(c, http.StatusOK) }
 
-func (s *server) answerRelay(c *call, status int) error {
+func (s *server) respondWithRelay(c *call, status int) error {
 	c.wrote = true
 	relay, err := s.Queries.Relay(c.ctx(), c.name())
 	if err != nil {
 		return err
 	}
-	return c.answer(status, relayOf(&relay))
+	return c.respond(status, relayOf(&relay))
 }
 
 var deleteRelayDoc = operation{
 	id: "deleteRelay", summary: "Delete a relay and its offset; the table and the channel stay",
-	answers: []answer{{status: http.StatusNoContent, doc: "The relay is deleted."}},
+	responses: []response{{status: http.StatusNoContent, doc: "The relay is deleted."}},
 }
 
 func (s *server) deleteRelay(c *call) error {
@@ -85,8 +85,8 @@ func (s *server) deleteRelay(c *call) error {
 
 var skipRelayDoc = operation{
 	id: "skipRelay", summary: "Skip the next row if its channel rejects it; a relay that deletes rows also deletes this one",
-	bodies:  takes[api.RelaySkip](),
-	answers: ok[api.Relay]("The relay as it is now."),
+	bodies:    takes[api.RelaySkip](),
+	responses: ok[api.Relay]("The relay as it is now."),
 }
 
 func (s *server) skipRelay(c *call) error {
@@ -97,7 +97,7 @@ func (s *server) skipRelay(c *call) error {
 	if err := s.Commands.SkipRelay(c.ctx(), c.actor, c.name(), skip.Offset); err != nil {
 		return err
 	}
-	return s.answerRelay(c, http.StatusOK)
+	return s.respondWithRelay(c, http.StatusOK)
 }
 
 func relayOf(r *queries.Relay) api.Relay {

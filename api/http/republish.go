@@ -16,7 +16,7 @@ var republishDoc = operation{
 		"but not their times, and they follow the links of the target. The request ends when the whole range is published. If it ends " +
 		"earlier, the new messages stay, and you can resume the republish. Then no message is missed or repeated.",
 	bodies: takes[api.RepublishRequest](),
-	answers: []answer{
+	responses: []response{
 		gives[api.Republish](http.StatusOK, "The finished republish."),
 		{http.StatusOK, "If Accept asks for NDJSON: a line with the republish at its start and after each step. The last line is the response.", nil, ndjsonType},
 	},
@@ -53,7 +53,7 @@ func (s *server) republish(c *call) error {
 var resumeRepublishDoc = operation{
 	id: "resumeRepublish", summary: "Resume a republish where it stopped",
 	about: "If another client still runs the republish, that client gets republish_taken and stops. A finished republish stays as it is.",
-	answers: []answer{
+	responses: []response{
 		gives[api.Republish](http.StatusOK, "The finished republish, with the results of all runs."),
 		{http.StatusOK, "If Accept asks for NDJSON: a line with the republish after each step.", nil, ndjsonType},
 	},
@@ -71,8 +71,8 @@ func (s *server) resumeRepublish(c *call) error {
 
 var listRepublishesDoc = operation{
 	id: "listRepublishes", shared: true, summary: "List republishes, the newest first",
-	query:   paging(),
-	answers: ok[api.RepublishPage]("A page of republishes."),
+	query:     paging(),
+	responses: ok[api.RepublishPage]("A page of republishes."),
 }
 
 func (s *server) listRepublishes(c *call) error {
@@ -80,7 +80,7 @@ func (s *server) listRepublishes(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, page)
+	return c.respond(http.StatusOK, page)
 }
 
 func (s *server) republishPage(c *call) (api.RepublishPage, error) {
@@ -102,7 +102,7 @@ func (s *server) republishPage(c *call) (api.RepublishPage, error) {
 
 var getRepublishDoc = operation{
 	id: "getRepublish", summary: "Get a republish and its progress",
-	answers: ok[api.Republish]("The republish."),
+	responses: ok[api.Republish]("The republish."),
 }
 
 func (s *server) getRepublish(c *call) error {
@@ -114,7 +114,7 @@ func (s *server) getRepublish(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, republishOf(republish))
+	return c.respond(http.StatusOK, republishOf(republish))
 }
 
 // republishID reads the {id} of the path. For text that is not an id, the error is

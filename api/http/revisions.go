@@ -17,7 +17,7 @@ var configurationHistoryDoc = operation{
 		query[string]("kind", "only this kind: channel, link, relay, mirror, schedule, user, vhost, token or config"),
 		query[string]("actor", "only changes by this user or client"),
 		asOfParameter()),
-	answers: ok[api.RevisionPage]("A page of changes, as far back as the log reaches."),
+	responses: ok[api.RevisionPage]("A page of changes, as far back as the log reaches."),
 }
 
 func (s *server) configurationHistory(c *call) error {
@@ -38,7 +38,7 @@ func (s *server) configurationHistory(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, page)
+	return c.respond(http.StatusOK, page)
 }
 
 // allowRevisions returns the requested kinds that the caller may see, or nil for all.

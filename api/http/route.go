@@ -25,19 +25,19 @@ func ginPath(path string) string {
 // operation describes a route in the OpenAPI document. The server refuses query parameters that are
 // not in the description.
 type operation struct {
-	id       string
-	summary  string
-	about    string // further text after the summary
-	hot      bool   // requests are logged at debug level
-	reads    bool   // the route returns messages without consuming them
-	shared   bool   // responses depend only on the user's rights, and may be cached (server.share)
-	socket   bool   // the route serves WebSockets, and also sends refusals over them
-	query    []parameter
-	anyQuery bool // other query parameters are ignored, instead of refused
-	headers  []parameter
-	bodies   []body // one for each content type
-	answers  []answer
-	frames   []reflect.Type // frames of the WebSocket, for the document
+	id        string
+	summary   string
+	about     string // further text after the summary
+	hot       bool   // requests are logged at debug level
+	reads     bool   // the route returns messages without consuming them
+	shared    bool   // responses depend only on the user's rights, and may be cached (server.share)
+	socket    bool   // the route serves WebSockets, and also sends refusals over them
+	query     []parameter
+	anyQuery  bool // other query parameters are ignored, instead of refused
+	headers   []parameter
+	bodies    []body // one for each content type
+	responses []response
+	frames    []reflect.Type // frames of the WebSocket, for the document
 
 	deprecated bool // an alias for clients of an earlier release
 }
@@ -56,8 +56,8 @@ type body struct {
 	optional    bool
 }
 
-// answer describes a successful response in the OpenAPI document. If its type is nil, it has no schema.
-type answer struct {
+// response describes a successful response in the OpenAPI document. If its type is nil, it has no schema.
+type response struct {
 	status      int
 	doc         string
 	of          reflect.Type
@@ -74,13 +74,13 @@ func takes[T any]() []body { return []body{{jsonType, reflect.TypeFor[T](), fals
 // mayTake describes a JSON request body that may be missing.
 func mayTake[T any]() []body { return []body{{jsonType, reflect.TypeFor[T](), true}} }
 
-// gives describes a JSON answer.
-func gives[T any](status int, doc string) answer {
-	return answer{status, doc, reflect.TypeFor[T](), jsonType}
+// gives describes a JSON response.
+func gives[T any](status int, doc string) response {
+	return response{status, doc, reflect.TypeFor[T](), jsonType}
 }
 
-// ok describes a JSON answer with status 200, for routes that have no other answer.
-func ok[T any](doc string) []answer { return []answer{gives[T](http.StatusOK, doc)} }
+// ok describes a JSON response with status 200, for routes that have no other response.
+func ok[T any](doc string) []response { return []response{gives[T](http.StatusOK, doc)} }
 
 const (
 	jsonType   = "application/json"

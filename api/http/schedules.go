@@ -14,7 +14,7 @@ import (
 
 var listSchedulesDoc = operation{
 	id: "listSchedules", shared: true, summary: "List schedules by name, with their next run times",
-	answers: ok[api.ScheduleList]("The schedules of all channels that the user may publish to, or read."),
+	responses: ok[api.ScheduleList]("The schedules of all channels that the user may publish to, or read."),
 }
 
 func (s *server) listSchedules(c *call) error {
@@ -28,14 +28,14 @@ func (s *server) listSchedules(c *call) error {
 			list.Schedules = append(list.Schedules, scheduleOf(&schedules[i]))
 		}
 	}
-	return c.answer(http.StatusOK, list)
+	return c.respond(http.StatusOK, list)
 }
 
 var declareScheduleDoc = operation{
 	id: "declareSchedule", summary: "Create or update a schedule, which publishes a recurring message",
 	about:  "Who may publish to the channel may declare schedules for it.",
 	bodies: takes[api.ScheduleSpec](),
-	answers: []answer{
+	responses: []response{
 		gives[api.Schedule](http.StatusCreated, "The schedule did not exist before."),
 		gives[api.Schedule](http.StatusOK, "The schedule has these settings now."),
 	},
@@ -69,12 +69,12 @@ func (s *server) declareSchedule(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(status, scheduleOf(&schedule))
+	return c.respond(status, scheduleOf(&schedule))
 }
 
 var getScheduleDoc = operation{
 	id: "getSchedule", summary: "Get a schedule, with its next run times",
-	answers: ok[api.Schedule]("The schedule."),
+	responses: ok[api.Schedule]("The schedule."),
 }
 
 func (s *server) getSchedule(c *call) error {
@@ -82,12 +82,12 @@ func (s *server) getSchedule(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, scheduleOf(&schedule))
+	return c.respond(http.StatusOK, scheduleOf(&schedule))
 }
 
 var deleteScheduleDoc = operation{
 	id: "deleteSchedule", summary: "Delete a schedule; its messages stay",
-	answers: []answer{{status: http.StatusNoContent, doc: "The schedule is deleted."}},
+	responses: []response{{status: http.StatusNoContent, doc: "The schedule is deleted."}},
 }
 
 func (s *server) deleteSchedule(c *call) error {
@@ -103,8 +103,8 @@ func (s *server) deleteSchedule(c *call) error {
 
 var runScheduleDoc = operation{
 	id: "runSchedule", summary: "Publish the message of a schedule now; its regular times stay as they are",
-	about:   "Who may publish to the channel may run its schedules.",
-	answers: []answer{gives[api.Published](http.StatusCreated, "The message is stored.")},
+	about:     "Who may publish to the channel may run its schedules.",
+	responses: []response{gives[api.Published](http.StatusCreated, "The message is stored.")},
 }
 
 func (s *server) runSchedule(c *call) error {
@@ -115,7 +115,7 @@ func (s *server) runSchedule(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusCreated, publishedOf(published))
+	return c.respond(http.StatusCreated, publishedOf(published))
 }
 
 // scheduleFor returns the schedule of the path, if the user has the right on its channel.

@@ -82,8 +82,8 @@ type server struct {
 	durable     *durable.Server
 	crossOrigin *http.CrossOriginProtection
 	refusals    *refusals.Log
-	open        openAnswers
-	shared      sharedAnswers
+	open        streamingResponses
+	shared      responseCache
 	started     time.Time
 	document    func() []byte // returns the OpenAPI document
 	measured    *metrics

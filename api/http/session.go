@@ -11,10 +11,10 @@ import (
 
 var getSessionDoc = operation{
 	id: "getSession", summary: "Get the authenticated user",
-	answers: ok[api.Session]("The user."),
+	responses: ok[api.Session]("The user."),
 }
 
-func (s *server) getSession(c *call) error { return c.answer(http.StatusOK, s.sessionOf(c)) }
+func (s *server) getSession(c *call) error { return c.respond(http.StatusOK, s.sessionOf(c)) }
 
 func (s *server) sessionOf(c *call) api.Session {
 	session := api.Session{Role: commands.RoleAdmin, Permissions: []api.Permission{}, Features: []string{api.FeatureCauses}}
@@ -26,9 +26,9 @@ func (s *server) sessionOf(c *call) api.Session {
 
 var beginSessionDoc = operation{
 	id: "beginSession", summary: "Log in: the response sets a session cookie",
-	about:   "Send the name and the password, or a token, in the header Authorization. The session ends after 12 hours, or after an hour without a request. A user can have 100 sessions: then the oldest one ends.",
-	bodies:  mayTake[struct{}](),
-	answers: []answer{gives[api.Session](http.StatusCreated, "The session has begun. If the broker has no users, there is no cookie.")},
+	about:     "Send the name and the password, or a token, in the header Authorization. The session ends after 12 hours, or after an hour without a request. A user can have 100 sessions: then the oldest one ends.",
+	bodies:    mayTake[struct{}](),
+	responses: []response{gives[api.Session](http.StatusCreated, "The session has begun. If the broker has no users, there is no cookie.")},
 }
 
 func (s *server) beginSession(c *call) error {
@@ -44,7 +44,7 @@ func (s *server) beginSession(c *call) error {
 		}
 		session.ExpiresAt = utc(&ends)
 	}
-	return c.answer(http.StatusCreated, session)
+	return c.respond(http.StatusCreated, session)
 }
 
 // logIn starts a session for the caller and sets the session cookie.
@@ -73,7 +73,7 @@ func isSecure(r *http.Request) bool {
 
 var endSessionDoc = operation{
 	id: "endSession", summary: "Log out: the session of the cookie ends",
-	answers: []answer{{status: http.StatusNoContent, doc: "The session has ended. A token stays valid."}},
+	responses: []response{{status: http.StatusNoContent, doc: "The session has ended. A token stays valid."}},
 }
 
 func (s *server) endSession(c *call) error {
@@ -88,8 +88,8 @@ func (s *server) endSession(c *call) error {
 
 var makeTicketDoc = operation{
 	id: "makeTicket", summary: "Get a ticket, with which a browser can open one WebSocket or EventSource within 30 seconds",
-	bodies:  mayTake[struct{}](),
-	answers: []answer{gives[api.Ticket](http.StatusCreated, "The ticket. It is valid once, at any broker.")},
+	bodies:    mayTake[struct{}](),
+	responses: []response{gives[api.Ticket](http.StatusCreated, "The ticket. It is valid once, at any broker.")},
 }
 
 func (s *server) makeTicket(c *call) error {
@@ -110,5 +110,5 @@ func (s *server) makeTicket(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusCreated, api.Ticket{Ticket: secret.Reveal(), ExpiresAt: ends.UTC()})
+	return c.respond(http.StatusCreated, api.Ticket{Ticket: secret.Reveal(), ExpiresAt: ends.UTC()})
 }

@@ -26,8 +26,8 @@ func TestMain(m *testing.M) {
 	os.Exit(dbtest.Main(m, server.Functions()...))
 }
 
-// patience is the timeout for an expected event.
-const patience = time.Minute
+// timeout is the timeout for an expected event.
+const timeout = time.Minute
 
 // site is the API with a real broker and its own database.
 type site struct {
@@ -65,7 +65,7 @@ func setupIssuer(t testing.TB, pool *pgxpool.Pool, logger *slog.Logger, issuer a
 	return site{t: t, pool: pool, url: b.URL, stop: b.Stop, runTask: b.RunTask}
 }
 
-// reply is an answer that was read to its end.
+// reply is a response that was read to its end.
 type reply struct {
 	t      testing.TB
 	status int

@@ -15,23 +15,23 @@ import (
 
 // Limits of the response cache.
 const (
-	sharedFor   = time.Minute // lifetime of an entry; longer for expensive responses
-	sharedSize  = 64 << 20    // total bytes of cached bodies
-	sharedTimes = 50          // maximum age, as a multiple of the time to compute the response
+	cacheTTL       = time.Minute // lifetime of an entry; longer for expensive responses
+	cacheMaxBytes  = 64 << 20    // total bytes of cached bodies
+	cacheAgeFactor = 50          // maximum age, as a multiple of the time to compute the response
 )
 
-// sharedAnswers caches responses about the broker's state for requests that accept slightly stale data, so that many
+// responseCache caches responses about the broker's state for requests that accept slightly stale data, so that many
 // consoles cost no more than one.
-type sharedAnswers struct {
+type responseCache struct {
 	running singleflight.Group // concurrent identical requests share one execution
 
 	mu   sync.Mutex
-	kept map[string]*sharedAnswer
+	kept map[string]*cachedResponse
 	size int
 }
 
-// sharedAnswer is an http.ResponseWriter that records a response for the cache.
-type sharedAnswer struct {
+// cachedResponse is an http.ResponseWriter that records a response for the cache.
+type cachedResponse struct {
 	began  time.Time // the response reflects everything before this time
 	took   time.Duration
 	header http.Header
@@ -39,32 +39,32 @@ type sharedAnswer struct {
 	body   bytes.Buffer
 }
 
-func (a *sharedAnswer) Header() http.Header            { return a.header }
-func (a *sharedAnswer) WriteHeader(status int)         { a.status = status }
-func (a *sharedAnswer) Write(data []byte) (int, error) { return a.body.Write(data) }
+func (a *cachedResponse) Header() http.Header            { return a.header }
+func (a *cachedResponse) WriteHeader(status int)         { a.status = status }
+func (a *cachedResponse) Write(data []byte) (int, error) { return a.body.Write(data) }
 
 // find returns a cached response no older than age, or nil. An expensive response may be older, as far as stale allows,
 // so that the broker spends at most 2% of its time on the same query.
-func (s *sharedAnswers) find(key string, age, stale time.Duration) *sharedAnswer {
+func (s *responseCache) find(key string, age, stale time.Duration) *cachedResponse {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if a := s.kept[key]; a != nil && time.Since(a.began) <= age+min(stale, sharedTimes*a.took) {
+	if a := s.kept[key]; a != nil && time.Since(a.began) <= age+min(stale, cacheAgeFactor*a.took) {
 		return a
 	}
 	return nil
 }
 
 // keep caches a response and evicts expired entries.
-func (s *sharedAnswers) keep(key string, answer *sharedAnswer) {
+func (s *responseCache) keep(key string, response *cachedResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.kept == nil || s.size+answer.body.Len() > sharedSize {
-		s.kept, s.size = map[string]*sharedAnswer{}, 0
+	if s.kept == nil || s.size+response.body.Len() > cacheMaxBytes {
+		s.kept, s.size = map[string]*cachedResponse{}, 0
 	}
-	s.kept[key] = answer
+	s.kept[key] = response
 	s.size = 0
 	for key, a := range s.kept {
-		if time.Since(a.began) > max(sharedFor, sharedTimes*a.took) {
+		if time.Since(a.began) > max(cacheTTL, cacheAgeFactor*a.took) {
 			delete(s.kept, key)
 		} else {
 			s.size += a.body.Len()
@@ -83,8 +83,8 @@ func (s *server) share(c *call, run func(*call) error) error {
 		return run(c)
 	}
 	key := s.Access.Scope(c.identity) + " " + c.r.URL.EscapedPath() + "?" + c.query.given.Encode()
-	answer := s.shared.find(key, age, stale)
-	if answer == nil {
+	response := s.shared.find(key, age, stale)
+	if response == nil {
 		first := false
 		made, err, _ := s.shared.running.Do(key, func() (any, error) {
 			first = true
@@ -96,26 +96,26 @@ func (s *server) share(c *call, run func(*call) error) error {
 		case err != nil:
 			return err
 		}
-		answer, _ = made.(*sharedAnswer)
+		response, _ = made.(*cachedResponse)
 	}
-	maps.Copy(c.w.Header(), answer.header)
-	c.w.Header().Set("Age", strconv.Itoa(int(time.Since(answer.began).Seconds())))
-	c.write(answer.status, answer.header.Get("Content-Type"), answer.body.Bytes())
+	maps.Copy(c.w.Header(), response.header)
+	c.w.Header().Set("Age", strconv.Itoa(int(time.Since(response.began).Seconds())))
+	c.write(response.status, response.header.Get("Content-Type"), response.body.Bytes())
 	return nil
 }
 
 // make runs a handler and caches its response. It continues if the client disconnects, because other requests may be
 // waiting for the result.
-func (s *sharedAnswers) make(key string, c *call, run func(*call) error) (*sharedAnswer, error) {
-	answer := &sharedAnswer{began: time.Now(), header: http.Header{}}
+func (s *responseCache) make(key string, c *call, run func(*call) error) (*cachedResponse, error) {
+	response := &cachedResponse{began: time.Now(), header: http.Header{}}
 	defer func(w http.ResponseWriter, r *http.Request) { c.w, c.r = w, r }(c.w, c.r)
-	c.w, c.r = answer, c.r.WithContext(context.WithoutCancel(c.ctx()))
+	c.w, c.r = response, c.r.WithContext(context.WithoutCancel(c.ctx()))
 	if err := run(c); err != nil {
 		return nil, err
 	}
-	answer.took = time.Since(answer.began)
-	s.keep(key, answer)
-	return answer, nil
+	response.took = time.Since(response.began)
+	s.keep(key, response)
+	return response, nil
 }
 
 // maxAge returns the request's max-age, and the extra staleness allowed for expensive responses. An age of 0 bypasses

@@ -13,9 +13,9 @@ import (
 func TestCostlyResponsesStayLonger(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var shared sharedAnswers
-		shared.keep("cheap", &sharedAnswer{began: time.Now(), took: time.Millisecond})
-		shared.keep("costly", &sharedAnswer{began: time.Now(), took: time.Second})
+		var shared responseCache
+		shared.keep("cheap", &cachedResponse{began: time.Now(), took: time.Millisecond})
+		shared.keep("costly", &cachedResponse{began: time.Now(), took: time.Second})
 		served := func(key, control string) bool {
 			age, stale := maxAge(http.Header{"Cache-Control": {control}})
 			return shared.find(key, age, stale) != nil

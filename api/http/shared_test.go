@@ -11,7 +11,7 @@ import (
 )
 
 // Requests with max-age share a cached response if they have the same rights. Other requests bypass the cache.
-func TestSharedAnswers(t *testing.T) {
+func TestResponseCache(t *testing.T) {
 	t.Parallel()
 	admin := setupUsers(t)
 	ada := admin.user("ada", "application", may("shop.#", "read"))

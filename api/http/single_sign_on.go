@@ -23,7 +23,7 @@ var singleSignOnDoc = operation{
 		query[string]("state", "from the issuer"), query[string]("code", "from the issuer"), query[string]("error", "from the issuer"),
 	},
 	anyQuery: true,
-	answers: []answer{
+	responses: []response{
 		{status: http.StatusFound, doc: "The page of the issuer."},
 		{status: http.StatusOK, doc: "The session has begun, and the header Refresh leads to the next page."},
 	},
@@ -56,7 +56,7 @@ func (s *server) beginLogIn(c *call, back, next, without string) error {
 	if next == "" {
 		next = "/"
 	}
-	if !isPath(next) {
+	if !isLocalPath(next) {
 		return invalid("next", "must be a path on this broker, such as /console")
 	}
 	page, try, err := s.Access.IssuerPageWithout(back, without)
@@ -78,8 +78,8 @@ func logInCookie(r *http.Request, state, value string, seconds int) *http.Cookie
 	}
 }
 
-// isPath reports whether a link is a local path. It guards against open redirects.
-func isPath(link string) bool {
+// isLocalPath reports whether a link is a local path. It guards against open redirects.
+func isLocalPath(link string) bool {
 	_, err := url.Parse(link) // Parse rejects control characters, which browsers would ignore
 	return err == nil && strings.HasPrefix(link, "/") && !strings.HasPrefix(link, "//") && !strings.Contains(link, `\`)
 }
@@ -94,7 +94,7 @@ func pendingLogIn(c *call) (url.Values, error) {
 	}
 	http.SetCookie(c.w, logInCookie(c.r, state, "", -1))
 	kept, err := url.ParseQuery(cookie.Value)
-	if err != nil || !isPath(kept.Get("next")) {
+	if err != nil || !isLocalPath(kept.Get("next")) {
 		return nil, eventstore.NewError(eventstore.InvalidRequest, "The cookie of the login is damaged. Begin again at %s.", singleSignOnPath)
 	}
 	return kept, nil

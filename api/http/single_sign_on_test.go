@@ -150,7 +150,7 @@ func TestIssuerIsAway(t *testing.T) {
 	works := func(s site) func() bool {
 		return func() bool { return s.call("GET", "/v1/session", "").status == 200 }
 	}
-	require.Eventually(t, works(first), patience, 50*time.Millisecond)
+	require.Eventually(t, works(first), timeout, 50*time.Millisecond)
 	issuer.Away.Store(true)
 	admin.with(issuer.Token(claims{"jti": "2"})).must(200, "GET", "/v1/session", "")
 
@@ -159,7 +159,7 @@ func TestIssuerIsAway(t *testing.T) {
 	second.must(503, "GET", "/v1/session", "")
 	first.must(200, "GET", "/v1/session", "")
 	issuer.Away.Store(false)
-	require.Eventually(t, works(second), patience, 50*time.Millisecond)
+	require.Eventually(t, works(second), timeout, 50*time.Millisecond)
 
 	other := issuertest.New()
 	defer other.Close()
@@ -309,5 +309,5 @@ func TestBrowserKeepsSession_System(t *testing.T) {
 	require.Eventually(t, func() bool {
 		denied := read[api.EventPage](admin.must(200, "GET", "/v1/events?kind=access.denied", "")).Events
 		return len(denied) > 0 && strings.HasPrefix(denied[0].Actor, "oidc:4711/")
-	}, browserPatience, 50*time.Millisecond)
+	}, browserTimeout, 50*time.Millisecond)
 }

@@ -14,48 +14,48 @@ const (
 	maxArrival     = time.Minute
 )
 
-// arriving adds the read-your-writes parameters, minPosition and wait, that all projection queries accept.
-func arriving(more ...parameter) []parameter {
+// minPositionParameters adds the read-your-writes parameters, minPosition and wait, that all projection queries accept.
+func minPositionParameters(more ...parameter) []parameter {
 	return append(more,
 		query[eventstore.Position]("minPosition", "wait until the response includes all events up to this position, which the response of a command has"),
 		query[api.Duration]("wait", "how long to wait for minPosition, at most 1m; default 5s. After that the response is busy"))
 }
 
-// arrive waits for minPosition, and returns the position of the projection.
-func (s *server) arrive(c *call, projection string) (eventstore.Position, error) {
+// awaitMinPosition waits for minPosition, and returns the position of the projection.
+func (s *server) awaitMinPosition(c *call, projection string) (eventstore.Position, error) {
 	q := &c.query
-	at, patience := q.position("minPosition"), q.duration("wait")
-	if patience > maxArrival {
+	at, timeout := q.position("minPosition"), q.duration("wait")
+	if timeout > maxArrival {
 		q.note("wait", "must be at most 1m")
 	}
 	if q.err != nil {
 		return 0, q.err
 	}
-	if patience == 0 {
-		patience = defaultArrival
+	if timeout == 0 {
+		timeout = defaultArrival
 	}
 	if at > 0 {
 		s.Async.Wake()
 	}
-	return s.Queries.Arrive(c.ctx(), projection, at, patience)
+	return s.Queries.Arrive(c.ctx(), projection, at, timeout)
 }
 
 var getStatisticsDoc = operation{
 	id: "getStatistics", shared: true, summary: "Get statistics of channels: counts, and the latencies to the first delivery and to the ack",
 	about: "The statistics follow the log, usually within a second. position says how far they are.",
-	query: arriving(
+	query: minPositionParameters(
 		query[string]("channel", "only this channel"),
 		query[time.Time]("from", "start of the statistics, at most 31 days before to; default: an hour before to"),
 		query[time.Time]("to", "end of the statistics; default: now"),
 		query[api.Duration]("step", "length of each interval, in whole minutes; default: one interval for the whole time"),
 		query[bool]("total", "whether each interval has one row, for all selected channels together; such rows have no latencies; default false")),
-	answers: ok[api.StatisticsList]("The statistics."),
+	responses: ok[api.StatisticsList]("The statistics."),
 }
 
 func (s *server) getStatistics(c *call) error {
 	q := &c.query
 	f := queries.StatisticsFilter{Channel: q.filter("channel"), From: q.time("from"), To: q.time("to"), Step: q.duration("step"), Total: q.flag("total", false)}
-	position, err := s.arrive(c, "statistics")
+	position, err := s.awaitMinPosition(c, "statistics")
 	if err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func (s *server) getStatistics(c *call) error {
 	for i := range found {
 		list.Statistics[i] = statisticsOf(&found[i])
 	}
-	return c.answer(http.StatusOK, list)
+	return c.respond(http.StatusOK, list)
 }
 
 func statisticsOf(s *queries.Statistics) api.Statistics {
@@ -88,15 +88,15 @@ func latenciesOf(l queries.Latencies) api.Latencies {
 
 var listConsumersDoc = operation{
 	id: "listConsumers", shared: true, summary: "List consumers: the connected ones, and then all that took or settled messages; the most recent first",
-	query: arriving(
+	query: minPositionParameters(
 		query[string]("channel", "only this channel"),
 		query[int]("limit", "maximum number of items, 1 to 1000; default 100")),
-	answers: ok[api.ConsumerList]("The consumers."),
+	responses: ok[api.ConsumerList]("The consumers."),
 }
 
 func (s *server) listConsumers(c *call) error {
 	channel, limit := c.query.filter("channel"), c.query.limit(queries.MaxLimit)
-	position, err := s.arrive(c, "consumers")
+	position, err := s.awaitMinPosition(c, "consumers")
 	if err != nil {
 		return err
 	}
@@ -113,20 +113,20 @@ func (s *server) listConsumers(c *call) error {
 		}
 		list.Consumers[i] = api.ConsumerActivity(a)
 	}
-	return c.answer(http.StatusOK, list)
+	return c.respond(http.StatusOK, list)
 }
 
 var listFailuresDoc = operation{
 	id: "listFailures", shared: true, summary: "List the routing keys whose messages failed, with the reasons; most failures first",
-	query: arriving(
+	query: minPositionParameters(
 		query[string]("channel", "only this channel"),
 		query[int]("limit", "maximum number of items, 1 to 1000; default 100")),
-	answers: ok[api.FailureList]("The failures."),
+	responses: ok[api.FailureList]("The failures."),
 }
 
 func (s *server) listFailures(c *call) error {
 	channel, limit := c.query.filter("channel"), c.query.limit(queries.MaxLimit)
-	position, err := s.arrive(c, "failures")
+	position, err := s.awaitMinPosition(c, "failures")
 	if err != nil {
 		return err
 	}
@@ -139,5 +139,5 @@ func (s *server) listFailures(c *call) error {
 		f.FirstAt, f.LastAt = f.FirstAt.UTC(), f.LastAt.UTC()
 		list.Failures[i] = api.Failure(f)
 	}
-	return c.answer(http.StatusOK, list)
+	return c.respond(http.StatusOK, list)
 }

@@ -139,7 +139,7 @@ func TestProjectionsByHand(t *testing.T) {
 	require.Eventually(t, func() bool {
 		found := find("statistics")
 		return len(found) == 1 && found[0].Failure != nil
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 	failed := find("statistics")[0]
 	require.Equal(t, bad, failed.Failure.Position)
 	require.Contains(t, failed.Failure.Error, "NULL")
@@ -152,11 +152,11 @@ func TestProjectionsByHand(t *testing.T) {
 	result, err := broker.RetryProjection(ctx, "statistics")
 	require.NoError(t, err)
 	require.True(t, result.Changed)
-	require.Eventually(t, func() bool { return find("statistics")[0].Failure != nil }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return find("statistics")[0].Failure != nil }, timeout, 10*time.Millisecond)
 	result, err = broker.SkipProjection(ctx, "statistics")
 	require.NoError(t, err)
 	require.True(t, result.Changed)
-	require.Eventually(t, func() bool { return find("statistics")[0].LagPositions == 0 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return find("statistics")[0].LagPositions == 0 }, timeout, 10*time.Millisecond)
 	result, err = broker.SkipProjection(ctx, "statistics")
 	require.NoError(t, err)
 	require.False(t, result.Changed)
@@ -183,6 +183,6 @@ func TestProjectionsByHand(t *testing.T) {
 	require.Eventually(t, func() bool {
 		found := find("failures")
 		return len(found) == 1 && found[0].Generation == 2 && found[0].State == "live"
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 	require.Equal(t, eventstore.ProjectionNotFound, s.must(http.StatusNotFound, http.MethodPost, "/v1/projections/x/stop", "").problem().Code)
 }

@@ -11,7 +11,7 @@ import (
 
 var getStatusDoc = operation{
 	id: "getStatus", shared: true, summary: "Get the state of the broker and its database",
-	answers: ok[api.Status]("The status."),
+	responses: ok[api.Status]("The status."),
 }
 
 func (s *server) getStatus(c *call) error {
@@ -76,15 +76,15 @@ func (s *server) getStatus(c *call) error {
 	for i, n := range status.Sessions {
 		wire.Sessions[i] = api.Sessions{Application: n.Application, Count: n.Count}
 	}
-	return c.answer(http.StatusOK, wire)
+	return c.respond(http.StatusOK, wire)
 }
 
 var getDoctorDoc = operation{
 	id: "getDoctor", shared: true, summary: "Diagnose database problems and suggest fixes",
-	answers: ok[api.Examination]("The examination. Its status is 200 even if something is wrong."),
+	responses: ok[api.Examination]("The examination. Its status is 200 even if something is wrong."),
 }
 
-func (s *server) getDoctor(c *call) error { return c.answer(http.StatusOK, s.Examine(c.ctx())) }
+func (s *server) getDoctor(c *call) error { return c.respond(http.StatusOK, s.Examine(c.ctx())) }
 
 func taskOf(t eventstore.Task) api.Task {
 	task := api.Task{Name: t.Name, TookSeconds: api.SecondsOf(t.Took), Failed: t.Failed, SucceededAt: t.SucceededAt.UTC()}
@@ -113,7 +113,7 @@ var verifyDoc = operation{
 		query[bool]("fromCheckpoint", "compare only the events since the last view snapshot; default false"),
 		query[int]("limit", "maximum number of differences, 1 to 1000; default 100"),
 	},
-	answers: ok[api.VerifyResult]("The differences."),
+	responses: ok[api.VerifyResult]("The differences."),
 }
 
 func (s *server) verify(c *call) error {
@@ -133,10 +133,10 @@ func (s *server) verify(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, Verified(differences))
+	return c.respond(http.StatusOK, Verified(differences))
 }
 
-// Verified makes the answer to a comparison of the queue views with the log.
+// Verified makes the response to a comparison of the queue views with the log.
 func Verified(found []projections.Difference) api.VerifyResult {
 	result := api.VerifyResult{Equal: len(found) == 0, Differences: make([]api.Difference, len(found))}
 	for i, d := range found {
@@ -152,7 +152,7 @@ var rebuildDoc = operation{
 	query: []parameter{
 		query[api.Duration]("wait", "how long to wait for open transactions that use the views; default 5s. After that the response is busy, and names the session"),
 	},
-	answers: ok[api.RebuildResult]("The queue views are complete again."),
+	responses: ok[api.RebuildResult]("The queue views are complete again."),
 }
 
 func (s *server) rebuild(c *call) error {
@@ -170,5 +170,5 @@ func (s *server) rebuild(c *call) error {
 		return err
 	}
 	took := time.Since(started)
-	return c.answer(http.StatusOK, api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(took), Took: api.Duration(took)})
+	return c.respond(http.StatusOK, api.RebuildResult{Messages: messages, TookSeconds: api.SecondsOf(took), Took: api.Duration(took)})
 }

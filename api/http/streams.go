@@ -17,7 +17,7 @@ var readStreamDoc = operation{
 		query[string]("key", "pattern of routing keys: words with dots between them, where * is one word and # is any number of words"),
 		query[int]("limit", "maximum number of messages, 1 to 1000; default 100"),
 	},
-	answers: ok[api.StreamPage]("A page of messages. With a key, a page searches a bounded part of the stream, so it may be empty. There may be more messages as long as next is below end."),
+	responses: ok[api.StreamPage]("A page of messages. With a key, a page searches a bounded part of the stream, so it may be empty. There may be more messages as long as next is below end."),
 }
 
 func (s *server) readStream(c *call) error {
@@ -47,7 +47,7 @@ func (s *server) readStream(c *call) error {
 	for i, m := range page.Messages {
 		wire.Messages[i] = api.StreamMessageOf(m)
 	}
-	return c.answer(http.StatusOK, wire)
+	return c.respond(http.StatusOK, wire)
 }
 
 // patternOf reads the parameter key. Without it, the pattern matches all routing keys.

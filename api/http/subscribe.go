@@ -31,7 +31,7 @@ var subscribeDoc = operation{
 		ticketParameter,
 	},
 	headers: []parameter{header[string]("Last-Event-ID", "not for WebSockets: id of the event after which to continue, instead of from and epoch; browsers send it")},
-	answers: []answer{
+	responses: []response{
 		{http.StatusSwitchingProtocols, "A WebSocket that carries frames.", nil, ""},
 		{http.StatusOK, "A streaming response, in the format that Accept asks for. The default is NDJSON.", nil, ndjsonType},
 		{http.StatusOK, "", nil, sseType},
@@ -137,7 +137,7 @@ func (s *server) session(c *call, serve func(life context.Context, done func(ws.
 		release()
 		end := summary.Reason
 		if summary.Close == 0 {
-			end = clientWent
+			end = clientClosed
 		}
 		log(summary.Bytes, slog.String("end", end), slog.Int64("messages", summary.Messages), slog.Int64("received", summary.Received))
 	})
@@ -147,8 +147,8 @@ func (s *server) session(c *call, serve func(life context.Context, done func(ws.
 	return err
 }
 
-// clientWent is the logged reason for a subscription that the client closed.
-const clientWent = "client went"
+// clientClosed is the logged reason for a subscription that the client closed.
+const clientClosed = "client went"
 
 // maxWindow is the greatest window of a subscriber in messages.
 const maxWindow = 1_000_000

@@ -28,13 +28,13 @@ func (s site) dial(path string) socket {
 
 func (c socket) send(text string) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
 	defer cancel()
 	require.NoError(c.t, c.conn.Write(ctx, websocket.MessageText, []byte(text)))
 }
 
 func (c socket) read() ([]byte, error) {
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
 	defer cancel()
 	_, data, err := c.conn.Read(ctx)
 	return data, err

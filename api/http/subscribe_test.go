@@ -39,13 +39,13 @@ func setupFake(t *testing.T, config httpapi.Config) faked {
 	handler := httpapi.New(config)
 	server := httptest.NewServer(handler)
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		require.NoError(t, handler.Shutdown(ctx))
 		server.Close()
 		http.DefaultTransport.(*http.Transport).CloseIdleConnections()
 		// A handshake that overlaps the shutdown ends its session just after it.
-		require.Eventually(t, func() bool { return stream.Subscribers() == 0 }, patience, time.Millisecond, "all subscriptions are closed")
+		require.Eventually(t, func() bool { return stream.Subscribers() == 0 }, timeout, time.Millisecond, "all subscriptions are closed")
 	})
 	return faked{site{t: t, url: server.URL, close: server.Close}, stream, handler}
 }
@@ -59,7 +59,7 @@ type lines struct {
 
 func (s faked) open(path, accept string, headers ...header) *lines {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
 	s.t.Cleanup(cancel)
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.url+path, nil)
 	require.NoError(s.t, err)
@@ -204,7 +204,7 @@ func TestF35LinesNeverRead(t *testing.T) {
 	began := time.Now()
 	require.NoError(t, s.handler.Shutdown(t.Context()))
 	s.close() // waits for the handlers
-	require.Less(t, time.Since(began), patience)
+	require.Less(t, time.Since(began), timeout)
 }
 
 func TestSubscribeBadInput(t *testing.T) {
@@ -287,7 +287,7 @@ func TestSubscribeOrigins(t *testing.T) {
 			require.Empty(t, l.response.Header.Get("Access-Control-Allow-Origin"))
 		}
 	}
-	// A page that cannot read the answer could still take a point over.
+	// A page that cannot read the response could still take a point over.
 	s.must(403, http.MethodGet, at, "", header{"Sec-Fetch-Site": "cross-site"})
 	// The page can read refusals, too.
 	r := s.must(404, http.MethodGet, "/v1/streams/none/subscribe", "", header{"Origin": "https://shop.example"})

@@ -17,7 +17,7 @@ var getTopologyDoc = operation{
 		query[string]("around", "select the channel with this name"),
 		query[int]("limit", "maximum number of channels, 1 to 1000; default 100"),
 	},
-	answers: ok[api.Topology]("The graph."),
+	responses: ok[api.Topology]("The graph."),
 }
 
 func (s *server) getTopology(c *call) (err error) {
@@ -40,5 +40,5 @@ func (s *server) getTopology(c *call) (err error) {
 	for _, e := range found.Edges {
 		graph.Edges = append(graph.Edges, api.Edge{Source: e.Source, Target: e.Target, Links: e.Links, Match: e.Match, Pattern: e.Pattern, Enabled: e.Enabled})
 	}
-	return c.answer(http.StatusOK, graph)
+	return c.respond(http.StatusOK, graph)
 }

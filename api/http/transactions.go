@@ -21,7 +21,7 @@ var transactDoc = operation{
 	id: "transact", summary: "Publish, ack, cancel and commit replication points atomically", hot: true,
 	about: "Each part needs the right that its own route needs. A transaction with an ack or a commit is idempotent; " +
 		"any other is idempotent if it has messages, all with a dedupId.",
-	bodies: takes[api.Transaction](), answers: ok[api.TransactionResult]("The transaction is committed."),
+	bodies: takes[api.Transaction](), responses: ok[api.TransactionResult]("The transaction is committed."),
 }
 
 // transactionBody is api.Transaction with messages that are decoded one by one, within the memory budget.
@@ -94,7 +94,7 @@ func (s *server) transact(c *call) error {
 	for _, cancelled := range result.Cancel {
 		wire.Cancel = append(wire.Cancel, api.CancelResult{Cancelled: cancelled})
 	}
-	return c.answer(http.StatusOK, wire)
+	return c.respond(http.StatusOK, wire)
 }
 
 func (s *server) inputsOf(c *call, body transactionBody) (t commands.Transaction, err error) {

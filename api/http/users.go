@@ -12,7 +12,7 @@ import (
 
 var listUsersDoc = operation{
 	id: "listUsers", summary: "List users by name",
-	answers: ok[api.UserList]("All users."),
+	responses: ok[api.UserList]("All users."),
 }
 
 func (s *server) listUsers(c *call) error {
@@ -24,7 +24,7 @@ func (s *server) listUsers(c *call) error {
 	for i := range users {
 		list.Users[i] = userOf(&users[i])
 	}
-	return c.answer(http.StatusOK, list)
+	return c.respond(http.StatusOK, list)
 }
 
 func userOf(u *queries.User) api.User {
@@ -44,9 +44,9 @@ func permissionsOf(list []queries.Permission) []api.Permission {
 
 var createUserDoc = operation{
 	id: "createUser", summary: "Create a user",
-	about:   "As soon as there is a user, every request needs credentials. So the first user must have the role admin, and a password or a token.",
-	bodies:  takes[api.UserSpec](),
-	answers: []answer{gives[api.User](http.StatusCreated, "The user exists now.")},
+	about:     "As soon as there is a user, every request needs credentials. So the first user must have the role admin, and a password or a token.",
+	bodies:    takes[api.UserSpec](),
+	responses: []response{gives[api.User](http.StatusCreated, "The user exists now.")},
 }
 
 func (s *server) createUser(c *call) error {
@@ -68,7 +68,7 @@ func (s *server) createUser(c *call) error {
 	}
 	s.changed(c)
 	// Build the response without another query, which could fail: this is the only chance to return the token.
-	return c.answer(http.StatusCreated, api.User{
+	return c.respond(http.StatusCreated, api.User{
 		Name: wire.Name, Role: cmp.Or(wire.Role, commands.RoleApplication), Password: wire.Password != "",
 		Permissions: notNil(wire.Permissions), Claims: notNil(wire.Claims), CreatedAt: created.UTC(), Token: token,
 	})
@@ -84,7 +84,7 @@ func (s *server) changed(c *call) {
 
 var getUserDoc = operation{
 	id: "getUser", summary: "Get a user",
-	answers: ok[api.User]("The user."),
+	responses: ok[api.User]("The user."),
 }
 
 func (s *server) getUser(c *call) error {
@@ -92,13 +92,13 @@ func (s *server) getUser(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.answer(http.StatusOK, userOf(&user))
+	return c.respond(http.StatusOK, userOf(&user))
 }
 
 var alterUserDoc = operation{
 	id: "alterUser", summary: "Change the role, the password, the permissions or the claims of a user, or disable it",
-	bodies:  takes[api.UserPatch](),
-	answers: ok[api.User]("The user as it is now."),
+	bodies:    takes[api.UserPatch](),
+	responses: ok[api.User]("The user as it is now."),
 }
 
 func (s *server) alterUser(c *call) error {
@@ -120,7 +120,7 @@ func (s *server) alterUser(c *call) error {
 
 var deleteUserDoc = operation{
 	id: "deleteUser", summary: "Delete a user with its tokens and sessions; its connections end",
-	answers: []answer{{status: http.StatusNoContent, doc: "The user is deleted."}},
+	responses: []response{{status: http.StatusNoContent, doc: "The user is deleted."}},
 }
 
 func (s *server) deleteUser(c *call) error {
@@ -139,8 +139,8 @@ func (s *server) done(c *call) error {
 
 var createTokenDoc = operation{
 	id: "createToken", summary: "Create a token for a user; only the response shows it",
-	bodies:  mayTake[api.TokenSpec](),
-	answers: []answer{gives[api.Token](http.StatusCreated, "The token. Keep it safe: the broker has only its digest.")},
+	bodies:    mayTake[api.TokenSpec](),
+	responses: []response{gives[api.Token](http.StatusCreated, "The token. Keep it safe: the broker has only its digest.")},
 }
 
 func (s *server) createToken(c *call) error {
@@ -155,15 +155,15 @@ func (s *server) createToken(c *call) error {
 		return err
 	}
 	s.changed(c)
-	return c.answer(http.StatusCreated, api.Token{
+	return c.respond(http.StatusCreated, api.Token{
 		ID: secret.ID, User: spec.User, Label: spec.Label, CreatedAt: created.UTC(), ExpiresAt: utc(expires), Token: secret.Reveal(),
 	})
 }
 
 var listTokensDoc = operation{
 	id: "listTokens", summary: "List tokens by user and age, without their secrets",
-	query:   []parameter{query[string]("user", "only tokens of this user")},
-	answers: ok[api.TokenList]("The tokens. Revoked and expired ones are there, too."),
+	query:     []parameter{query[string]("user", "only tokens of this user")},
+	responses: ok[api.TokenList]("The tokens. Revoked and expired ones are there, too."),
 }
 
 func (s *server) listTokens(c *call) error {
@@ -182,12 +182,12 @@ func (s *server) listTokens(c *call) error {
 			ExpiresAt: utc(t.ExpiresAt), LastUsedAt: utc(t.LastUsedAt), RevokedAt: utc(t.RevokedAt),
 		}
 	}
-	return c.answer(http.StatusOK, list)
+	return c.respond(http.StatusOK, list)
 }
 
 var revokeTokenDoc = operation{
 	id: "revokeToken", summary: "Revoke a token; connections that use it end",
-	answers: []answer{{status: http.StatusNoContent, doc: "The token is revoked."}},
+	responses: []response{{status: http.StatusNoContent, doc: "The token is revoked."}},
 }
 
 func (s *server) revokeToken(c *call) error {

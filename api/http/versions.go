@@ -11,7 +11,7 @@ import (
 
 var listKeysDoc = operation{
 	id: "listKeys", summary: "List the routing keys of a versioned stream, each with its version and last message", reads: true,
-	query: paging(), answers: ok[api.KeyHeadPage]("A page of keys, in byte order."),
+	query: paging(), responses: ok[api.KeyHeadPage]("A page of keys, in byte order."),
 }
 
 func (s *server) listKeys(c *call) error {
@@ -30,7 +30,7 @@ func (s *server) listKeys(c *call) error {
 			page.Keys[i].Message = new(api.StreamMessageOf(k.Message))
 		}
 	}
-	return c.answer(http.StatusOK, page)
+	return c.respond(http.StatusOK, page)
 }
 
 var readKeyDoc = operation{
@@ -44,7 +44,7 @@ var readKeyDoc = operation{
 		query[string]("basis", "the basis that was stored with the snapshot"),
 		query[string]("dedupId", "looks up an append whose messages have this dedupId, followed by /0, /1 and so on"),
 	},
-	answers: ok[api.KeyPage]("A page from one snapshot. A key without messages has version 0."),
+	responses: ok[api.KeyPage]("A page from one snapshot. A key without messages has version 0."),
 }
 
 func (s *server) readKey(c *call) error {
@@ -74,7 +74,7 @@ func (s *server) readKey(c *call) error {
 			return err
 		}
 	}
-	return c.answer(http.StatusOK, wire)
+	return c.respond(http.StatusOK, wire)
 }
 
 // appended returns what repeating an append would return. Only a user who may publish learns where copies went.

@@ -54,7 +54,7 @@ func (s site) requireRestored(damage string) {
 	_, err := s.pool.Exec(s.t.Context(), damage)
 	require.NoError(s.t, err)
 	require.NotEmpty(s.t, s.sql(differences))
-	_, err = projections.New(s.pool, slog.New(slog.DiscardHandler)).Rebuild(s.t.Context(), patience)
+	_, err = projections.New(s.pool, slog.New(slog.DiscardHandler)).Rebuild(s.t.Context(), timeout)
 	require.NoError(s.t, err)
 	require.Empty(s.t, s.sql(differences))
 }

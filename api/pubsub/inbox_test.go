@@ -63,7 +63,7 @@ func TestInboxExactlyOnce(t *testing.T) {
 	for range 2 * count {
 		select {
 		case <-acked:
-		case <-time.After(patience):
+		case <-time.After(timeout):
 			t.Fatal("messages are missing")
 		}
 	}

@@ -36,7 +36,7 @@ type DefaultMarshaler struct {
 	// ContentType is the content type of all payloads. Default: application/json for JSON,
 	// and application/octet-stream for other payloads.
 	ContentType string
-	// Deduplicate uses the UUID as dedupId. Then a publish without an answer can be
+	// Deduplicate uses the UUID as dedupId. Then a publish without a response can be
 	// repeated safely. Within the channel's dedupWindow, a topic accepts each UUID only
 	// once, unless PoisonQueue or the requeuer has changed the metadata. Default: false.
 	Deduplicate bool

@@ -205,7 +205,7 @@ func TestCloseWaitsForAcks(t *testing.T) {
 		{}, {Topics: pubsub.Topics{Kind: pubsub.Exchanges}, Group: "g"}, {Topics: pubsub.Topics{Kind: pubsub.Streams}, Group: "g"},
 	} {
 		topic := "close-" + c.Topics.Kind.String()
-		c.CloseTimeout = patience
+		c.CloseTimeout = timeout
 		pub, sub := publisher(t, leat, c.Topics), subscriber(t, leat, c)
 		messages, err := sub.Subscribe(t.Context(), topic)
 		require.NoError(t, err)
@@ -347,7 +347,7 @@ func TestGroupsOfStreams(t *testing.T) {
 				require.True(t, open)
 				seen[msg.UUID] |= 2
 				msg.Ack()
-			case <-time.After(patience):
+			case <-time.After(timeout):
 				t.Fatal("messages are missing")
 			}
 		}
@@ -377,7 +377,7 @@ func TestSubscriptionEnds(t *testing.T) {
 	select {
 	case _, open := <-messages:
 		require.False(t, open)
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Fatal("the subscription goes on")
 	}
 	said := logger.Captured()[watermill.ErrorLogLevel]
@@ -409,7 +409,7 @@ func TestUnreadableMessages(t *testing.T) {
 	require.Eventually(t, func() bool {
 		dead, err = leat.DeadLetters(t.Context(), "q", client.DeadLettersFilter{})
 		return err == nil && len(dead.DeadLetters) == 1
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 	require.Equal(t, "what is that?", dead.DeadLetters[0].Detail)
 
 	messages = subscribe(t, leat, "s", pubsub.SubscriberConfig{Unmarshaler: picky{}, Topics: pubsub.Topics{Kind: pubsub.Streams}})
@@ -490,7 +490,7 @@ func next(t *testing.T, messages <-chan *message.Message) *message.Message {
 	case msg, open := <-messages:
 		require.True(t, open, "the channel is closed")
 		return msg
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Fatal("no message came")
 		return nil
 	}
@@ -500,7 +500,7 @@ func await(t *testing.T, done <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-done:
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Fatal("it does not end")
 	}
 }

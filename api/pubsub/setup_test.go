@@ -31,8 +31,8 @@ func TestMain(m *testing.M) {
 	os.Exit(dbtest.MainIgnoring(m, suites, server.Functions()...))
 }
 
-// patience is the timeout of every wait.
-const patience = time.Minute
+// timeout is the timeout of every wait.
+const timeout = time.Minute
 
 // setup runs a broker with the HTTP API, and returns a client.
 func setup(t testing.TB) *client.Client {

@@ -147,7 +147,7 @@ func withCQRS(a *application) []string {
 func withRequestReply(a *application) (replies []string) {
 	a.router.AddMiddleware(middleware.Timeout(time.Millisecond))
 	backend, err := requestreply.NewPubSubBackend(requestreply.PubSubBackendConfig{
-		Publisher: a.pub, AckCommandErrors: true, ListenForReplyTimeout: new(patience),
+		Publisher: a.pub, AckCommandErrors: true, ListenForReplyTimeout: new(timeout),
 		SubscriberConstructor:  func(requestreply.PubSubBackendSubscribeParams) (message.Subscriber, error) { return a.sub, nil },
 		GenerateSubscribeTopic: func(p requestreply.PubSubBackendSubscribeParams) (string, error) { return string(p.OperationID), nil },
 		GeneratePublishTopic:   func(p requestreply.PubSubBackendPublishParams) (string, error) { return string(p.OperationID), nil },

@@ -62,7 +62,7 @@ func compare(t *testing.T, scenarios map[string]scenario) {
 				marshaler := pubsub.DefaultMarshaler{Deduplicate: c.Topics.Kind == pubsub.Exchanges}
 				pub, err := pubsub.NewPublisher(leat, pubsub.PublisherConfig{Topics: c.Topics, Marshaler: marshaler}, nil)
 				require.NoError(t, err)
-				c.CloseTimeout = patience
+				c.CloseTimeout = timeout
 				kind := c.Topics.Kind.String()
 				require.Equal(t, want, observe(t, name+"."+kind, scenarios[name], pub, subscriber(t, leat, c)), kind)
 			}
@@ -229,12 +229,12 @@ func TestStockMiddleware(t *testing.T) {
 		},
 		"Retry": func(a *application) []string {
 			retry := middleware.Retry{MaxRetries: 1, InitialInterval: time.Millisecond, ResetContextOnRetry: true}
-			return a.handle(1, "a", failing(3, "no"), retry.Middleware, middleware.Timeout(patience))
+			return a.handle(1, "a", failing(3, "no"), retry.Middleware, middleware.Timeout(timeout))
 		},
 		"Throttle": func(a *application) []string {
 			return a.handle(2, "a b", pass, middleware.NewThrottle(1, time.Millisecond).Middleware)
 		},
-		"Timeout": func(a *application) []string { return a.handle(1, "a", pass, middleware.Timeout(patience)) },
+		"Timeout": func(a *application) []string { return a.handle(1, "a", pass, middleware.Timeout(timeout)) },
 		"TimeoutAndPoisonQueue": func(a *application) []string {
 			return a.handle(1, "a", outlasting(failing(always, "too late")), a.poison(a.out), middleware.Timeout(time.Millisecond))
 		},

@@ -73,7 +73,7 @@ func (s *subscription) consume(ctx context.Context) error {
 			OriginMessageID: d.OriginMessageID, PublishedAt: d.PublishedAt, Attempt: d.Attempt, Priority: d.Priority,
 		})
 		switch {
-		case errors.Is(err, errUnanswered):
+		case errors.Is(err, errNoResponse):
 			return client.ErrRelease
 		case err != nil:
 			s.logger.Error("a message cannot be read, and becomes a dead letter", err, watermill.LogFields{"message": d.MessageID})
@@ -102,7 +102,7 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 		for {
 			acked, err := s.offer(ctx, received)
 			switch {
-			case errors.Is(err, errUnanswered):
+			case errors.Is(err, errNoResponse):
 				return context.Canceled // the message counts as not handled and is redelivered
 			case err != nil || acked:
 				return err
@@ -114,7 +114,7 @@ func (s *subscription) subscribe(ctx context.Context, partitions int) error {
 
 var (
 	errNacked     = errors.New("nacked")
-	errUnanswered = errors.New("neither acked nor nacked")
+	errNoResponse = errors.New("neither acked nor nacked")
 )
 
 // offer delivers a message, and waits for its ack or nack. The context of the message ends
@@ -128,15 +128,15 @@ func (s *subscription) offer(ctx context.Context, received Received) (acked bool
 	defer cancel()
 	msg.SetContext(mine)
 	if s.ending() {
-		return false, errUnanswered
+		return false, errNoResponse
 	}
 	select {
 	case s.out <- msg:
 		return s.await(ctx, msg, cancel)
 	case <-s.running:
-		return false, errUnanswered
+		return false, errNoResponse
 	case <-ctx.Done():
-		return false, errUnanswered
+		return false, errNoResponse
 	}
 }
 
@@ -154,7 +154,7 @@ func (s *subscription) await(ctx context.Context, msg *message.Message, cancel c
 			cancel()
 			given = nil
 		case <-ctx.Done():
-			return false, errUnanswered
+			return false, errNoResponse
 		}
 	}
 }

@@ -199,7 +199,7 @@ func (b *broker) run(ctx context.Context, config Config, maintenance []task) err
 	b.logger.Info("stopping")
 	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), drainWithin)
 	defer cancel()
-	defer time.AfterFunc(answerWithin, b.cancel).Stop()
+	defer time.AfterFunc(cancelRequestsAfter, b.cancel).Stop()
 	drained := make(chan error, 1)
 	go func() { drained <- b.drain(stopping) }() // from now on, the server accepts no new connections
 	b.endSessions(stopping)

@@ -26,9 +26,9 @@ import (
 const (
 	// stopWithin is the broker's shutdown timeout. A private PostgreSQL may then take as long again.
 	stopWithin = 10 * time.Second
-	// answerWithin is how long shutdown waits before it cancels in-flight requests, such as statements blocked on a
+	// cancelRequestsAfter is how long shutdown waits before it cancels in-flight requests, such as statements blocked on a
 	// lock, so that their callers still get a response.
-	answerWithin = 8 * time.Second
+	cancelRequestsAfter = 8 * time.Second
 	// drainWithin is how long shutdown waits before it disconnects clients that do not read their responses.
 	drainWithin = 9 * time.Second
 )

@@ -32,7 +32,7 @@ func hasToken(r *http.Request, header, want string) bool {
 	return false
 }
 
-// accept upgrades the connection of a session. If it fails before the client got an answer,
+// accept upgrades the connection of a session. If it fails before the client got a response,
 // it returns a plain error; otherwise, the error is errGone.
 func (s *session) accept(w http.ResponseWriter, r *http.Request) error {
 	if err := checkHandshake(r); err != nil {
@@ -42,7 +42,7 @@ func (s *session) accept(w http.ResponseWriter, r *http.Request) error {
 	conn, err := websocket.Accept(lean, r, &websocket.AcceptOptions{
 		InsecureSkipVerify: true, // package httpapi checks the origin of every request
 		CompressionMode:    websocket.CompressionDisabled,
-		OnPingReceived:     s.mayAnswer,
+		OnPingReceived:     s.canPong,
 	})
 	if err != nil {
 		// The library has already sent an error to the client.
@@ -75,16 +75,16 @@ func checkHandshake(r *http.Request) error {
 	return nil
 }
 
-// mayAnswer reports whether the session can send a pong now. While another write is blocked, the pong would fail, and
+// canPong reports whether the session can send a pong now. While another write is blocked, the pong would fail, and
 // the library would close the connection without a close code.
-func (s *session) mayAnswer(ctx context.Context, _ []byte) bool {
-	patience := time.NewTimer(time.Second)
-	defer patience.Stop()
+func (s *session) canPong(ctx context.Context, _ []byte) bool {
+	timeout := time.NewTimer(time.Second)
+	defer timeout.Stop()
 	select {
 	case s.writing <- struct{}{}:
 		<-s.writing
 		return true
-	case <-patience.C:
+	case <-timeout.C:
 	case <-ctx.Done():
 	}
 	return false

@@ -54,12 +54,12 @@ func newConsumer(ctx context.Context, opened *commands.Consumer) *consumer {
 // close waits up to settleWithin for running settlements. It then passes the messages in handlers to abandon, and
 // releases the others.
 func (c *consumer) close(s *session, cause error) {
-	patience := time.AfterFunc(settleWithin, c.cut)
+	timeout := time.AfterFunc(settleWithin, c.cut)
 	for _, line := range []*settler{c.acks, c.nacks, c.extends, c.releases} {
 		line.finish()
 	}
 	c.abandon(c.nacks.context, s, cause)
-	patience.Stop()
+	timeout.Stop()
 	c.cut()
 	c.Close()
 }

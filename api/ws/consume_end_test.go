@@ -108,7 +108,7 @@ func TestAcksBeforeTheEnd(t *testing.T) {
 	for _, d := range p.take(100)[:60] {
 		p.send(fmt.Sprintf(`{"type":"ack","receipts":[%q]}`, d.Receipt))
 	}
-	_ = p.conn.Close(websocket.StatusNormalClosure, "") // some answers may still be on their way
+	_ = p.conn.Close(websocket.StatusNormalClosure, "") // some responses may still be on their way
 	f.waitStates("ready:40")
 }
 
@@ -191,7 +191,7 @@ func TestF28ConsumerOutlastsDatabase_System(t *testing.T) {
 	require.Eventually(t, func() bool {
 		_, err := f.broker.Publish(t.Context(), commands.PublishRequest{Channel: "q", Messages: []commands.Message{{Payload: []byte("x")}}})
 		return err == nil
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 	for {
 		if next := p.any(); next.Type == api.FrameDeliveries {
 			require.Len(t, next.Deliveries, 1)
@@ -245,7 +245,7 @@ func TestConsumersComeAndGo(t *testing.T) {
 // leave before, with some messages unsettled.
 func comeAndGo(t *testing.T, url string, early bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	conn, _, err := websocket.Dial(ctx, url, nil) //nolint:bodyclose // the library closes it
 	if !assert.NoError(t, err) {

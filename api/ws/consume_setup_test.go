@@ -46,7 +46,7 @@ func newFarm(t testing.TB, pool *pgxpool.Pool, config ws.Config) *farm {
 	done := make(chan error, 1)
 	go func() { done <- f.broker.Run(running) }()
 	f.stop = sync.OnceFunc(func() {
-		ctx, cancelStop := context.WithTimeout(context.Background(), patience)
+		ctx, cancelStop := context.WithTimeout(context.Background(), timeout)
 		defer cancelStop()
 		require.NoError(t, f.sockets.Shutdown(ctx))
 		cancel()
@@ -119,7 +119,7 @@ func (f *farm) states() (got string) {
 // waitStates waits until queue "q" has these states.
 func (f *farm) waitStates(want string) {
 	f.t.Helper()
-	require.Eventually(f.t, func() bool { return f.states() == want }, patience, 10*time.Millisecond, "want %s", want)
+	require.Eventually(f.t, func() bool { return f.states() == want }, timeout, 10*time.Millisecond, "want %s", want)
 }
 
 func numbered(n int) []string {
@@ -134,7 +134,7 @@ func numbered(n int) []string {
 type puller struct {
 	*client
 	id      int64
-	pending []pulled // messages that came before the answer to a settlement
+	pending []pulled // messages that came before the response to a settlement
 }
 
 // pulled can contain any frame of a consumer.
@@ -186,7 +186,7 @@ func (p *puller) expect(kind string) (f pulled) {
 // any reads the next frame.
 func (p *puller) any() (f pulled) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	_, data, err := p.conn.Read(ctx)
 	require.NoError(p.t, err)
@@ -204,7 +204,7 @@ func (p *puller) take(n int) (list []api.Delivery) {
 	return list
 }
 
-// settle sends a settlement and reads its answer.
+// settle sends a settlement and reads its response.
 func (p *puller) settle(kind, more string, deliveries ...api.Delivery) pulled {
 	p.t.Helper()
 	p.id++

@@ -77,8 +77,8 @@ func TestFS5PrefetchOverWebSocket(t *testing.T) {
 		many.send(fmt.Sprintf(`{"type":"ack","id":%d,"receipts":[%q]}`, i, d.Receipt))
 	}
 	for i := range got {
-		answer := many.expect(api.FrameSettled)
-		require.Equal(t, []int64{int64(i), 1}, []int64{*answer.ID, int64(answer.Settled)})
+		response := many.expect(api.FrameSettled)
+		require.Equal(t, []int64{int64(i), 1}, []int64{*response.ID, int64(response.Settled)})
 	}
 	p.settle("ack", "", p.take(1)...)
 	require.Empty(t, f.states())
@@ -112,7 +112,7 @@ func TestBadConsumerFrames(t *testing.T) {
 	}
 }
 
-// The answer to a refused settlement has its id, and the connection continues. The broker's
+// The response to a refused settlement has its id, and the connection continues. The broker's
 // log has the refusal, too.
 func TestRefusedSettlements(t *testing.T) {
 	t.Parallel()
@@ -134,11 +134,11 @@ func TestRefusedSettlements(t *testing.T) {
 		`{"type":"extend","id":5,"receipts":["1:1"],"lease":"1000000h"}`: eventstore.InvalidField,
 	} {
 		p.send(text)
-		answer := p.expect(api.FrameError)
-		require.Equal(t, code, answer.Problem.Code, text)
-		require.Equal(t, int64(5), *answer.ID)
-		require.Zero(t, answer.Close)
-		require.Contains(t, out.String(), fmt.Sprintf(`msg="request refused" request=the-id path=/q code=%s detail=%q`, code, answer.Problem.Detail))
+		response := p.expect(api.FrameError)
+		require.Equal(t, code, response.Problem.Code, text)
+		require.Equal(t, int64(5), *response.ID)
+		require.Zero(t, response.Close)
+		require.Contains(t, out.String(), fmt.Sprintf(`msg="request refused" request=the-id path=/q code=%s detail=%q`, code, response.Problem.Detail))
 	}
 	for _, kind := range []string{"ack", "nack", "extend", "release"} {
 		result := p.settle(kind, "", foreign...)

@@ -5,7 +5,7 @@
 //
 //   - A client that sends invalid frames, or does not read, cannot harm other clients or fill
 //     the broker's memory (TestF35NeverReads, TestF35ReadsSlowly, TestBadFrames).
-//   - The server answers commits in order, when they are durable. A refused commit does not
+//   - The server confirms commits in order, when they are durable. A refused commit does not
 //     affect the others (TestCommits).
 //   - If the broker ends the connection of a push consumer, messages that the client reported in handlers keep their
 //     leases (TestShutdownSparesHandlers).
@@ -34,7 +34,7 @@
 // gives up after some seconds. Before that, the subscription is closed, so that its replication
 // point is free at once.
 //
-// A client has 10 s to answer a ping. If the server sent messages before the ping, the client
+// A client has 10 s to respond to a ping. If the server sent messages before the ping, the client
 // has a minute, because it reads the messages first. It gets more time as long as it takes or
 // sends data. A client that does not take a frame within a minute is closed, too, and can
 // resume from its position.

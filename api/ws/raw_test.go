@@ -31,7 +31,7 @@ func (s *site) dialRaw(path string) *rawClient {
 		"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n", path)
 	require.NoError(s.t, err)
 	c := &rawClient{s.t, conn, bufio.NewReader(conn)}
-	require.NoError(s.t, conn.SetDeadline(time.Now().Add(patience)))
+	require.NoError(s.t, conn.SetDeadline(time.Now().Add(timeout)))
 	response, err := http.ReadResponse(c.reader, nil) //nolint:bodyclose // it has none
 	require.NoError(s.t, err)
 	require.Equal(s.t, http.StatusSwitchingProtocols, response.StatusCode)

@@ -34,7 +34,7 @@ func TestHungConsumers(t *testing.T) {
 	}
 	poll := func(queue string) (n int) {
 		for n < 2 {
-			got, err := f.broker.Poll(t.Context(), commands.PollRequest{Queue: queue, Max: 2, Wait: patience})
+			got, err := f.broker.Poll(t.Context(), commands.PollRequest{Queue: queue, Max: 2, Wait: timeout})
 			require.NoError(t, err)
 			require.NotEmpty(t, got)
 			require.Equal(t, 1, got[0].Attempt)
@@ -84,7 +84,7 @@ func TestHungConsumers(t *testing.T) {
 			require.Equal(c, []any{"a", 2, 0, held[0].MessageID}, []any{hung.Client, hung.InFlight, idle.InFlight, list[0].OldestMessageID})
 			require.True(c, list[0].HeldSince.Equal(*hung.HeldSince))
 			require.Nil(c, idle.HeldSince)
-		}, patience, 200*time.Millisecond)
+		}, timeout, 200*time.Millisecond)
 		result := relieve(commands.RelieveRequest{Queue: "shared", Address: "a", Disconnect: true})
 		require.Equal(t, commands.RelieveResult{Connections: 1, Released: 2}, result)
 		p.closed(api.CloseDisconnected, eventstore.ConsumerDisconnected)

@@ -20,7 +20,7 @@ type Config struct {
 	Queues    Queues
 	Logger    *slog.Logger  // default: slog.Default()
 	Ping      time.Duration // time between two pings; default: 20 s
-	Pong      time.Duration // time limit for the answer to a ping; default: 10 s
+	Pong      time.Duration // time limit for the response to a ping; default: 10 s
 	Stuck     time.Duration // time limit for writing a frame; default: 60 s
 	Heartbeat time.Duration // time without messages until the server sends a heartbeat; default: 15 s
 	Budget    *budget.Pool  // memory for frames being read; default: a private pool

@@ -69,7 +69,7 @@ var errGone = errors.New("connection is gone")
 // serve upgrades the connection, and starts a goroutine that serves it. serve then returns,
 // because net/http needs more memory for a running request than an idle session needs. At
 // the end of the session, the goroutine calls done. If serve returns an error, the client
-// has no connection and no answer yet. The caller has to send the error, and done is not
+// has no connection and no response yet. The caller has to send the error, and done is not
 // called.
 func (s *Server) serve(life context.Context, w http.ResponseWriter, r *http.Request, h handler, done func(Summary)) error {
 	ctx, cancel := context.WithCancelCause(context.Background())
@@ -214,11 +214,11 @@ func (s *session) write(ctx context.Context, frame []byte) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	patience := s.server.config.Stuck + time.Duration(len(frame)/slowest)*time.Second
+	timeout := s.server.config.Stuck + time.Duration(len(frame)/slowest)*time.Second
 	if s.stuck == nil {
-		s.stuck = time.AfterFunc(patience, func() { s.end(errTooSlow) })
+		s.stuck = time.AfterFunc(timeout, func() { s.end(errTooSlow) })
 	} else {
-		s.stuck.Reset(patience)
+		s.stuck.Reset(timeout)
 	}
 	defer s.stuck.Stop()
 	began := time.Now()

@@ -38,7 +38,7 @@ func (s *site) over(n int) ws.Summary {
 		}
 		last = s.summaries[n-1]
 		return true
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 	return last
 }
 
@@ -145,7 +145,7 @@ func TestTakeover(t *testing.T) {
 	older.closed(api.ClosePointTaken, eventstore.PointTaken)
 }
 
-// An invalid handshake gets a normal HTTP answer.
+// An invalid handshake gets a normal HTTP response.
 func TestHandshake(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{})
@@ -277,7 +277,7 @@ func TestF35NeverReads(t *testing.T) {
 // The server accepts a slow subscriber as long as it reads.
 func TestF35ReadsSlowly(t *testing.T) {
 	t.Parallel()
-	s := setup(t, ws.Config{Stuck: patience, Ping: 100 * time.Millisecond, Pong: 2 * time.Second})
+	s := setup(t, ws.Config{Stuck: timeout, Ping: 100 * time.Millisecond, Pong: 2 * time.Second})
 	slow := s.dial("/s")
 	slow.expect(api.FrameSubscribed)
 	for range 60 {
@@ -305,7 +305,7 @@ func TestF35ThousandAtOnce(t *testing.T) {
 	clients := make([]*websocket.Conn, count)
 	for i := range clients {
 		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+			ctx, cancel := context.WithTimeout(context.Background(), 2*timeout)
 			defer cancel()
 			conn, _, err := websocket.Dial(ctx, s.url+"/s", nil) //nolint:bodyclose // the library closes it
 			if err != nil {
@@ -328,9 +328,9 @@ func TestF35ThousandAtOnce(t *testing.T) {
 	for _, c := range clients {
 		_ = c.CloseNow()
 	}
-	require.Eventually(t, func() bool { return s.stream.Subscribers() == 0 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return s.stream.Subscribers() == 0 }, timeout, 10*time.Millisecond)
 	require.Equal(t, api.CloseCode(0), s.over(count).Close, "the client went")
-	require.Eventually(t, func() bool { return runtime.NumGoroutine() < before+100 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return runtime.NumGoroutine() < before+100 }, timeout, 10*time.Millisecond)
 }
 
 // Shutdown closes all connections at once, and does not wait for unresponsive clients.
@@ -345,15 +345,15 @@ func TestShutdown(t *testing.T) {
 	for range 24 {
 		s.stream.Publish(large) // fill the socket, which the client does not read either
 	}
-	require.Eventually(t, func() bool { return s.stream.Subscribers() == 21 }, patience, time.Millisecond)
-	answering := s.dial("/s?from=24")
-	answering.expect(api.FrameSubscribed)
+	require.Eventually(t, func() bool { return s.stream.Subscribers() == 21 }, timeout, time.Millisecond)
+	responding := s.dial("/s?from=24")
+	responding.expect(api.FrameSubscribed)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	began := time.Now()
 	require.ErrorIs(t, s.server.Shutdown(ctx), context.DeadlineExceeded)
-	require.Less(t, time.Since(began), patience/2)
-	answering.closed(api.CloseGoingAway, eventstore.ShuttingDown)
+	require.Less(t, time.Since(began), timeout/2)
+	responding.closed(api.CloseGoingAway, eventstore.ShuttingDown)
 	s.dial("/s").closed(api.CloseGoingAway, eventstore.ShuttingDown)
 }
 
@@ -376,7 +376,7 @@ func TestConnectAtShutdown(t *testing.T) {
 				return err
 			})
 		}
-		require.Eventually(t, func() bool { return s.stream.Subscribers() > 0 }, patience, time.Microsecond)
+		require.Eventually(t, func() bool { return s.stream.Subscribers() > 0 }, timeout, time.Microsecond)
 		require.NoError(t, s.server.Shutdown(t.Context()))
 		require.NoError(t, clients.Wait())
 	}

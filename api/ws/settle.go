@@ -94,16 +94,16 @@ func (q *settler) work(ctx context.Context, s *session) {
 		outcomes[0].result, outcomes[0].err = batch[0].do(q.context)
 		all.Wait()
 		for i := range batch {
-			if err := answer(ctx, s, batch[i].id, &outcomes[i]); err != nil {
+			if err := respond(ctx, s, batch[i].id, &outcomes[i]); err != nil {
 				s.end(err) // the remaining settlements continue
 			}
 		}
 	}
 }
 
-// answer sends the result of a settlement. A rejection goes to the client; any other error is returned and ends the
+// respond sends the result of a settlement. A rejection goes to the client; any other error is returned and ends the
 // session.
-func answer(ctx context.Context, s *session, id int64, o *outcome) error {
+func respond(ctx context.Context, s *session, id int64, o *outcome) error {
 	if o.err == nil {
 		r := &o.result
 		if len(r.Failed) > 0 {

@@ -35,8 +35,8 @@ func TestMain(m *testing.M) {
 	os.Exit(dbtest.Main(m, eventstore.SQL, projections.SQL, commands.SQL, replication.SQL))
 }
 
-// patience is the timeout for an expected event.
-const patience = time.Minute
+// timeout is the timeout for an expected event.
+const timeout = time.Minute
 
 const epoch = 7
 
@@ -65,7 +65,7 @@ func setup(t testing.TB, config ws.Config) *site {
 	server.Start()
 	s.url = server.URL
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		require.NoError(t, s.server.Shutdown(ctx))
 		server.Close()
@@ -124,7 +124,7 @@ type client struct {
 
 func (s *site) dial(path string) *client {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	conn, _, err := websocket.Dial(ctx, s.url+path, nil) //nolint:bodyclose // the library closes it
 	require.NoError(s.t, err)
@@ -153,7 +153,7 @@ type frame struct {
 
 func (c *client) read() (f frame) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	_, data, err := c.conn.Read(ctx)
 	require.NoError(c.t, err)
@@ -188,7 +188,7 @@ func (c *client) messages(n int) (list []api.StreamMessage) {
 
 func (c *client) send(text string) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	require.NoError(c.t, c.conn.Write(ctx, websocket.MessageText, []byte(text)))
 }
@@ -196,7 +196,7 @@ func (c *client) send(text string) {
 // closed reads the error frame, if the close code has one, and then the close code.
 func (c *client) closed(code api.CloseCode, reason eventstore.Code) (last frame) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 
 	for {

@@ -62,7 +62,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// Commits move the point one after another. A refused commit gets an answer, and changes
+// Commits move the point one after another. A refused commit gets a response, and changes
 // nothing.
 func TestCommits(t *testing.T) {
 	t.Parallel()
@@ -98,7 +98,7 @@ func TestCommits(t *testing.T) {
 	for _, offset := range []string{"3", "99", "4", "0", "98"} {
 		c.send(`{"type":"commit","offset":` + offset + `}`)
 	}
-	require.Eventually(t, func() bool { return s.stream.Committed("p") == 5 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return s.stream.Committed("p") == 5 }, timeout, time.Millisecond)
 	refused := 0
 	for refused < 3 {
 		if f := c.read(); f.Type == api.FrameError {
@@ -111,7 +111,7 @@ func TestCommits(t *testing.T) {
 	c.closed(api.CloseInternal, eventstore.Internal)
 }
 
-// Thousands of fast commits get fewer answers, but the last one always gets its answer.
+// Thousands of fast commits get fewer responses, but the last one always gets its response.
 func TestCommitsInARow(t *testing.T) {
 	t.Parallel()
 	s := setup(t, ws.Config{})

@@ -33,7 +33,7 @@ func TestFollowOneMessage(t *testing.T) {
 	broker.Leat("channel", "declare", "orders", "--mode", "fifo", "--lease", "1m")
 	refused := broker.Exits(exitFailed, "", "channel", "declare", "orders")
 	require.Contains(t, refused.Errs, "channel_conflict")
-	require.Eventually(t, func() bool { return broker.Line("request refused")["code"] == "channel_conflict" }, clitest.Patience, time.Millisecond)
+	require.Eventually(t, func() bool { return broker.Line("request refused")["code"] == "channel_conflict" }, clitest.Timeout, time.Millisecond)
 
 	// Publish from the command line and over HTTP.
 	broker.Leat("publish", "orders", `{"order": 4711}`, "--key", "customer-1", "--header", "traceId=a1")
@@ -42,7 +42,7 @@ func TestFollowOneMessage(t *testing.T) {
 	listed := clitest.Value[api.ChannelList](broker, "channel", "list")
 	require.EqualValues(t, 3, listed.Channels[0].Counts.Ready)
 	require.Contains(t, broker.Leat("peek", "orders"), "customer-2")
-	require.Eventually(t, func() bool { return strings.Contains(broker.Log(), `"level":"DEBUG","msg":"request"`) }, clitest.Patience, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(broker.Log(), `"level":"DEBUG","msg":"request"`) }, clitest.Timeout, time.Millisecond)
 
 	// The first message is leased, rejected, and found among the dead letters.
 	first := broker.Take("orders")

@@ -64,7 +64,7 @@ func (c *converter) policies() {
 	for _, p := range c.Policies {
 		about, definition := label("policy", p.Name, p.VHost), ParseArguments(p.Definition)
 		for key, value := range definition {
-			if rule := brokenRule(key, value); rule != "" {
+			if rule := policyEntryError(key, value); rule != "" {
 				c.note(key+" was left out: "+rule, about)
 				delete(definition, key)
 			}

@@ -29,7 +29,7 @@ func Compile(text string) (Pattern, error) {
 	if len(text) > maxPattern || !check.Storable(text) {
 		return never, fmt.Errorf("must be text of at most %d bytes", maxPattern)
 	}
-	if tree, err := syntax.Parse(text, syntax.Perl); err == nil && writtenOut(tree) <= len(text)+maxRepeated {
+	if tree, err := syntax.Parse(text, syntax.Perl); err == nil && expandedSize(tree) <= len(text)+maxRepeated {
 		if linear, err := regexp.Compile(text); err == nil {
 			return linear.MatchString, nil
 		}
@@ -48,15 +48,15 @@ func Compile(text string) (Pattern, error) {
 	}, nil
 }
 
-// writtenOut estimates the instruction count of an expression with its repetitions expanded. The parser limits the
+// expandedSize estimates the instruction count of an expression with its repetitions expanded. The parser limits the
 // product of nested counts.
-func writtenOut(tree *syntax.Regexp) int {
+func expandedSize(tree *syntax.Regexp) int {
 	size := 0
 	if tree.Op == syntax.OpLiteral {
 		size = len(tree.Rune)
 	}
 	for _, sub := range tree.Sub {
-		size += writtenOut(sub)
+		size += expandedSize(sub)
 	}
 	return max(size, 1) * max(tree.Min, tree.Max, 1)
 }

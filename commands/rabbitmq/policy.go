@@ -42,15 +42,15 @@ func newPolicy(name string, s spec.VHostPolicy) (p policy, invalid *ArgumentErro
 		return p, &ArgumentError{"definition", "must be an object of policy keys"}
 	}
 	for _, key := range slices.Sorted(maps.Keys(p.definition)) {
-		if rule := brokenRule(key, p.definition[key]); rule != "" {
+		if rule := policyEntryError(key, p.definition[key]); rule != "" {
 			return p, &ArgumentError{"definition." + key, rule}
 		}
 	}
 	return p, nil
 }
 
-// brokenRule says what is wrong with an entry of a definition, or returns "".
-func brokenRule(key string, value any) string {
+// policyEntryError says what is wrong with an entry of a definition, or returns "".
+func policyEntryError(key string, value any) string {
 	arguments := map[string]any{"x-dead-letter-exchange": "x", "x-dead-letter-routing-key": "k"} // either argument may require the other
 	switch {
 	case slices.Contains(ignored, key):

@@ -46,7 +46,7 @@ func (m *Manifest) lastErasure() eventstore.Position {
 
 // CheckErasable is like Eraser.Check, but also fails if any file is damaged.
 func CheckErasable(ctx context.Context, from Source, dir string) (closed bool, err error) {
-	store, m, err := openFilled(ctx, dir)
+	store, m, err := openNonEmpty(ctx, dir)
 	if err != nil {
 		return false, err
 	}

@@ -90,7 +90,7 @@ func RewriteIndexes(ctx context.Context, location string, forge bool) error {
 
 // VerifyIndexes is the part of Verify that needs no seals.
 func VerifyIndexes(ctx context.Context, location string) error {
-	dir, m, err := openFilled(ctx, location)
+	dir, m, err := openNonEmpty(ctx, location)
 	for i := 0; err == nil && i < len(m.Files); i++ {
 		err = m.Files[i].verifyIndex(dir)
 	}

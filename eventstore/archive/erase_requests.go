@@ -42,7 +42,7 @@ func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*r
 	var failures []error
 	for _, r := range requests {
 		if err := b.record(ctx, r); err != nil {
-			if failures = append(failures, err); hopeless(ctx, err) {
+			if failures = append(failures, err); affectsAllRequests(ctx, err) {
 				return nil, errors.Join(failures...)
 			}
 		} else if r.Due {
@@ -51,7 +51,7 @@ func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*r
 	}
 	if err := b.apply(ctx, done, nil); err != nil {
 		failures = append(failures, err)
-		done = slices.DeleteFunc(done, func(r *request) bool { return hopeless(ctx, err) || b.torn != nil || !b.applyAlone(ctx, r) })
+		done = slices.DeleteFunc(done, func(r *request) bool { return affectsAllRequests(ctx, err) || b.torn != nil || !b.applyAlone(ctx, r) })
 	}
 	if b.torn != nil { // only the sweep of the next run can make sure that the old file is gone
 		return nil, b.torn
@@ -64,8 +64,8 @@ func (w *session) carryOut(ctx context.Context, log ErasingSource, requests []*r
 	return done, errors.Join(failures...)
 }
 
-// hopeless reports whether an error would also make every other request fail.
-func hopeless(ctx context.Context, err error) bool {
+// affectsAllRequests reports whether an error would also make every other request fail.
+func affectsAllRequests(ctx context.Context, err error) bool {
 	return ctx.Err() != nil || errors.Is(err, ErrUnavailable)
 }
 

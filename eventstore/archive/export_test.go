@@ -2,17 +2,17 @@ package archive
 
 import "testing"
 
-var realGroupRows, realBlockBytes, realKeptBlocks = groupRows, blockBytes, keptBlocks
+var realGroupRows, realBlockBytes, realKeptBlocks = groupRows, blockBytes, cachedBlocks
 
 func init() { useSmallSizes() }
 
 // Tests write row groups of a hundredth of the rows, and blocks of a hundredth of the bytes. A reader keeps few of them.
-func useSmallSizes() { groupRows, blockBytes, keptBlocks = realGroupRows/100, realBlockBytes/100, 10 }
+func useSmallSizes() { groupRows, blockBytes, cachedBlocks = realGroupRows/100, realBlockBytes/100, 10 }
 
 // UseRealSizes gives a benchmark the sizes that a broker uses.
 func UseRealSizes(b *testing.B) {
 	b.Helper()
-	groupRows, blockBytes, keptBlocks = realGroupRows, realBlockBytes, realKeptBlocks
+	groupRows, blockBytes, cachedBlocks = realGroupRows, realBlockBytes, realKeptBlocks
 	b.Cleanup(useSmallSizes)
 }
 

@@ -18,7 +18,7 @@ import (
 // Read visits the events from position first to position last, each with its line. 0 means no
 // bound. Read checks the digest of a file before it visits the events of the file.
 func Read(dir string, first, last eventstore.Position, visit func(e *wire.Event, line []byte) (more bool, err error)) error {
-	store, m, err := openFilled(context.Background(), dir)
+	store, m, err := openNonEmpty(context.Background(), dir)
 	if _, one := errors.AsType[*fileError](err); one { // tolerate missing files outside the requested range
 		err = m.checkRange(store, first, last)
 	}
@@ -85,8 +85,8 @@ func Reach(ctx context.Context, dir string) error {
 	return err
 }
 
-// openFilled is Open for an archive that must have files.
-func openFilled(ctx context.Context, location string) (dir storage.Store, m Manifest, err error) {
+// openNonEmpty is Open for an archive that must have files.
+func openNonEmpty(ctx context.Context, location string) (dir storage.Store, m Manifest, err error) {
 	if dir, err = storage.At(ctx, location); err == nil {
 		m, err = filled(dir)
 	}

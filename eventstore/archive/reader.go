@@ -17,15 +17,15 @@ import (
 
 // The maximum number of concurrent lookups per Reader, and how long further ones wait.
 const (
-	readers        = 2
-	readerPatience = 30 * time.Second
+	readers       = 2
+	readerTimeout = 30 * time.Second
 )
 
-// keptBlocks is how many index entries a Reader caches between lookups. Each takes a few KiB. Tests lower it.
-var keptBlocks int64 = 20_000
+// cachedBlocks is how many index entries a Reader caches between lookups. Each takes a few KiB. Tests lower it.
+var cachedBlocks int64 = 20_000
 
-// mostBlocks limits the cached index entries during a lookup.
-const mostBlocks = 50_000
+// maxCachedBlocks limits the cached index entries during a lookup.
+const maxCachedBlocks = 50_000
 
 // Sizes of a Reader's caches of decoded events, compressed chunks and trees. A flow proof does one lookup per message,
 // and most of these need the same data.
@@ -95,14 +95,14 @@ func checkFilled(dir storage.Store) error {
 
 // Read calls use with the archive as it is now. If an erasure replaces a file meanwhile, it calls use again.
 func (r *Reader) Read(ctx context.Context, use func(*Snapshot) error) error {
-	patience := time.NewTimer(readerPatience)
-	defer patience.Stop()
+	timeout := time.NewTimer(readerTimeout)
+	defer timeout.Stop()
 	select {
 	case r.slots <- struct{}{}:
 		defer func() { <-r.slots }()
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-patience.C:
+	case <-timeout.C:
 		busy := eventstore.NewError(eventstore.Overloaded, "Too many requests are reading the archive; try again soon.")
 		busy.RetryAfter = time.Second
 		return busy
@@ -151,7 +151,7 @@ func (r *Reader) snapshot(ctx context.Context, stale bool) (*Snapshot, error) {
 		}
 		r.manifest = m
 	}
-	if r.indexed.Load() > keptBlocks {
+	if r.indexed.Load() > cachedBlocks {
 		r.forgetIndexes(r.files)
 		r.forgetEvents()
 	}

@@ -61,7 +61,7 @@ func NewRestore(ctx context.Context, config RestoreConfig) (r *Restore, err erro
 		config.Progress = func(string, int64, int64) {}
 	}
 	r = &Restore{config: config}
-	if r.dir, r.manifest, err = openFilled(ctx, config.Dir); err != nil {
+	if r.dir, r.manifest, err = openNonEmpty(ctx, config.Dir); err != nil {
 		return nil, err
 	}
 	r.result.From = r.manifest.completeFrom()

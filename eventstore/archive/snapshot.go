@@ -129,7 +129,7 @@ func (s *Snapshot) index(f *indexedFile) (*index, error) {
 	if err != nil {
 		return nil, s.failed(err)
 	}
-	if s.reader.indexed.Load() > mostBlocks {
+	if s.reader.indexed.Load() > maxCachedBlocks {
 		s.reader.forgetIndexes(s.files)
 	}
 	if known := f.summary.Load(); known == nil || !known.detailed() {

@@ -63,7 +63,7 @@ type verifier struct {
 
 // Verify checks an archive without a broker or a database. Its errors name the file.
 func Verify(ctx context.Context, config VerifyConfig) (Verified, error) {
-	dir, m, err := openFilled(ctx, config.Dir)
+	dir, m, err := openNonEmpty(ctx, config.Dir)
 	if err != nil {
 		return Verified{}, err
 	}

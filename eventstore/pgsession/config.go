@@ -32,8 +32,8 @@ type Config struct {
 	prepares bool                     // the URL asks for named prepared statements, even through a pooler
 	preamble atomic.Pointer[preamble] // nil until a pooler is detected
 
-	patience patience
-	probing  sync.Mutex
+	timeout timeout
+	probing sync.Mutex
 
 	writes    bool     // connections must go to a primary
 	primaries sync.Map // see primaryOf
@@ -64,7 +64,7 @@ func ParseStandby(url string) (*Config, error) {
 	// Connections that were opened together must not expire together: each new session has to plan the functions again.
 	pool.MaxConnLifetimeJitter = cmp.Or(pool.MaxConnLifetimeJitter, pool.MaxConnLifetime)
 	// An idle connection that has gone silent must not block a caller without a deadline.
-	pool.PingTimeout = cmp.Or(pool.PingTimeout, connectWithin)
+	pool.PingTimeout = cmp.Or(pool.PingTimeout, defaultConnectTimeout)
 	pool.BeforeConnect = func(_ context.Context, config *pgx.ConnConfig) error {
 		c.adapt(config)
 		return nil
@@ -98,7 +98,7 @@ func parse(url string) (*Config, error) {
 		sized:    raw.RuntimeParams["pool_max_conns"] != "",
 		prepares: raw.RuntimeParams["default_query_exec_mode"] == "cache_statement",
 
-		patience: defaultPatience,
+		timeout: defaultTimeout,
 	}
 	c.Pool, err = pgxpool.ParseConfig(url)
 	if err == nil && raw.RuntimeParams["pool_max_conn_lifetime"] == "" {

@@ -2,6 +2,6 @@ package pgsession
 
 import "time"
 
-func (c *Config) SetPatience(probeEvery, blindFor time.Duration) {
-	c.patience = patience{probeEvery, blindFor}
+func (c *Config) SetTimeouts(probeEvery, blindFor time.Duration) {
+	c.timeout = timeout{probeEvery, blindFor}
 }

@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// connectWithin is the connect timeout per host, if the URL has no connect_timeout. The next host is tried after
+	// defaultConnectTimeout is the connect timeout per host, if the URL has no connect_timeout. The next host is tried after
 	// it.
-	connectWithin = 5 * time.Second
+	defaultConnectTimeout = 5 * time.Second
 	// deadAfter is how long a host may be unresponsive before its connections are closed.
 	deadAfter = 10 * time.Second
 )
@@ -21,14 +21,14 @@ const (
 //   - A host that dies silently is detected within seconds rather than minutes.
 //   - A session is closed if it can no longer write, or if a commit was not replicated as required.
 func Survive(config *pgconn.Config) {
-	config.OnPgError, config.OnNotice = keep, doubt
+	config.OnPgError, config.OnNotice = keep, closeIfUnreplicated
 	if config.ConnectTimeout == 0 {
-		config.ConnectTimeout = connectWithin
+		config.ConnectTimeout = defaultConnectTimeout
 	}
 	dialer := net.Dialer{
 		Timeout:         config.ConnectTimeout,
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadAfter / 2, Interval: deadAfter / 4, Count: 3},
-		Control:         giveUpAfter(deadAfter),
+		Control:         tcpUserTimeout(deadAfter),
 	}
 	config.DialFunc = dialer.DialContext
 }
@@ -53,10 +53,10 @@ func keep(_ *pgconn.PgConn, err *pgconn.PgError) bool {
 	return err.SeverityUnlocalized != "FATAL" && err.Code != "25006" && !Recovering(err)
 }
 
-// doubt closes a session if an operator has cancelled its wait for the synchronous standby. PostgreSQL
+// closeIfUnreplicated closes a session if an operator has cancelled its wait for the synchronous standby. PostgreSQL
 // only warns, and reports success. The caller then gets the error of a lost connection, which says that
 // the outcome is not known.
-func doubt(conn *pgconn.PgConn, notice *pgconn.Notice) {
+func closeIfUnreplicated(conn *pgconn.PgConn, notice *pgconn.Notice) {
 	if notice.Routine == "SyncRepWaitForLSN" {
 		_ = conn.Close(context.Background()) // it only fails if the connection is lost
 	}

@@ -7,5 +7,5 @@ import (
 	"time"
 )
 
-// giveUpAfter does nothing here, because TCP_USER_TIMEOUT exists only on Linux.
-func giveUpAfter(time.Duration) func(network, address string, c syscall.RawConn) error { return nil }
+// tcpUserTimeout does nothing here, because TCP_USER_TIMEOUT exists only on Linux.
+func tcpUserTimeout(time.Duration) func(network, address string, c syscall.RawConn) error { return nil }

@@ -75,7 +75,7 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func
 	resolved := map[string][]string{}
 	lookup, dial, timeout := config.LookupFunc, config.DialFunc, config.ConnectTimeout
 	config.LookupFunc = func(ctx context.Context, host string) ([]string, error) {
-		ctx, cancel := context.WithTimeout(ctx, max(timeout, connectWithin)) // pgx resolves all hosts before it tries one
+		ctx, cancel := context.WithTimeout(ctx, max(timeout, defaultConnectTimeout)) // pgx resolves all hosts before it tries one
 		defer cancel()
 		ips, err := lookup(ctx, host)
 		resolved[host] = ips
@@ -88,7 +88,7 @@ func (c *Config) followPrimary(config *pgconn.Config) (l *link, established func
 		case !l.open.Load():
 			l.place = placeOf(address, hosts, resolved)
 		case len(hosts) > 1:
-			time.AfterFunc(connectWithin, func() { c.checkCancel(l) })
+			time.AfterFunc(defaultConnectTimeout, func() { c.checkCancel(l) })
 		}
 		conn, err := dial(ctx, network, address)
 		if err == nil {

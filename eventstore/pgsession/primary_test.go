@@ -33,7 +33,7 @@ func poolOver(t *testing.T, login *pgx.ConnConfig, first, second *dbtest.Proxy, 
 	config, err := pgsession.Parse(fmt.Sprintf("postgres://%s,%s/%s?sslmode=disable", first.Addr(), second.Addr(), login.Database))
 	require.NoError(t, err)
 	config.Pool.ConnConfig.User, config.Pool.ConnConfig.Password = login.User, login.Password
-	config.SetPatience(probes, time.Hour)
+	config.SetTimeouts(probes, time.Hour)
 	var attempts atomic.Int32
 	dial := config.Pool.ConnConfig.DialFunc
 	config.Pool.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -70,7 +70,7 @@ func TestRequestsLeaveAHungPrimary_System(t *testing.T) {
 	hungLast, _ := poolOver(t, login, promoted, hung, probeEvery)
 	neverProbes, _ := poolOver(t, login, hung, promoted, time.Hour)
 	waiting := []*pgx.Conn{acquire(t, hungFirst), acquire(t, hungLast), acquire(t, neverProbes)}
-	impatient := acquire(t, neverProbes)
+	failFast := acquire(t, neverProbes)
 
 	hung.Silence()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -82,7 +82,7 @@ func TestRequestsLeaveAHungPrimary_System(t *testing.T) {
 	dbtest.Promote(t, standby)
 	short, stop := context.WithTimeout(ctx, 200*time.Millisecond)
 	defer stop()
-	require.Error(t, impatient.Ping(short)) // its cancel request gets no response, which is the third pool's only hint
+	require.Error(t, failFast.Ping(short)) // its cancel request gets no response, which is the third pool's only hint
 	for range waiting {
 		err := <-failures
 		require.ErrorContains(t, err, "another server has become the primary")

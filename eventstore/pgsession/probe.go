@@ -55,11 +55,11 @@ select case when $2 then ` + serverStart + ` = $3 and $1::bigint is not null els
 // one end.
 func (c *Config) probe(s session) verdict {
 	// Each host has its own timeout, so that one which hangs does not use up the time of the others.
-	conn, err := c.connect(context.Background(), "leat probe", min(cmp.Or(c.Pool.ConnConfig.ConnectTimeout, connectWithin), connectWithin))
+	conn, err := c.connect(context.Background(), "leat probe", min(cmp.Or(c.Pool.ConnConfig.ConnectTimeout, defaultConnectTimeout), defaultConnectTimeout))
 	if err != nil {
 		return unknown
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), connectWithin)
+	ctx, cancel := context.WithTimeout(context.Background(), defaultConnectTimeout)
 	defer cancel()
 	defer conn.Close(ctx)
 	var (
@@ -67,7 +67,7 @@ func (c *Config) probe(s session) verdict {
 		sameServer, atWork bool
 	)
 	batch.Queue(`select set_config('role', 'none', true)`) // a role that the login acts as cannot see its wait events
-	batch.Queue(workingSQL, s.pid, s.standby, s.started, c.patience.probeEvery/2).QueryRow(func(row pgx.Row) error {
+	batch.Queue(workingSQL, s.pid, s.standby, s.started, c.timeout.probeEvery/2).QueryRow(func(row pgx.Row) error {
 		return row.Scan(&sameServer, &atWork)
 	})
 	switch err := conn.SendBatch(ctx, &batch).Close(); {
@@ -80,13 +80,13 @@ func (c *Config) probe(s session) verdict {
 	}
 }
 
-// patience holds the intervals and limits for detecting a lost response.
-type patience struct {
+// timeout holds the intervals and limits for detecting a lost response.
+type timeout struct {
 	probeEvery time.Duration
 	blindFor   time.Duration // how long to wait if all probes are inconclusive
 }
 
-var defaultPatience = patience{probeEvery: 10 * time.Second, blindFor: 10 * time.Minute}
+var defaultTimeout = timeout{probeEvery: 10 * time.Second, blindFor: 10 * time.Minute}
 
 // A request may still be in the buffers of the kernel and of proxies long after it was written. Meanwhile its session
 // waits for the client, just as if the request was lost.

@@ -126,7 +126,7 @@ func (w *watchedWire) follow(data []byte) {
 // schedule starts the periodic checks, unless they are already running.
 func (w *watchedWire) schedule() {
 	if !w.checking.Load() && w.checking.CompareAndSwap(false, true) {
-		w.checkLater(wait{read: w.reads.Load(), since: time.Now()}, w.config.patience.probeEvery/2)
+		w.checkLater(wait{read: w.reads.Load(), since: time.Now()}, w.config.timeout.probeEvery/2)
 	}
 }
 
@@ -163,12 +163,12 @@ func (w *watchedWire) check(last wait) {
 	case found == abandoned && last.suspect && overdue > 0:
 		w.fail(errAbandoned)
 		return
-	case overdue > w.config.patience.blindFor:
+	case overdue > w.config.timeout.blindFor:
 		w.fail(errOverdue)
 		return
 	}
 	last.suspect = found == abandoned
-	w.checkLater(last, w.config.patience.probeEvery)
+	w.checkLater(last, w.config.timeout.probeEvery)
 }
 
 func (w *watchedWire) probe(last wait) verdict {

@@ -37,7 +37,7 @@ func watchedAt(t *testing.T, server *pgx.ConnConfig, parameters string, blindFor
 	config, err := pgsession.Parse(fmt.Sprintf("postgres://%s/%s?sslmode=disable%s", proxy.Addr(), server.Database, parameters))
 	require.NoError(t, err)
 	config.Pool.ConnConfig.User, config.Pool.ConnConfig.Password = server.User, server.Password
-	config.SetPatience(probeEvery, blindFor)
+	config.SetTimeouts(probeEvery, blindFor)
 	_, err = config.Fit(t.Context()) // Fit detects a pooler
 	require.NoError(t, err)
 	pool, err := pgxpool.NewWithConfig(t.Context(), config.Pool)
@@ -182,7 +182,7 @@ func TestSlowUploadStays(t *testing.T) {
 	_, url := dbtest.NewURL(t)
 	config, err := pgsession.Parse(url)
 	require.NoError(t, err)
-	config.SetPatience(probeEvery, time.Hour)
+	config.SetTimeouts(probeEvery, time.Hour)
 	dial := config.Pool.ConnConfig.DialFunc
 	config.Pool.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)

@@ -81,7 +81,7 @@ func start(t testing.TB, dir string, settings map[string]string) *pgserver.Serve
 	server, err := pgserver.Start(t.Context(), config(dir, settings))
 	require.NoError(t, err)
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		require.NoError(t, server.Stop(ctx))
 	})
@@ -90,7 +90,7 @@ func start(t testing.TB, dir string, settings map[string]string) *pgserver.Serve
 
 // prepareCluster runs initdb and the migrations, and returns the folder of the stopped server.
 func (e *environment) prepareCluster() (dir string, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	if e.prepared, err = makeFolder(inMemory()); err != nil {
 		return "", err

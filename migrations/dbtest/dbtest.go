@@ -27,8 +27,8 @@ import (
 // URLEnv names the environment variable with the URL of a server for the tests.
 const URLEnv = "LEAT_TEST_DATABASE_URL"
 
-// patience is the default deadline for work that has none of its own.
-const patience = 2 * time.Minute
+// timeout is the default deadline for work that has none of its own.
+const timeout = 2 * time.Minute
 
 // shared belongs to all tests of this binary.
 var shared environment
@@ -129,7 +129,7 @@ func (e *environment) open() error {
 		return errors.New("the package needs a TestMain that calls dbtest.Main")
 	}
 	e.once.Do(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		e.err = e.start(ctx)
 	})
@@ -188,7 +188,7 @@ func (e *environment) migrate(ctx context.Context, pool *pgxpool.Pool) error {
 
 // close stops the server. A server from URLEnv keeps running, and only loses the template.
 func (e *environment) close() error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	var errs []error
 	if e.admin != nil {
@@ -208,7 +208,7 @@ func (e *environment) clone(t testing.TB, template string) *pgxpool.Pool {
 	name := newName()
 	require.NoError(t, e.create(t.Context(), name, template))
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		require.NoError(t, e.drop(ctx, name))
 	})
@@ -256,7 +256,7 @@ func (e *environment) connect(ctx context.Context, database string) (*pgxpool.Po
 		return nil, err
 	}
 	config.MaxConns = 10
-	config.ConnConfig.ConnectTimeout, config.PingTimeout = patience, patience // long timeouts, so that a busy machine is not mistaken for a dead server
+	config.ConnConfig.ConnectTimeout, config.PingTimeout = timeout, timeout // long timeouts, so that a busy machine is not mistaken for a dead server
 	return pgxpool.NewWithConfig(ctx, config)
 }
 

@@ -24,9 +24,9 @@ func TestNew(t *testing.T) {
 			pool := dbtest.New(t)
 			_, err := pool.Exec(t.Context(), "create table leat.mine (id int)")
 			require.NoError(t, err)
-			var answer int
-			require.NoError(t, pool.QueryRow(t.Context(), "select leat.answer()").Scan(&answer))
-			require.Equal(t, 42, answer)
+			var response int
+			require.NoError(t, pool.QueryRow(t.Context(), "select leat.answer()").Scan(&response))
+			require.Equal(t, 42, response)
 		})
 	}
 }

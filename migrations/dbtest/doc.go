@@ -29,7 +29,7 @@
 // make test-system runs it.
 //
 // Tests are short by default, so that CI takes minutes: testing.Short is true, and Rounds
-// answers the smaller number. make test-full runs them in full, with -short=false.
+// returns the smaller number. make test-full runs them in full, with -short=false.
 //
 // Main also fails if goroutines are left at the end.
 package dbtest

@@ -71,7 +71,7 @@ func await(t testing.TB, primary *pgserver.Server) {
 		var follows bool
 		err := conn.QueryRow(t.Context(), `select exists (select from pg_stat_replication where sync_state = 'sync')`).Scan(&follows)
 		return err == nil && follows
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 }
 
 // Promote makes a standby the primary. Its commits wait for no other server.

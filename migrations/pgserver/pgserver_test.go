@@ -55,14 +55,14 @@ func start(t *testing.T, cfg pgserver.Config) *pgserver.Server {
 }
 
 // ask runs a query that returns one text.
-func ask(ctx context.Context, address, query string) (answer string, err error) {
+func ask(ctx context.Context, address, query string) (response string, err error) {
 	conn, err := pgx.Connect(ctx, address)
 	if err != nil {
 		return "", err
 	}
 	defer func() { err = errors.Join(err, conn.Close(ctx)) }()
-	err = conn.QueryRow(ctx, query).Scan(&answer)
-	return answer, err
+	err = conn.QueryRow(ctx, query).Scan(&response)
+	return response, err
 }
 
 // keepWord stores a word, which requireWord looks for.
@@ -255,15 +255,15 @@ func TestAddressIsKept_System(t *testing.T) {
 	other := start(t, cfg)
 	require.NotEqual(t, port, other.TCPURL())
 	require.Contains(t, other.URL(), url.QueryEscape(folder))
-	requireAnswer(t, other.URL())
-	requireAnswer(t, other.TCPURL())
+	requireResponse(t, other.URL())
+	requireResponse(t, other.TCPURL())
 	socket = other.URL()
 	require.NoError(t, errors.Join(taken.Close(), other.Stop(t.Context())))
 	require.NoDirExists(t, folder)
 	require.Equal(t, socket, start(t, cfg).URL(), "the new port is kept, too")
 }
 
-func requireAnswer(t *testing.T, address string) {
+func requireResponse(t *testing.T, address string) {
 	t.Helper()
 	_, err := ask(t.Context(), address, "select ''")
 	require.NoError(t, err)
@@ -288,7 +288,7 @@ func TestFailure_System(t *testing.T) {
 	}, 20*time.Second, 20*time.Millisecond)
 	require.NoError(t, os.WriteFile(conf, good, 0o600))
 	require.Eventually(t, func() bool { return s.Failure() == nil }, 20*time.Second, 20*time.Millisecond)
-	requireAnswer(t, s.URL())
+	requireResponse(t, s.URL())
 	require.NoError(t, s.Stop(t.Context()))
 	require.NoError(t, <-ended)
 }

@@ -155,7 +155,7 @@ func (t *tail) copy(from io.Reader, log *slog.Logger) {
 // diskFull is how the system reports a full disk.
 const diskFull = "No space left on device"
 
-// notReady begins the server's answer to a client that connects too early. waitReady is
+// notReady begins the server's response to a client that connects too early. waitReady is
 // such a client.
 const notReady = "FATAL:  the database system is "
 

@@ -9,8 +9,8 @@ import (
 	"leat/eventstore/supervise"
 )
 
-// leastWait is the wait after a first error. It doubles with each further error.
-const leastWait = 50 * time.Millisecond
+// minBackoff is the wait after a first error. It doubles with each further error.
+const minBackoff = 50 * time.Millisecond
 
 // errNothingFetched represents a read error that watermill's subscriber reports as "no messages".
 var errNothingFetched = errors.New("the log could not be read: no result and no error")
@@ -26,7 +26,7 @@ type backoff struct {
 
 // task returns the supervisor for one part of the service.
 func (c Config) task(name string) *supervise.Task {
-	return &supervise.Task{Name: name, Logger: c.Logger, Backoff: supervise.Backoff{Min: leastWait, Max: c.mostWait}}
+	return &supervise.Task{Name: name, Logger: c.Logger, Backoff: supervise.Backoff{Min: minBackoff, Max: c.mostWait}}
 }
 
 // HandleError examines the last transaction's outcome. It ignores noMsg, which the subscriber also sets after a failed

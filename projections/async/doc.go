@@ -41,7 +41,7 @@
 //
 // The subscriber (v4.1.2) would, by itself:
 //
-//   - treat an error of fetching as "no messages". nextSQL always answers a row, and
+//   - treat an error of fetching as "no messages". nextSQL always returns a row, and
 //     backoff notices if the row is missing (TestWatermillHidesErrorsOfFetching);
 //   - only log an error of a commit. batchTx keeps the error for backoff
 //     (TestWatermillHidesErrorsOfCommits);

@@ -130,7 +130,7 @@ func (Failures) Apply(ctx context.Context, tx pgx.Tx, r Range) error {
 // fails reports whether failuresSQL counts the event.
 //
 // kinds: fails
-func fails(h happened) bool {
+func fails(h batchEvent) bool {
 	return h.Kind == eventstore.MessageRetried || h.Kind == eventstore.MessageLeaseExpired ||
 		(h.Kind == eventstore.MessageDeadLettered && h.Reason != "circuit_open")
 }

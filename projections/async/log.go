@@ -38,9 +38,9 @@ from (
     group by e.channel_id, e.at, e.due_at
 ) g`
 
-// happened is any message event other than a publish, or a channel deletion. A corrupt event is read without IDs
+// batchEvent is any message event other than a publish, or a channel deletion. A corrupt event is read without IDs
 // instead of failing, because some projections do not need them.
-type happened struct {
+type batchEvent struct {
 	Position eventstore.Position
 	At       time.Time
 	Start    time.Time // for copies: when they become deliverable
@@ -87,7 +87,7 @@ order by e.position`
 type events struct {
 	after, upTo eventstore.Position
 	first       []published
-	then        []happened
+	then        []batchEvent
 }
 
 // read returns the events of the range. All projections that take a batch share them.
@@ -100,7 +100,7 @@ func (r Range) read(ctx context.Context, tx pgx.Tx) (*events, error) {
 	if e.first, err = collectRange[published](ctx, tx, publishedSQL, r); err != nil {
 		return nil, err
 	}
-	if e.then, err = collectRange[happened](ctx, tx, happenedSQL, r); err != nil {
+	if e.then, err = collectRange[batchEvent](ctx, tx, happenedSQL, r); err != nil {
 		return nil, err
 	}
 	*r.events = e
@@ -118,7 +118,7 @@ func collectRange[T any](ctx context.Context, tx pgx.Tx, sql string, r Range) ([
 
 // ids returns the messages of the event. If they leave their queue, those in ranges are left out: there may be millions
 // of them, and a range can be removed as a whole.
-func (h *happened) ids() iter.Seq[int64] {
+func (h *batchEvent) ids() iter.Seq[int64] {
 	return func(yield func(int64) bool) {
 		for _, id := range h.IDs {
 			if !yield(id) {
@@ -136,7 +136,7 @@ func (h *happened) ids() iter.Seq[int64] {
 }
 
 // count returns the number of messages of the event.
-func (h *happened) count() int64 {
+func (h *batchEvent) count() int64 {
 	n := int64(len(h.IDs))
 	for i := range h.Lows {
 		n += h.Highs[i] - h.Lows[i] + 1

@@ -82,7 +82,7 @@ type fold struct {
 }
 
 // newFold finds the rows that a batch changes.
-func newFold(first []published, then []happened) *fold {
+func newFold(first []published, then []batchEvent) *fold {
 	f := &fold{minutes: map[minuteKey]*minute{}, totals: totals{}, pending: pending{}}
 	for i := range first {
 		p := &first[i]
@@ -97,7 +97,7 @@ func newFold(first []published, then []happened) *fold {
 	return f
 }
 
-func (f *fold) touches(h *happened) {
+func (f *fold) touches(h *batchEvent) {
 	if h.Kind == eventstore.ChannelDeleted {
 		f.deleted = append(f.deleted, h.Channel)
 		return
@@ -120,7 +120,7 @@ func (f *fold) touches(h *happened) {
 
 // follows reports whether an event affects a tracked queue message: its arrival, change, first delivery,
 // dead-lettering, recovery or removal.
-func (f *fold) follows(h *happened) bool {
+func (f *fold) follows(h *batchEvent) bool {
 	switch h.Kind {
 	case eventstore.MessageCopied:
 		return h.Queue
@@ -140,7 +140,7 @@ func (f *fold) touch(channel eventstore.ChannelID, at time.Time) *minute {
 }
 
 // fold counts the events of the batch.
-func (f *fold) fold(first []published, then []happened) error {
+func (f *fold) fold(first []published, then []batchEvent) error {
 	for i := range first {
 		p := &first[i]
 		m := f.touch(p.Channel, p.At)
@@ -158,7 +158,7 @@ func (f *fold) fold(first []published, then []happened) error {
 	return nil
 }
 
-func (f *fold) one(h *happened) error {
+func (f *fold) one(h *batchEvent) error {
 	if h.Kind == eventstore.ChannelDeleted {
 		f.pending.removeChannel(h.Channel)
 		return nil
@@ -196,7 +196,7 @@ func (f *fold) one(h *happened) error {
 }
 
 // move applies an event to one of its messages.
-func (f *fold) move(m *minute, h *happened, id int64) error {
+func (f *fold) move(m *minute, h *batchEvent, id int64) error {
 	switch h.Kind {
 	case eventstore.MessageCopied:
 		f.pending.put(m, h.Channel, id, entry{start: h.Start.UnixMicro()})

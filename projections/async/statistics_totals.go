@@ -34,7 +34,7 @@ func (all totals) of(channel eventstore.ChannelID) *total {
 }
 
 // count adds an event to the total that corresponds to a per-minute counter.
-func (all totals) count(c counter, h *happened) {
+func (all totals) count(c counter, h *batchEvent) {
 	switch n := h.count(); {
 	case c == countCopied:
 		all.of(h.Channel).Published += n

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	natsAnswer   = 5 * time.Second // timeout for a publish ack
-	natsReplicas = 3
+	natsAckTimeout = 5 * time.Second // timeout for a publish ack
+	natsReplicas   = 3
 	// natsBadRequest is the status of the errors for a wrong sequence and for a message that is too large.
 	natsBadRequest = 400
 	// notClustered is the code of the error of a single server that is asked for replicas.
@@ -61,7 +61,7 @@ func openNATS(ctx context.Context, t Address) (target, error) {
 
 // find finds the stream, or makes it.
 func (n *natsTarget) find(ctx context.Context) (err error) {
-	if n.js, err = jetstream.New(n.conn, jetstream.WithPublishAsyncTimeout(natsAnswer), jetstream.WithDefaultTimeout(natsAnswer)); err != nil {
+	if n.js, err = jetstream.New(n.conn, jetstream.WithPublishAsyncTimeout(natsAckTimeout), jetstream.WithDefaultTimeout(natsAckTimeout)); err != nil {
 		return err
 	}
 	n.stream, err = n.js.Stream(ctx, n.name)
@@ -79,7 +79,7 @@ func (n *natsTarget) find(ctx context.Context) (err error) {
 
 func (n *natsTarget) close() { n.conn.Close() }
 
-// write sends the first message by itself, and then all others before it waits for their answers. Each states the
+// write sends the first message by itself, and then all others before it waits for their responses. Each states the
 // sequence that it expects. If something else takes the sequence of one, NATS rejects that one but accepts the next, unless
 // they are chained. So a stream in which NATS writes markers gets one message at a time.
 func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64) (int, error) {
@@ -97,11 +97,11 @@ func (n *natsTarget) write(ctx context.Context, messages []message, ends []int64
 // whose sequence is in ends.
 func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) error {
 	for {
-		answer, err := n.send(m, n.end, false)
+		response, err := n.send(m, n.end, false)
 		if err != nil {
 			return err
 		}
-		ack, err := n.await(ctx, answer)
+		ack, err := n.await(ctx, response)
 		if grown := wrongSequence(err) || err == nil && ack.Duplicate && int64(ack.Sequence) > n.end; grown && n.passMarkers(ctx, ends[0]) {
 			continue
 		}
@@ -121,17 +121,17 @@ func (n *natsTarget) writeOne(ctx context.Context, m *message, ends []int64) err
 
 // writeMany returns how many messages were stored without a gap. The next write will hit the error that stopped it.
 func (n *natsTarget) writeMany(ctx context.Context, messages []message, ends []int64) (stored int) {
-	var answers []jetstream.PubAckFuture
+	var responses []jetstream.PubAckFuture
 	for i := range messages {
-		answer, err := n.send(&messages[i], n.end+int64(i), n.chained)
+		response, err := n.send(&messages[i], n.end+int64(i), n.chained)
 		if err != nil {
 			break
 		}
-		answers = append(answers, answer)
+		responses = append(responses, response)
 	}
 	end, displaced := n.end, false
-	for i, answer := range answers {
-		switch ack, err := n.await(ctx, answer); {
+	for i, response := range responses {
+		switch ack, err := n.await(ctx, response); {
 		case err != nil || ack.Duplicate:
 			displaced = displaced || rejected(err)
 		case i == stored:
@@ -174,16 +174,16 @@ func (n *natsTarget) send(m *message, after int64, chained bool) (jetstream.PubA
 	return n.js.PublishMsgAsync(out, jetstream.WithMsgID(id), jetstream.WithExpectLastSequence(uint64(after)))
 }
 
-func (n *natsTarget) await(ctx context.Context, answer jetstream.PubAckFuture) (*jetstream.PubAck, error) {
+func (n *natsTarget) await(ctx context.Context, response jetstream.PubAckFuture) (*jetstream.PubAck, error) {
 	select {
 	case <-ctx.Done():
 		return nil, ctx.Err()
-	case err := <-answer.Err():
+	case err := <-response.Err():
 		if errors.Is(err, jetstream.ErrNoStreamResponse) {
-			err = fmt.Errorf("the NATS stream %s does not take the subject %s, or has no leader: %w", n.name, answer.Msg().Subject, err)
+			err = fmt.Errorf("the NATS stream %s does not take the subject %s, or has no leader: %w", n.name, response.Msg().Subject, err)
 		}
 		return nil, err
-	case ack := <-answer.Ok():
+	case ack := <-response.Ok():
 		return ack, nil
 	}
 }

@@ -33,7 +33,7 @@ func (n *natsTarget) ends(ctx context.Context) ([]int64, error) {
 // the loss of recent messages.
 func (n *natsTarget) tail(ctx context.Context) (found tail, err error) {
 	found = tail{numbered: true, empty: true}
-	if found.ends, err = n.ends(ctx); err != nil { // the client limits each request to natsAnswer
+	if found.ends, err = n.ends(ctx); err != nil { // the client limits each request to natsAckTimeout
 		return found, err
 	}
 	n.end = found.ends[0]

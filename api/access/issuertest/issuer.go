@@ -132,6 +132,6 @@ func (i *Issuer) exchange(w http.ResponseWriter, r *http.Request) {
 	}
 	claims := Claims{"nonce": asked.Get("nonce")}
 	maps.Copy(claims, i.Person)
-	answer, _ := json.Marshal(map[string]string{"access_token": "opaque", "token_type": "Bearer", "id_token": i.Token(claims)})
-	_, _ = w.Write(answer)
+	response, _ := json.Marshal(map[string]string{"access_token": "opaque", "token_type": "Bearer", "id_token": i.Token(claims)})
+	_, _ = w.Write(response)
 }

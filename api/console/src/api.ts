@@ -83,10 +83,10 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
   options: Options<Output<P, M>> = {},
 ): Promise<string> {
   const { body } = input as { body?: unknown }
-  let answer: Response
+  let response: Response
   let text: string
   try {
-    answer = await fetch(address(path, input as object), {
+    response = await fetch(address(path, input as object), {
       method: method.toUpperCase(),
       signal: options.signal,
       headers: {
@@ -97,14 +97,14 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
       },
       body: body === undefined ? undefined : write(body),
     })
-    text = answer.ok && options.step ? await lastLine(answer, options.step) : await answer.text()
+    text = response.ok && options.step ? await lastLine(response, options.step) : await response.text()
   } catch (error) {
     if (options.signal?.aborted) {
       throw error
     }
     throw new Refusal(0, 'unreachable', 'The broker is not responding.')
   }
-  if (answer.ok) {
+  if (response.ok) {
     return text
   }
   let problem: Schemas['Problem'] | undefined
@@ -114,16 +114,16 @@ export async function callForText<M extends Method, P extends PathOf<M>>(
     // The response may come from a proxy.
   }
   throw new Refusal(
-    answer.status,
+    response.status,
     problem?.code ?? 'no_problem',
-    problem?.detail ?? `The broker answered with status ${answer.status}.`,
+    problem?.detail ?? `The broker responded with status ${response.status}.`,
     problem,
   )
 }
 
 /** Reads a streamed response with one line per step, and returns the last line. */
-async function lastLine<T>(answer: Response, step: (soFar: T) => void): Promise<string> {
-  const reader = answer.body?.pipeThrough(new TextDecoderStream()).getReader()
+async function lastLine<T>(response: Response, step: (soFar: T) => void): Promise<string> {
+  const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader()
   for (let last = '', rest = ''; ; ) {
     const { done, value } = (await reader?.read()) ?? { done: true }
     const lines = (rest + (value ?? '')).split('\n')

@@ -12,7 +12,7 @@ export function LogIn() {
     document.title = 'Log in · Leat'
     // With an OIDC issuer, the response is a redirect to it. Without one, it is 404.
     fetch('/v1/session/oidc', { redirect: 'manual' }).then(
-      (answer) => setIssuer(answer.type === 'opaqueredirect'),
+      (response) => setIssuer(response.type === 'opaqueredirect'),
       () => {},
     )
   }, [])

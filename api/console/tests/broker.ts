@@ -39,8 +39,8 @@ export class Broker {
     this.process.stderr?.on('data', (line) => log.push(String(line)))
     const end = Date.now() + 60_000
     while (Date.now() < end && this.process.exitCode === null) {
-      const answer = await fetch(`${this.url}/readyz`).catch(() => undefined)
-      if (answer?.ok) {
+      const response = await fetch(`${this.url}/readyz`).catch(() => undefined)
+      if (response?.ok) {
         return
       }
       await new Promise((resolve) => setTimeout(resolve, 50))
@@ -63,9 +63,9 @@ export class Broker {
   }
 
   /** Calls the HTTP API, and returns the response. */
-  // biome-ignore lint/suspicious/noExplicitAny: tests read single fields of many answers
+  // biome-ignore lint/suspicious/noExplicitAny: tests read single fields of many responses
   async api(method: string, path: string, body?: unknown, client = 'test'): Promise<any> {
-    const answer = await fetch(this.url + path, {
+    const response = await fetch(this.url + path, {
       method,
       headers: {
         'Content-Type': 'application/json',
@@ -74,9 +74,9 @@ export class Broker {
       },
       body: body === undefined ? undefined : JSON.stringify(body),
     })
-    const text = await answer.text()
-    if (!answer.ok) {
-      throw new Error(`${method} ${path}: ${answer.status} ${text}`)
+    const text = await response.text()
+    if (!response.ok) {
+      throw new Error(`${method} ${path}: ${response.status} ${text}`)
     }
     return text && JSON.parse(text)
   }

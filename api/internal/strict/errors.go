@@ -164,7 +164,7 @@ func distance(a, b string) int {
 	return row[len(b)]
 }
 
-// shorten cuts a long unknown name, so that it does not fill answers and logs.
+// shorten cuts a long unknown name, so that it does not fill responses and logs.
 func shorten(name string) string {
 	if len(name) <= 100 {
 		return name

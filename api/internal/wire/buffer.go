@@ -2,7 +2,7 @@ package wire
 
 import "sync"
 
-// buffers has memory for answers and frames while they are written. An idle connection needs no buffer.
+// buffers has memory for responses and frames while they are written. An idle connection needs no buffer.
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // largeBuffer is the capacity of the largest buffer that returns to the pool.

@@ -41,7 +41,7 @@ func Deliveries(deliveries []commands.Delivery) []api.Delivery {
 	return list
 }
 
-// Settled makes the answer to a settlement.
+// Settled makes the response to a settlement.
 func Settled(r commands.SettleResult) api.SettleResult {
 	result := api.SettleResult{
 		Settled: r.Settled, AlreadySettled: r.AlreadySettled, Position: r.Position,
@@ -53,7 +53,7 @@ func Settled(r commands.SettleResult) api.SettleResult {
 	return result
 }
 
-// Extended makes the answer to an extension, with the new end of the leases.
+// Extended makes the response to an extension, with the new end of the leases.
 func Extended(r commands.SettleResult, until time.Time) api.SettleResult {
 	result := Settled(r)
 	if r.Settled > 0 {

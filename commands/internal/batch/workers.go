@@ -21,8 +21,8 @@ func NewWorkers(stopping <-chan struct{}) *Workers {
 // Wait returns when no function runs.
 func (c *Workers) Wait() { c.busy.Wait() }
 
-// workerStays is the idle timeout of a worker goroutine.
-const workerStays = 100 * time.Millisecond
+// workerIdleTimeout is the idle timeout of a worker goroutine.
+const workerIdleTimeout = 100 * time.Millisecond
 
 // Run starts a function and does not wait for it.
 func (c *Workers) Run(f func()) {
@@ -35,12 +35,12 @@ func (c *Workers) Run(f func()) {
 }
 
 func (c *Workers) work(f func()) {
-	timer := time.NewTimer(workerStays)
+	timer := time.NewTimer(workerIdleTimeout)
 	defer timer.Stop()
 	for {
 		f()
 		c.busy.Done()
-		timer.Reset(workerStays)
+		timer.Reset(workerIdleTimeout)
 		select {
 		case f = <-c.functions:
 		case <-timer.C:

@@ -95,8 +95,8 @@ func (s step) rank() int {
 	}
 }
 
-// carryOut applies every change that it can, and records the error on each of the others.
-func (c *changing) carryOut(ctx context.Context, changes []spec.Change) error {
+// applyChanges applies every change that it can, and records the error on each of the others.
+func (c *changing) applyChanges(ctx context.Context, changes []spec.Change) error {
 	var steps []step
 	for i := range changes {
 		change := &changes[i]

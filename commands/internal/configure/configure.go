@@ -84,7 +84,7 @@ func Run(ctx context.Context, d catalog.Declarations, how Request) (plan spec.Pl
 			return errPlanned
 		}
 		work := now.changing(tx, d, wanted, how)
-		if err := work.carryOut(ctx, plan.Changes); err != nil {
+		if err := work.applyChanges(ctx, plan.Changes); err != nil {
 			return err
 		}
 		if !how.Apply {

@@ -12,8 +12,8 @@ import (
 	"leat/eventstore/spec"
 )
 
-// deletedTogether is how many channels DeleteVHost deletes per transaction, to limit the number of locks.
-const deletedTogether = 100
+// deleteBatchSize is how many channels DeleteVHost deletes per transaction, to limit the number of locks.
+const deleteBatchSize = 100
 
 // DeleteVHost deletes the channels explicitly assigned to a virtual host and, in the last transaction, its permissions
 // and policies. It uses only the request's Reader and Actor.
@@ -28,8 +28,8 @@ func DeleteVHost(ctx context.Context, d catalog.Declarations, how Request, vhost
 			if err != nil {
 				return err
 			}
-			if done = len(changes) <= deletedTogether; len(changes) > 0 {
-				_, err = d.Change(ctx, how.Actor, changes[:min(len(changes), deletedTogether)]...)
+			if done = len(changes) <= deleteBatchSize; len(changes) > 0 {
+				_, err = d.Change(ctx, how.Actor, changes[:min(len(changes), deleteBatchSize)]...)
 			} else if round == 0 && vhost != "/" {
 				err = eventstore.NewError(eventstore.NotFound, "There is no virtual host %.300q.", vhost)
 			}

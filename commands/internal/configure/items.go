@@ -26,8 +26,8 @@ const (
 	aVHost    = "vhost"
 )
 
-// aPause is a temporary, operational setting, so a configuration that omits it leaves it unchanged.
-const aPause = "policy.paused"
+// pausedSetting is a temporary, operational setting, so a configuration that omits it leaves it unchanged.
+const pausedSetting = "policy.paused"
 
 // declared is the current catalog.
 type declared struct{ spec.Catalog }

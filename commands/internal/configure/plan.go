@@ -19,8 +19,8 @@ type applied struct {
 	Files []string `json:"files"`
 }
 
-// mostFiles is how many applied files are remembered, so that a broker does not reapply one at startup.
-const mostFiles = 100
+// maxAppliedFiles is how many applied files are remembered, so that a broker does not reapply one at startup.
+const maxAppliedFiles = 100
 
 // last returns the most recently applied configuration.
 func (d declared) last() (a applied, err error) {
@@ -76,7 +76,7 @@ func (a applied) next(c spec.Configuration, file string, changes []spec.Change) 
 		next.Configuration.VHosts = a.Configuration.VHosts
 	}
 	next.Files = append(slices.DeleteFunc(slices.Clone(a.Files), func(f string) bool { return f == file }), file)
-	next.Files = next.Files[max(0, len(next.Files)-mostFiles):]
+	next.Files = next.Files[max(0, len(next.Files)-maxAppliedFiles):]
 	return next
 }
 
@@ -103,7 +103,7 @@ func (d declared) plan(before applied, c spec.Configuration, prune bool) (change
 			}
 		}
 		change.Settings = slices.DeleteFunc(from.Until(to), func(s spec.SettingChange) bool {
-			return s.Setting == aPause && (len(s.To) == 0 || len(s.From) == 0 && string(s.To) == `""`)
+			return s.Setting == pausedSetting && (len(s.To) == 0 || len(s.From) == 0 && string(s.To) == `""`)
 		})
 		if exists && (from["kind"] != to["kind"] || from["mode"] != to["mode"]) { // this change will fail, and the settings are not comparable
 			change.Settings = slices.DeleteFunc(change.Settings, func(s spec.SettingChange) bool { return strings.HasPrefix(s.Setting, "policy.") })

@@ -239,7 +239,7 @@ func Amend(ctx context.Context, d catalog.Declarations, how Request, edit func(s
 		}
 		now := declared{stored}
 		changes, wanted := now.plan(applied{}, to, false)
-		if err := now.changing(tx, d, wanted, how).carryOut(ctx, changes); err != nil {
+		if err := now.changing(tx, d, wanted, how).applyChanges(ctx, changes); err != nil {
 			return err
 		}
 		return refusalOf(changes)

@@ -15,8 +15,8 @@ const (
 	SweepAtMost = 20 * time.Millisecond  // shortest pause after a sweep that found nothing more to do
 )
 
-// mostKnown is how many channels an Alarm remembers.
-const mostKnown = 100_000
+// maxCachedChannels is how many channels an Alarm remembers.
+const maxCachedChannels = 100_000
 
 // Alarm wakes the sweeper early. Each sweep learns the next deadline, so only a TTL or delay that starts and ends
 // between two sweeps would be handled late. Any command that may start such a timer sets the alarm; an idle broker
@@ -73,7 +73,7 @@ func (a *Alarm) Arrived(channels ...eventstore.ChannelID) {
 	for _, id := range channels {
 		short, known := a.shortTTL[id]
 		switch {
-		case id == eventstore.AnyChannel || len(a.shortTTL)+len(a.unknown) >= mostKnown:
+		case id == eventstore.AnyChannel || len(a.shortTTL)+len(a.unknown) >= maxCachedChannels:
 			clear(a.shortTTL)
 			clear(a.unknown)
 			a.altered++

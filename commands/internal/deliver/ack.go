@@ -55,7 +55,7 @@ func (dl *Deliverer) ack(ctx context.Context, s settlement) (*ackJob, error) {
 	err := dl.rounds.Submit(ctx, job)
 	if isBusy(err) || eventstore.Unreachable(err) {
 		uncertain := stmt.Uncertain(err)
-		if err = dl.ackHeld(ctx, job); uncertain {
+		if err = dl.ackBlocked(ctx, job); uncertain {
 			err = stmt.MaybeExecuted(err)
 		}
 	}

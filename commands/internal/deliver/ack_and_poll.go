@@ -84,13 +84,13 @@ func (dl *Deliverer) carry(ctx context.Context, s settlement, req PollRequest, b
 	}
 	_, hasDeadline := ctx.Deadline()
 	d := dl.join(s.channel, w, !hasDeadline)
-	impatient := time.NewTimer(carryWait)
-	defer impatient.Stop()
+	failFast := time.NewTimer(carryWait)
+	defer failFast.Stop()
 	for {
 		select {
 		case <-w.done:
 			return d.attemptOf(ctx, w), nil
-		case <-impatient.C:
+		case <-failFast.C:
 			if d.recall(w) {
 				return attempt{}, nil
 			}
@@ -139,7 +139,7 @@ func (dl *Deliverer) finishAck(ctx context.Context, s settlement, tried attempt,
 func (d *dispatcher) recall(w *waiter) bool {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	if w.answered || w.claiming {
+	if w.completed || w.claiming {
 		return false
 	}
 	d.drop(w)
@@ -172,7 +172,7 @@ func (d *dispatcher) dismissCarriers(line []*waiter) []*waiter {
 	defer d.deliverer.mu.Unlock()
 	return slices.DeleteFunc(line, func(w *waiter) bool {
 		if !w.left && w.carries() {
-			d.answer(w, nil)
+			d.respond(w, nil)
 		}
 		return w.left
 	})

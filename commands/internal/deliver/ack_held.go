@@ -11,18 +11,18 @@ import (
 	"leat/eventstore"
 )
 
-// heldTurn is how long a queue's blocked acks wait for a lock before yielding the connection to the next queue.
-const heldTurn = "500ms"
+// blockedAckTimeout is how long a queue's blocked acks wait for a lock before yielding the connection to the next queue.
+const blockedAckTimeout = "500ms"
 
-// heldAcks are the acks of one queue that are blocked by a lock. The deliverer's mu guards callers.
-type heldAcks struct {
+// blockedAcks are the acks of one queue that are blocked by a lock. The deliverer's mu guards callers.
+type blockedAcks struct {
 	batch.Coalescer[*ackJob]
 	callers int
 }
 
-// ackHeld runs an ack that was blocked by a lock, waiting up to core.BatchTimeout. Each queue gets its own transaction,
+// ackBlocked runs an ack that was blocked by a lock, waiting up to core.BatchTimeout. Each queue gets its own transaction,
 // and they take turns on a few connections, so that blocked queues cannot exhaust the pool.
-func (dl *Deliverer) ackHeld(ctx context.Context, job *ackJob) error {
+func (dl *Deliverer) ackBlocked(ctx context.Context, job *ackJob) error {
 	held, leave := dl.joinHeld(job.channel.ID)
 	defer leave()
 	for deadline := time.Now().Add(core.BatchTimeout); ; {
@@ -32,11 +32,11 @@ func (dl *Deliverer) ackHeld(ctx context.Context, job *ackJob) error {
 	}
 }
 
-func (dl *Deliverer) joinHeld(queue eventstore.ChannelID) (held *heldAcks, leave func()) {
+func (dl *Deliverer) joinHeld(queue eventstore.ChannelID) (held *blockedAcks, leave func()) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
-	if held = dl.heldAcks[queue]; held == nil {
-		held = &heldAcks{Coalescer: batch.Coalescer[*ackJob]{
+	if held = dl.blockedAcks[queue]; held == nil {
+		held = &blockedAcks{Coalescer: batch.Coalescer[*ackJob]{
 			Parallel:  1,
 			MinItems:  batch.MinItems,
 			MaxItems:  batch.MaxItems,
@@ -45,22 +45,22 @@ func (dl *Deliverer) joinHeld(queue eventstore.ChannelID) (held *heldAcks, leave
 			Separable: batch.Separable,
 			Start:     dl.env.Workers.Run,
 		}}
-		dl.heldAcks[queue] = held
+		dl.blockedAcks[queue] = held
 	}
 	held.callers++
 	return held, func() {
 		dl.mu.Lock()
 		defer dl.mu.Unlock()
 		if held.callers--; held.callers == 0 {
-			delete(dl.heldAcks, queue)
+			delete(dl.blockedAcks, queue)
 		}
 	}
 }
 
 func (dl *Deliverer) commitHeld(jobs []*ackJob) error {
-	dl.heldTurns <- struct{}{}
-	defer func() { <-dl.heldTurns }()
-	return dl.env.Commit(dl.env.Metrics.ConsumeCommits, stmt.NoRow(briefLocksSQL, heldTurn), ackAll(jobs, true))
+	dl.blockedAckSlots <- struct{}{}
+	defer func() { <-dl.blockedAckSlots }()
+	return dl.env.Commit(dl.env.Metrics.ConsumeCommits, stmt.NoRow(briefLocksSQL, blockedAckTimeout), ackAll(jobs, true))
 }
 
 func isBusy(err error) bool { return errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) }

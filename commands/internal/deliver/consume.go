@@ -66,16 +66,16 @@ type Consumer struct {
 	onRevoke   func(Revocation)
 	onSilence  func()
 
-	mu          sync.Mutex
-	outstanding outstanding
-	closed      bool
-	revoked     []Revocation // revocations not yet passed to onRevoke
-	awayUntil   time.Time    // end of the cool-down after its messages were revoked
-	relieving   bool         // an operator is still releasing its messages, so the cool-down cannot end yet
-	silence     silence
-	held        longHold
-	waiting     bool          // Next is running
-	hurry       chan struct{} // closed when Next returns, to flush delayed acks; nil if there are none
+	mu            sync.Mutex
+	outstanding   outstanding
+	closed        bool
+	revoked       []Revocation // revocations not yet passed to onRevoke
+	coolDownUntil time.Time    // end of the cool-down after its messages were revoked
+	relieving     bool         // an operator is still releasing its messages, so the cool-down cannot end yet
+	silence       silence
+	held          longHold
+	waiting       bool          // Next is running
+	hurry         chan struct{} // closed when Next returns, to flush delayed acks; nil if there are none
 }
 
 const consumeSQL = `-- commands.consume
@@ -200,7 +200,7 @@ func (c *Consumer) Next(ctx context.Context, idle time.Duration) ([]Delivery, er
 			return nil, *err
 		}
 		room, next := c.room()
-		c.lineUp(room)
+		c.joinWaiters(room)
 		c.tellRevoked()
 		c.tellSilence()
 		var done, failed <-chan struct{}
@@ -236,9 +236,9 @@ func (c *Consumer) room() (room int, next <-chan time.Time) {
 	defer c.mu.Unlock()
 	now := time.Now()
 	end := c.expire(now)
-	away := now.Before(c.awayUntil)
-	if away && (end.IsZero() || c.awayUntil.Before(end)) {
-		end = c.awayUntil
+	away := now.Before(c.coolDownUntil)
+	if away && (end.IsZero() || c.coolDownUntil.Before(end)) {
+		end = c.coolDownUntil
 	}
 	if !end.IsZero() {
 		next = time.After(end.Sub(now))
@@ -249,8 +249,8 @@ func (c *Consumer) room() (room int, next <-chan time.Time) {
 	return min(c.request.Prefetch-c.outstanding.len(), check.MaxPoll), next
 }
 
-// lineUp registers the consumer as a waiter on its queue, for up to room messages.
-func (c *Consumer) lineUp(room int) {
+// joinWaiters registers the consumer as a waiter on its queue, for up to room messages.
+func (c *Consumer) joinWaiters(room int) {
 	switch {
 	case c.waiter != nil:
 		if c.dispatcher.resize(c.waiter, room, c.nextLease()) {
@@ -282,7 +282,7 @@ func (c *Consumer) keep(w *waiter) bool {
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.noticeTaken(w.deliveries)
-	if c.expire(now); now.Before(c.awayUntil) || c.silence != heard {
+	if c.expire(now); now.Before(c.coolDownUntil) || c.silence != heard {
 		return false
 	}
 	timeout := c.ProcessingTimeout()

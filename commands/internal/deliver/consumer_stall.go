@@ -46,9 +46,9 @@ func (c *Consumer) tellRevoked() {
 	}
 }
 
-// awayFor is the cool-down during which a consumer gets nothing after its messages were revoked, so that other
+// revokeCoolDown is the cool-down during which a consumer gets nothing after its messages were revoked, so that other
 // consumers get them. An ack or a resume ends it early, because it shows that the consumer is not stuck.
-const awayFor = 10 * time.Second
+const revokeCoolDown = 10 * time.Second
 
 // noticeTaken detects messages that are redelivered while the consumer still holds the same attempt. That means that
 // someone else released them, perhaps on another broker or from SQL. The caller holds mu.
@@ -62,7 +62,7 @@ func (c *Consumer) noticeTaken(deliveries []Delivery) {
 			taken := []eventstore.Receipt{{Delivery: h.delivery, Message: d.MessageID}}
 			c.outstanding.remove(taken)
 			c.revoke(taken, false)
-			c.awayUntil = time.Now().Add(awayFor)
+			c.coolDownUntil = time.Now().Add(revokeCoolDown)
 		}
 	}
 }
@@ -70,8 +70,8 @@ func (c *Consumer) noticeTaken(deliveries []Delivery) {
 func (c *Consumer) comeBack() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.awayUntil.IsZero() && !c.relieving {
-		c.awayUntil = time.Time{}
+	if !c.coolDownUntil.IsZero() && !c.relieving {
+		c.coolDownUntil = time.Time{}
 		c.more()
 	}
 }
@@ -92,8 +92,8 @@ type heldMessages struct {
 // longHoldLooks is the number of watchUses checks after which a delivery counts as long-held.
 const longHoldLooks = 3
 
-// lookAtHold checks the consumer for long-held deliveries, and reports whether the consumer list needs an update.
-func (c *Consumer) lookAtHold() (changed bool) {
+// checkLongHold checks the consumer for long-held deliveries, and reports whether the consumer list needs an update.
+func (c *Consumer) checkLongHold() (changed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	h, before := &c.held, c.held.listed
@@ -111,10 +111,10 @@ func (c *Consumer) listedHold() heldMessages {
 	return c.held.listed
 }
 
-// lookAtHolds marks a queue as stale if its consumers' long-held deliveries have changed.
-func (u *uses) lookAtHolds() {
+// checkLongHolds marks a queue as stale if its consumers' long-held deliveries have changed.
+func (u *uses) checkLongHolds() {
 	for _, c := range u.matching(func(*Consumer) bool { return true }) {
-		if c.lookAtHold() { // lock order: Consumer.mu before uses.mu
+		if c.checkLongHold() { // lock order: Consumer.mu before uses.mu
 			u.mu.Lock()
 			c.use.stale = true
 			u.mu.Unlock()

@@ -15,20 +15,20 @@ import (
 
 // Deliverer serves the polls and consumers of one broker, with a dispatcher for each queue.
 type Deliverer struct {
-	env       *core.Env
-	tracker   *usage.Tracker
-	uses      uses
-	useScan   quiet.Scan                  // skips scans of leat.queue_uses while the log is idle; used only by watchUses
-	rounds    *batch.Coalescer[batch.Job] // batches acks and short claims into shared transactions
-	heldTurns chan struct{}               // semaphore for transactions of acks that are blocked by a lock
-	claims    chan struct{}               // one slot for each long claim, so that claims leave connections for other commands
-	obeying   sync.Mutex                  // held while processing leat.consumer_orders
+	env             *core.Env
+	tracker         *usage.Tracker
+	uses            uses
+	useScan         quiet.Scan                  // skips scans of leat.queue_uses while the log is idle; used only by watchUses
+	rounds          *batch.Coalescer[batch.Job] // batches acks and short claims into shared transactions
+	blockedAckSlots chan struct{}               // semaphore for transactions of acks that are blocked by a lock
+	claims          chan struct{}               // one slot for each long claim, so that claims leave connections for other commands
+	obeying         sync.Mutex                  // held while processing leat.consumer_orders
 
 	roundTimeout time.Duration // statement timeout of a claim in a shared round
 
 	mu          sync.Mutex
 	dispatchers map[eventstore.ChannelID]*dispatcher
-	heldAcks    map[eventstore.ChannelID]*heldAcks
+	blockedAcks map[eventstore.ChannelID]*blockedAcks
 	idleAcksAt  time.Time     // time of the next or last flush of idle consumers' acks
 	checking    bool          // the fallbackCheck goroutine is running
 	checkNow    chan struct{} // triggers an immediate fallback check
@@ -38,12 +38,12 @@ type Deliverer struct {
 func New(env *core.Env, tracker *usage.Tracker) *Deliverer {
 	dl := &Deliverer{
 		env: env, tracker: tracker,
-		uses:        uses{queues: map[eventstore.ChannelID]*queueUse{}},
-		claims:      make(chan struct{}, max(1, env.Pool.Config().MaxConns/2)),
-		dispatchers: map[eventstore.ChannelID]*dispatcher{},
-		heldAcks:    map[eventstore.ChannelID]*heldAcks{},
-		heldTurns:   make(chan struct{}, roundBatches),
-		checkNow:    make(chan struct{}, 1),
+		uses:            uses{queues: map[eventstore.ChannelID]*queueUse{}},
+		claims:          make(chan struct{}, max(1, env.Pool.Config().MaxConns/2)),
+		dispatchers:     map[eventstore.ChannelID]*dispatcher{},
+		blockedAcks:     map[eventstore.ChannelID]*blockedAcks{},
+		blockedAckSlots: make(chan struct{}, roundBatches),
+		checkNow:        make(chan struct{}, 1),
 
 		roundTimeout: roundTimeout,
 	}

@@ -281,7 +281,7 @@ func (d *dispatcher) serve(line []*waiter) error {
 		line = slices.Concat(unserved, rest)
 		switch {
 		case enough:
-		case !full && d.mustBeSure(line):
+		case !full && d.needsFullScan(line):
 			full = true
 		default:
 			d.short = !full
@@ -327,9 +327,9 @@ func split(group []*waiter) (served, unserved []*waiter, enough bool) {
 	return served, unserved, enough
 }
 
-// mustBeSure reports whether a waiter is about to get an empty response, which requires a full scan to confirm that no
+// needsFullScan reports whether a waiter is about to get an empty response, which requires a full scan to confirm that no
 // message is ready.
-func (d *dispatcher) mustBeSure(line []*waiter) bool {
+func (d *dispatcher) needsFullScan(line []*waiter) bool {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	now := time.Now()
@@ -358,15 +358,15 @@ func (d *dispatcher) conclude(waiters []*waiter, err error) {
 			w.deliveries = nil
 		case len(w.deliveries) > 0:
 			countDeliveries(dl.env.Metrics, w.deliveries)
-			d.answer(w, nil)
+			d.respond(w, nil)
 		case dl.env.Closed() && err == nil:
-			d.answer(w, core.ShuttingDown())
+			d.respond(w, core.ShuttingDown())
 		case w.expired(now) || dl.env.Closed() || (err != nil && !temporary(err)):
-			d.answer(w, err)
+			d.respond(w, err)
 		case w.ack != nil:
-			d.answer(w, err)
+			d.respond(w, err)
 		case w.unwanted:
-			d.answer(w, nil)
+			d.respond(w, nil)
 		default:
 			w.note(err)
 		}
@@ -401,8 +401,8 @@ func (d *dispatcher) giveBack(w *waiter, receipts []eventstore.Receipt) {
 	})
 }
 
-func (d *dispatcher) answer(w *waiter, err error) {
+func (d *dispatcher) respond(w *waiter, err error) {
 	d.remove(w)
-	w.answered, w.err = true, err
+	w.completed, w.err = true, err
 	close(w.done)
 }

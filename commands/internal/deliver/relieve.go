@@ -34,8 +34,8 @@ type RelieveResult struct {
 // Only the broker that holds a connection knows its messages, and can avoid redelivering them to it. So Relieve writes
 // a request for each such broker to leat.consumer_orders, where watchUses picks it up.
 const (
-	orderWithin = 10 * time.Second
-	answerEvery = 50 * time.Millisecond
+	orderWithin  = 10 * time.Second
+	respondEvery = 50 * time.Millisecond
 
 	orderSQL = `-- commands.order
 insert into leat.consumer_orders (request, broker, channel_id, consumer, address, disconnect, actor, expires_at)
@@ -47,7 +47,7 @@ where u.channel_id = $2 and u.consumers > 0
       select from jsonb_to_recordset(u.connected) k (consumer text, client text)
       where left(k.consumer, 200) = left($3, 200) and $4 in ('', k.client)))`
 
-	answersSQL = `-- commands.answers
+	responsesSQL = `-- commands.responses
 select count(*) filter (where o.connections is null), coalesce(sum(o.connections), 0), coalesce(sum(o.released), 0)
 from leat.consumer_orders o
 where o.request = $1`
@@ -109,15 +109,15 @@ func (dl *Deliverer) order(ctx context.Context, ch core.Channel, req RelieveRequ
 		return result, 0, err
 	}
 	defer func() { _ = stmt.Run(ctx, pool, stmt.NoRow(forgetOrdersSQL, id)) }() // if this fails, a later request deletes the rows
-	if err := dl.obey(ctx); err != nil {
+	if err := dl.processOrders(ctx); err != nil {
 		return result, 0, err
 	}
 	for until := time.Now().Add(orderWithin); ; {
-		err = stmt.QueryRow(ctx, pool, answersSQL, []any{id}, &silent, &result.Connections, &result.Released)
+		err = stmt.QueryRow(ctx, pool, responsesSQL, []any{id}, &silent, &result.Connections, &result.Released)
 		if err != nil || silent == 0 || time.Now().After(until) {
 			return result, silent, err
 		}
-		if !supervise.Sleep(ctx, answerEvery) {
+		if !supervise.Sleep(ctx, respondEvery) {
 			return result, silent, ctx.Err()
 		}
 	}
@@ -155,7 +155,7 @@ select o.request, o.channel_id, o.consumer, o.address, o.disconnect, o.actor
 from leat.consumer_orders o
 where o.broker = $1 and o.connections is null and o.expires_at > clock_timestamp()`
 
-	answerOrderSQL = `-- commands.answerOrder
+	responseOrderSQL = `-- commands.responseOrder
 update leat.consumer_orders o
 set connections = $3, released = $4
 where o.broker = $1 and o.request = $2`
@@ -176,8 +176,8 @@ func (o *order) covers(c *Consumer) bool {
 		fmt.Sprintf("%.200s", c.request.Consumer) == fmt.Sprintf("%.200s", o.Consumer)
 }
 
-// obey executes this broker's requests in leat.consumer_orders.
-func (dl *Deliverer) obey(ctx context.Context) error {
+// processOrders executes this broker's requests in leat.consumer_orders.
+func (dl *Deliverer) processOrders(ctx context.Context) error {
 	dl.obeying.Lock()
 	defer dl.obeying.Unlock()
 	var (
@@ -195,7 +195,7 @@ func (dl *Deliverer) obey(ctx context.Context) error {
 		consumers := dl.uses.matching(o.covers)
 		released, err := dl.relieve(ctx, consumers, &o)
 		if err == nil {
-			err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(answerOrderSQL, broker, o.Request, len(consumers), released))
+			err = stmt.Run(ctx, dl.env.Pool, stmt.NoRow(responseOrderSQL, broker, o.Request, len(consumers), released))
 		}
 		if err != nil {
 			return err
@@ -235,7 +235,7 @@ func (dl *Deliverer) relieve(ctx context.Context, consumers []*Consumer, o *orde
 func (c *Consumer) stayAway(relieving bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.awayUntil, c.relieving = time.Now().Add(awayFor), relieving
+	c.coolDownUntil, c.relieving = time.Now().Add(revokeCoolDown), relieving
 	c.more()
 }
 

@@ -9,9 +9,9 @@ import (
 
 // Limits of direct delivery, in which a publish hands its messages straight to a waiting consumer.
 const (
-	mostDirect     = 100                   // maximum batch size; above it, a separate claim adds little
-	reserveWait    = 10 * time.Millisecond // how long Reserve waits for a pending claim
-	reserveBackoff = 50 * time.Millisecond // pause after the database has refused a direct delivery
+	maxDirectMessages = 100                   // maximum batch size; above it, a separate claim adds little
+	reserveWait       = 10 * time.Millisecond // how long Reserve waits for a pending claim
+	reserveBackoff    = 50 * time.Millisecond // pause after the database has refused a direct delivery
 )
 
 // Reservation holds a waiting consumer for a publish, which delivers its messages in its own transaction
@@ -25,17 +25,17 @@ type Reservation struct {
 }
 
 // Reserve returns the consumer that a claim would give all of a queue's next messages to, or nil. The caller must call
-// Deliver. If patient is true, it waits for a pending claim that will probably leave such a consumer. Otherwise the
+// Deliver. If blocking is true, it waits for a pending claim that will probably leave such a consumer. Otherwise the
 // claim for one publish would prevent direct delivery of the next, and so on for as long as the queue is busy.
-func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, patient bool) *Reservation {
+func (dl *Deliverer) Reserve(queue eventstore.ChannelID, messages int, blocking bool) *Reservation {
 	dl.mu.Lock()
 	d := dl.dispatchers[queue]
-	if d == nil || messages > mostDirect || len(d.waiters) == 0 || time.Now().Before(d.reserveAt) {
+	if d == nil || messages > maxDirectMessages || len(d.waiters) == 0 || time.Now().Before(d.reserveAt) {
 		dl.mu.Unlock()
 		return nil
 	}
 	var attempted chan struct{}
-	if patient && d.emptySince.IsZero() && messages <= d.spare {
+	if blocking && d.emptySince.IsZero() && messages <= d.spare {
 		attempted = make(chan struct{})
 		d.attempted, d.spare = attempted, 0
 	}

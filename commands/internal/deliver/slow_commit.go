@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	slowCommit   = 500 * time.Millisecond // a commit slower than this has its leases restarted
-	mostRestarts = 3                      // restarts per lease, if the restarts also commit slowly
+	slowCommit       = 500 * time.Millisecond // a commit slower than this has its leases restarted
+	maxLeaseRestarts = 3                      // restarts per lease, if the restarts also commit slowly
 )
 
 // commitWatch follows a transaction that delivers messages of a queue. Their leases run while it commits, which can take
@@ -105,7 +105,7 @@ func (c *commitWatch) note(sql string, args ...any) {
 func (c *commitWatch) restartLeases(waiters []*waiter) error {
 	waiters = slices.DeleteFunc(slices.Clone(waiters), func(w *waiter) bool { return len(w.deliveries) == 0 })
 	var allowance time.Duration
-	for n := 0; n < mostRestarts && len(waiters) > 0; n++ {
+	for n := 0; n < maxLeaseRestarts && len(waiters) > 0; n++ {
 		began := time.Now()
 		if err := c.restart(waiters, allowance); err != nil {
 			return err

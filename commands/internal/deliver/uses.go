@@ -235,15 +235,15 @@ func (dl *Deliverer) register(ctx context.Context, c *Consumer) error {
 	return err
 }
 
-// noteWithin is how long a closing consumer waits for leat.queue_uses to be updated. After an error, watchUses retries.
-const noteWithin = time.Second
+// unregisterTimeout is how long a closing consumer waits for leat.queue_uses to be updated. After an error, watchUses retries.
+const unregisterTimeout = time.Second
 
 // unregister undoes register. It is idempotent.
 func (dl *Deliverer) unregister(c *Consumer) {
 	if !dl.uses.remove(c) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(dl.env.Work, noteWithin)
+	ctx, cancel := context.WithTimeout(dl.env.Work, unregisterTimeout)
 	defer cancel()
 	_ = dl.note(ctx, c.use)
 }
@@ -308,7 +308,7 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 		dl.useScan.Reset()
 	} else if !dl.useScan.Due(ctx, dl.env.Pool, queues) { // the log is idle, so no policy has changed
 		if err := tidyAnd(stmt.OneRow(sameUsesSQL, []any{broker, consumers}, &same)); err != nil || same {
-			dl.uses.lookAtHolds()
+			dl.uses.checkLongHolds()
 			return err
 		}
 	}
@@ -321,9 +321,9 @@ func (dl *Deliverer) watchUses(ctx context.Context) error {
 		return err
 	}
 	if len(rows) > 0 && rows[0].Ordered {
-		errs = append(errs, dl.obey(ctx))
+		errs = append(errs, dl.processOrders(ctx))
 	}
-	dl.uses.lookAtHolds()
+	dl.uses.checkLongHolds()
 	for _, q := range dl.uses.compare(rows) {
 		switch err := dl.note(ctx, q); {
 		case errors.Is(err, &eventstore.Error{Code: eventstore.QueueInUse}), core.IsGone(err): // consumers with a full prefetch window would not notice on their own

@@ -27,7 +27,7 @@ type waiter struct {
 	unwanted   bool                 // the consumer's prefetch window closed during that claim
 	tried      bool                 // at least one attempt was made
 	left       bool                 // the waiter has been removed from the dispatcher
-	answered   bool                 // the waiter has its result
+	completed  bool                 // the waiter has its result
 	done       chan struct{}        // closed when the waiter has its result
 	newError   chan struct{}        // for consumers: signals that err is a new temporary error
 }
@@ -141,7 +141,7 @@ func (dl *Deliverer) enqueue(ch core.Channel, w *waiter) (d *dispatcher, first b
 func (d *dispatcher) dismiss(w *waiter) bool {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	if w.answered || w.claiming {
+	if w.completed || w.claiming {
 		return false
 	}
 	if !w.tried {
@@ -162,7 +162,7 @@ func (d *dispatcher) abandon(w *waiter) {
 func (d *dispatcher) withdraw(w *waiter) []Delivery {
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
-	if w.answered {
+	if w.completed {
 		return w.deliveries
 	}
 	d.drop(w)
@@ -175,7 +175,7 @@ func (d *dispatcher) resize(w *waiter, most int, lease time.Duration) (out bool)
 	d.deliverer.mu.Lock()
 	defer d.deliverer.mu.Unlock()
 	switch {
-	case w.answered || w.claiming:
+	case w.completed || w.claiming:
 		w.unwanted = most <= 0
 	case most > 0:
 		w.req.Max, w.req.Lease = most, lease

@@ -28,32 +28,32 @@ select record_send(leat_core.write_messages($1, $2, $3, $4, $5, $6, $7, $8, $9, 
 type publishJob struct {
 	*submission
 	routes
-	answers []publishAnswer
-	stale   bool // the database found the broker's routes stale and ignored them
+	responses []messageResult
+	stale     bool // the database found the broker's routes stale and ignored them
 }
 
 func (p *publishJob) Size() (items, weight int) { return p.items, p.weight + routeWeight*len(p.copies) }
 
-// publishWay says how a batch waits for other transactions.
-type publishWay struct {
-	wait     bool          // wait for every lock, as long as it takes
-	patience time.Duration // without wait: how long to wait for other publishes to a stream
+// lockWaitMode says how a batch waits for other transactions.
+type lockWaitMode struct {
+	wait    bool          // wait for every lock, as long as it takes
+	timeout time.Duration // without wait: how long to wait for other publishes to a stream
 }
 
-func (pub *Publisher) newCoalescer(parallel, maxItems int, patience time.Duration) *batch.Coalescer[*publishJob] {
+func (pub *Publisher) newCoalescer(parallel, maxItems int, timeout time.Duration) *batch.Coalescer[*publishJob] {
 	return &batch.Coalescer[*publishJob]{
 		Parallel:  parallel,
 		MinItems:  batch.MinItems,
 		MaxItems:  maxItems,
 		MaxWeight: batch.MaxBytes,
-		Run:       func(jobs []*publishJob) error { return pub.commit(jobs, publishWay{patience: patience}) },
+		Run:       func(jobs []*publishJob) error { return pub.commit(jobs, lockWaitMode{timeout: timeout}) },
 		Separable: batch.Separable,
 		Start:     pub.env.Workers.Run,
 	}
 }
 
 // commit stores a batch in one transaction.
-func (pub *Publisher) commit(jobs []*publishJob, way publishWay) error {
+func (pub *Publisher) commit(jobs []*publishJob, way lockWaitMode) error {
 	// Sort by channel, so that concurrent batches take their locks in the same order.
 	slices.SortStableFunc(jobs, func(a, b *publishJob) int { return cmp.Compare(a.channel.ID, b.channel.ID) })
 	var (
@@ -90,22 +90,22 @@ type write struct {
 func newWrite(jobs []*publishJob) *write { return &write{jobs: jobs, columns: newPublishColumns(jobs)} }
 
 // publishAll stores the pending messages of submissions that share their channel and their routing table.
-func publishAll(jobs []*publishJob, way publishWay) stmt.Statement {
+func publishAll(jobs []*publishJob, way lockWaitMode) stmt.Statement {
 	return newWrite(jobs).statement(way)
 }
 
-func (x *write) statement(way publishWay) stmt.Statement {
+func (x *write) statement(way lockWaitMode) stmt.Statement {
 	w := &x.result
 	return stmt.Record(publishSQL, x.reservation.AppendArgs(x.columns.args(way)), &w.ids, &w.statuses, &w.offsets, &w.notes,
-		&w.ns, &w.channels, &w.dead, &w.targets, &w.names, &w.stale, &w.versions,
+		&w.msgIndexes, &w.channels, &w.dead, &w.targets, &w.names, &w.stale, &w.versions,
 		&w.copies, &w.delivery, &w.deliveredAt, &w.leaseUntil, &w.priority, &w.headers).Then(func() error {
-		answers, err := w.answers(len(x.columns.keys))
+		responses, err := w.responses(len(x.columns.keys))
 		if err != nil {
 			return err
 		}
 		for _, job := range x.jobs {
 			n := len(job.pending)
-			job.answers, answers, job.stale = answers[:n:n], answers[n:], w.stale
+			job.responses, responses, job.stale = responses[:n:n], responses[n:], w.stale
 		}
 		return nil
 	})
@@ -113,17 +113,17 @@ func (x *write) statement(way publishWay) stmt.Statement {
 
 // written is the SQL type leat.written.
 type written struct {
-	ids          pgtype.FlatArray[int64]
-	statuses     []string
-	offsets      []*eventstore.Offset
-	notes        pgtype.FlatArray[pgtype.Text]
-	ns, channels pgtype.FlatArray[int32]
-	dead         []bool
-	targets      pgtype.FlatArray[int32] // target channel IDs, in ascending order
-	names        pgtype.FlatArray[string]
-	stale        bool
-	versions     pgtype.FlatArray[pgtype.Int8]
-	copies       pgtype.FlatArray[int64] // ID of each message's copy, if there is a single target
+	ids                  pgtype.FlatArray[int64]
+	statuses             []string
+	offsets              []*eventstore.Offset
+	notes                pgtype.FlatArray[pgtype.Text]
+	msgIndexes, channels pgtype.FlatArray[int32]
+	dead                 []bool
+	targets              pgtype.FlatArray[int32] // target channel IDs, in ascending order
+	names                pgtype.FlatArray[string]
+	stale                bool
+	versions             pgtype.FlatArray[pgtype.Int8]
+	copies               pgtype.FlatArray[int64] // ID of each message's copy, if there is a single target
 
 	delivery                pgtype.Int8 // null: the messages were not delivered at once
 	deliveredAt, leaseUntil pgtype.Timestamptz
@@ -131,11 +131,11 @@ type written struct {
 	headers                 [][]byte
 }
 
-// answers unpacks the arrays into one result per message.
-func (w *written) answers(messages int) ([]publishAnswer, error) {
-	answers := make([]publishAnswer, messages)
-	for i := range answers {
-		a := &answers[i]
+// responses unpacks the arrays into one result per message.
+func (w *written) responses(messages int) ([]messageResult, error) {
+	responses := make([]messageResult, messages)
+	for i := range responses {
+		a := &responses[i]
 		a.id, a.offset = eventstore.MessageID(get(w.ids, i)), get(w.offsets, i)
 		a.status = cmp.Or(publishStatus(get(w.statuses, i)), stored)
 		a.version = get(w.versions, i).Int64
@@ -156,22 +156,22 @@ func (w *written) answers(messages int) ([]publishAnswer, error) {
 	}
 	if w.copies != nil {
 		only := []routed{{id: eventstore.ChannelID(w.targets[0]), name: w.names[0]}}
-		for i := range answers {
-			answers[i].routedTo = only
+		for i := range responses {
+			responses[i].routedTo = only
 		}
 	}
-	for i, n := range w.ns {
+	for i, n := range w.msgIndexes {
 		to := routed{id: eventstore.ChannelID(w.channels[i]), dead: get(w.dead, i)}
 		if at, copied := slices.BinarySearch(w.targets, w.channels[i]); copied {
 			to.name = w.names[at]
 		}
-		answers[n-1].arrive(to)
+		responses[n-1].arrive(to)
 	}
-	return answers, nil
+	return responses, nil
 }
 
 // arrive records that a copy reached a channel, or that the message itself did if the channel's name is empty.
-func (a *publishAnswer) arrive(to routed) {
+func (a *messageResult) arrive(to routed) {
 	if to.name == "" {
 		a.dead = to.dead
 	} else {

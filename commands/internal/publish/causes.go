@@ -41,9 +41,9 @@ const causeChannelsSQL = `-- commands.causeChannels
 select array_agg(coalesce(c.channel_id, 0) order by c.n)
 from leat_core.channels_of($1, true) with ordinality c (message_id, channel_id, n)`
 
-// mostMissingCauses bounds the work of an AMQP request, because the search for a missing message is slow. Causes that
+// maxMissingCauses bounds the work of an AMQP request, because the search for a missing message is slow. Causes that
 // have not been looked up by then are omitted.
-const mostMissingCauses = 8
+const maxMissingCauses = 8
 
 // allowCauses authorizes the causes of the pending messages, by calling allow with their channels. An AMQP request is
 // not rejected, but loses the forbidden causes: its client may just be echoing a header that the broker added to a
@@ -56,7 +56,7 @@ func (pub *Publisher) allowCauses(ctx context.Context, db stmt.Querier, p *submi
 	ids = ordered(ids)
 	slices.Reverse(ids) // newest first, so that messages dropped by retention come last
 	refused, verdicts := map[eventstore.MessageID]bool{}, map[eventstore.ChannelID]error{}
-	for missing := 0; len(ids) > 0 && missing < mostMissingCauses; missing++ {
+	for missing := 0; len(ids) > 0 && missing < maxMissingCauses; missing++ {
 		var channels []eventstore.ChannelID
 		if err := stmt.QueryRow(ctx, db, causeChannelsSQL, []any{ids}, &channels); err != nil {
 			return err

@@ -16,7 +16,7 @@ import (
 type publishColumns struct {
 	routes
 	channel          eventstore.ChannelID
-	sole             eventstore.ChannelID // the only target of an exchange, in place of the copies; 0: there is none
+	singleTarget     eventstore.ChannelID // the only target of an exchange, in place of the copies; 0: there is none
 	amqp, separately bool
 	requests         []int32
 	keys             []string
@@ -73,14 +73,14 @@ func newPublishColumns(jobs []*publishJob) *publishColumns {
 			c.add(n, request, p.actor, &p.messages[i])
 		}
 	}
-	if jobs[0].channel.Exchange && c.hasSoleTarget() {
-		c.sole, c.copies = c.copies[0].Target, nil
+	if jobs[0].channel.Exchange && c.hasSingleTarget() {
+		c.singleTarget, c.copies = c.copies[0].Target, nil
 	}
 	return c
 }
 
-// hasSoleTarget reports whether each message has one copy, under its own key, and all in the same channel.
-func (c *publishColumns) hasSoleTarget() bool {
+// hasSingleTarget reports whether each message has one copy, under its own key, and all in the same channel.
+func (c *publishColumns) hasSingleTarget() bool {
 	if len(c.copies) == 0 || len(c.copies) != len(c.keys) {
 		return false
 	}
@@ -152,25 +152,25 @@ func get[S ~[]T, T any](column S, i int) (value T) {
 
 func moment(t time.Time) pgtype.Timestamptz { return pgtype.Timestamptz{Time: t, Valid: true} }
 
-func (c *publishColumns) args(way publishWay) []any {
+func (c *publishColumns) args(way lockWaitMode) []any {
 	var (
-		version     pgtype.Int8
-		ns, targets []int32
-		keys        []string
+		version             pgtype.Int8
+		msgIndexes, targets []int32
+		keys                []string
 	)
 	if c.table != nil {
 		version = pgtype.Int8{Int64: c.table.Version, Valid: true}
 	}
 	slices.SortFunc(c.copies, func(a, b route) int { return cmp.Or(cmp.Compare(a.Target, b.Target), a.message-b.message) })
 	for i, to := range c.copies {
-		set(&ns, len(c.copies), i, int32(to.message+1))
+		set(&msgIndexes, len(c.copies), i, int32(to.message+1))
 		set(&targets, len(c.copies), i, int32(to.Target))
 		set(&keys, len(c.copies), i, to.Key)
 	}
 	return []any{
 		int32(c.channel), way.wait, c.keys, c.payloads, c.actors, c.headers, c.contentTypes, c.priorities, c.dues, c.expires, c.dedupIDs,
-		c.delays, c.ttls, c.requests, way.patience.Milliseconds(), version, ns, targets, keys, c.expected, c.unchanged, c.amqp, c.separately,
-		pgtype.Int4{Int32: int32(c.sole), Valid: c.sole != 0},
+		c.delays, c.ttls, c.requests, way.timeout.Milliseconds(), version, msgIndexes, targets, keys, c.expected, c.unchanged, c.amqp, c.separately,
+		pgtype.Int4{Int32: int32(c.singleTarget), Valid: c.singleTarget != 0},
 		c.extras, int64(c.latestCause),
 	}
 }

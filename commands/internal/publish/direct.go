@@ -11,14 +11,14 @@ import (
 // directBytes limits the payload bytes of a direct delivery, because they are copied in memory.
 const directBytes = 256 << 10
 
-// reserve looks for a consumer that waits for these messages. See deliver.Reserve for patient.
-func (x *write) reserve(consumers *deliver.Deliverer, patient bool) {
+// reserve looks for a consumer that waits for these messages. See deliver.Reserve for blocking.
+func (x *write) reserve(consumers *deliver.Deliverer, blocking bool) {
 	ch, weight := x.jobs[0].channel, 0
 	for _, job := range x.jobs {
 		weight += job.weight
 	}
-	if c := x.columns; weight <= directBytes && c.delays == nil && (c.sole != 0 || !ch.Linked && !ch.Limited && !ch.KeysBounded) {
-		x.reservation = consumers.Reserve(cmp.Or(c.sole, ch.ID), len(c.keys), patient)
+	if c := x.columns; weight <= directBytes && c.delays == nil && (c.singleTarget != 0 || !ch.Linked && !ch.Limited && !ch.KeysBounded) {
+		x.reservation = consumers.Reserve(cmp.Or(c.singleTarget, ch.ID), len(c.keys), blocking)
 	}
 }
 

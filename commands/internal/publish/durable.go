@@ -155,7 +155,7 @@ func (pub *Publisher) tryDurable(ctx context.Context, a *DurableAppend) (s Durab
 
 func (pub *Publisher) appendDurable(ctx context.Context, tx pgx.Tx, a *DurableAppend, job *publishJob) (s DurableState, err error) {
 	var last string
-	err = stmt.Run(ctx, tx, stmt.NoRow(holdStreamSQL, a.Stream, StreamPatience.String()),
+	err = stmt.Run(ctx, tx, stmt.NoRow(holdStreamSQL, a.Stream, StreamLockTimeout.String()),
 		stmt.OneRow(durableStateSQL, []any{a.Stream, a.Producer, a.Epoch}, &s.Channel, &s.End, &s.Closed, &s.Epoch, &s.Seq, &last))
 	if errors.Is(err, pgx.ErrNoRows) {
 		err = core.ChannelNotFound(a.Stream)
@@ -202,10 +202,10 @@ func (pub *Publisher) publishHeld(ctx context.Context, tx pgx.Tx, stream eventst
 		return job, err
 	}
 	defer pub.refund(job.submission, req.Actor)(nil)
-	if err := stmt.Run(ctx, tx, publishAll([]*publishJob{&job}, publishWay{})); err != nil {
+	if err := stmt.Run(ctx, tx, publishAll([]*publishJob{&job}, lockWaitMode{})); err != nil {
 		return job, err
 	}
-	job.settle(job.answers)
+	job.settle(job.responses)
 	if len(job.pending) > 0 && !job.gone {
 		job.giveUp()
 	}

@@ -99,15 +99,15 @@ func (m *Message) checkMode(f *check.Faults, i int, ch core.Channel) {
 	if m.ExpectedVersion != nil && !ch.Stream {
 		f.Invalid(i, "expectedVersion", needsVersioned)
 	}
-	if field := m.notOfStreams(); ch.Stream && field != "" {
+	if field := m.queueOnlyField(); ch.Stream && field != "" {
 		f.Invalid(i, field, notInStream)
 	}
 }
 
 const notInStream = "cannot be given for a stream: every consumer reads all of it, in the order of the offsets"
 
-// notOfStreams returns the first field that a message of a stream may not have, or "".
-func (m *Message) notOfStreams() string {
+// queueOnlyField returns the first field that a message of a stream may not have, or "".
+func (m *Message) queueOnlyField() string {
 	switch {
 	case m.Priority != 0:
 		return "priority"

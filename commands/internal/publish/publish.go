@@ -99,10 +99,10 @@ func (pub *Publisher) PublishTx(ctx context.Context, tx pgx.Tx, req PublishReque
 	defer pub.refund(p, req.Actor)(nil)
 	if len(p.pending) > 0 {
 		job := &publishJob{submission: p}
-		if err := stmt.Run(ctx, tx, publishAll([]*publishJob{job}, publishWay{wait: true})); err != nil {
+		if err := stmt.Run(ctx, tx, publishAll([]*publishJob{job}, lockWaitMode{wait: true})); err != nil {
 			return PublishResult{}, publishError(err)
 		}
-		p.settle(job.answers)
+		p.settle(job.responses)
 	}
 	return p.result()
 }
@@ -222,7 +222,7 @@ func (pub *Publisher) publish(ctx context.Context, p *submission, wait time.Dura
 			if job.stale {
 				pub.outdate(job)
 			}
-			p.settle(job.answers)
+			p.settle(job.responses)
 		}
 		if p.gone {
 			if refreshed {
@@ -282,7 +282,7 @@ func (pub *Publisher) published(jobs ...*publishJob) {
 		if job.dueSoon {
 			pub.env.Alarm.Set()
 		}
-		for _, a := range job.answers {
+		for _, a := range job.responses {
 			if a.status != stored || !job.deliverable {
 				continue
 			}

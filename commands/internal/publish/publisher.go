@@ -34,9 +34,9 @@ func New(env *core.Env, d catalog.Declarations, consumers *deliver.Deliverer, wa
 		durable:   make(chan struct{}, max(1, env.Pool.Config().MaxConns/4)),
 	}
 	pub.standard = pub.newCoalescer(standardBatches, batch.MaxItems, 0)
-	pub.fifo = pub.newCoalescer(fifoBatches, batch.MaxItems, fifoPatience)
+	pub.fifo = pub.newCoalescer(fifoBatches, batch.MaxItems, fifoTimeout)
 	for range streamCoalescers {
-		pub.streams = append(pub.streams, pub.newCoalescer(fifoBatches, batch.MaxItems, StreamPatience))
+		pub.streams = append(pub.streams, pub.newCoalescer(fifoBatches, batch.MaxItems, StreamLockTimeout))
 	}
 	pub.held = pub.newCoalescer(heldBatches, 1, 0)
 	return pub
@@ -55,6 +55,6 @@ const (
 // Lock timeouts for a batch while another transaction publishes to the same stream, which delays every publish in the
 // batch. The timeout for FIFO batches is shorter, because all of the broker's FIFO publishes wait behind them.
 const (
-	StreamPatience = 100 * time.Millisecond
-	fifoPatience   = 20 * time.Millisecond
+	StreamLockTimeout = 100 * time.Millisecond
+	fifoTimeout       = 20 * time.Millisecond
 )

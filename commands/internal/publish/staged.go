@@ -41,10 +41,10 @@ func (s *Staged) Write(ctx context.Context, tx pgx.Tx, input eventstore.MessageI
 		return p.checkOnly(ctx, tx, true)
 	}
 	for attempt := 0; attempt < 2 && len(p.pending) > 0; attempt++ {
-		if err := stmt.Run(ctx, tx, publishAll([]*publishJob{s.job}, publishWay{wait: true})); err != nil {
+		if err := stmt.Run(ctx, tx, publishAll([]*publishJob{s.job}, lockWaitMode{wait: true})); err != nil {
 			return PublishResult{}, err
 		}
-		if p.settle(s.job.answers); p.gone && attempt == 0 {
+		if p.settle(s.job.responses); p.gone && attempt == 0 {
 			if err := s.publisher.refresh(ctx, p); err != nil {
 				return PublishResult{}, err
 			}

@@ -52,8 +52,8 @@ const (
 	causeUnknown      publishStatus = "unknown_cause"
 )
 
-// publishAnswer is the outcome of one transaction for one message.
-type publishAnswer struct {
+// messageResult is the outcome of one transaction for one message.
+type messageResult struct {
 	id       eventstore.MessageID
 	status   publishStatus
 	dead     bool               // the message went to the dead letters
@@ -105,10 +105,10 @@ func (p *submission) addPending(now time.Time) {
 }
 
 // settle records the per-message results of a transaction.
-func (p *submission) settle(answers []publishAnswer) {
+func (p *submission) settle(responses []messageResult) {
 	asked, still := p.pending, p.pending[:0:0]
 	for n, i := range asked {
-		if !p.settleOne(i, answers[n]) {
+		if !p.settleOne(i, responses[n]) {
 			still = append(still, i)
 		}
 	}
@@ -128,7 +128,7 @@ func (p *submission) wait(asked, still []int) {
 }
 
 // settleOne records the outcome of a message. It returns false if the message is still pending.
-func (p *submission) settleOne(i int, a publishAnswer) bool {
+func (p *submission) settleOne(i int, a messageResult) bool {
 	switch a.status {
 	case stored, duplicate:
 		if a.status == stored {

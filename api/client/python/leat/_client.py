@@ -135,7 +135,7 @@ class AsyncClient(EventStore):
             number of seconds, a timedelta, or text such as "5m".
         :param ttl: how long until the message expires; expires_at is a time instead.
         :param dedup_id: names the message, so that publishing it again does not store it again. Default: a new id.
-            Without one ("") publishing is faster, but a lost answer is an error.
+            Without one ("") publishing is faster, but a lost response is an error.
         :param caused_by: up to 100 earlier messages, or their ids. Default: in a handler of consume or subscribe, its
             message.
         """

@@ -172,7 +172,7 @@ class Consumer(Reader):
             case "settled" | "error" if frame.get("id") in self.extensions:
                 self._extended(frame)
             case "settled" | "error" if "id" in frame:
-                self.answer(frame["id"], frame)
+                self.respond(frame["id"], frame)
 
     def _accept(self, frame: DeliveriesFrame) -> None:
         for fields in frame["deliveries"]:
@@ -265,10 +265,10 @@ class Consumer(Reader):
         self, socket: aiohttp.ClientWebSocketResponse, how: Mapping[str, Any], receipts: list[str]
     ) -> None:
         self.sent = receipts = receipts[:MOST_RECEIPTS]
-        answer = await self._ask(socket, {**how, "receipts": receipts})
+        response = await self._ask(socket, {**how, "receipts": receipts})
         self.sent = []
-        if answer["type"] == "error":
-            error = refusal(answer["problem"])
+        if response["type"] == "error":
+            error = refusal(response["problem"])
             if error.retryable or error.uncertain:
                 await asyncio.sleep(0.25)
                 return
@@ -278,7 +278,7 @@ class Consumer(Reader):
                 return
             log.warning("%s: not settled, so the messages come again: %s", self.name(), error)
         else:
-            for failed in answer["failed"]:
+            for failed in response["failed"]:
                 log.warning("%s: handled, but not settled, so it comes again: %s", self.name(), failed["detail"])
         for receipt in receipts:
             self.settlements.pop(receipt)

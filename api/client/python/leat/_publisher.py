@@ -31,7 +31,7 @@ class Publication:
     repeatable: bool
     """whether it has a dedupId, which makes retries idempotent"""
     until: float
-    answer: asyncio.Future[Published]
+    response: asyncio.Future[Published]
     uncertain: bool = False
     """whether an earlier attempt may have stored it"""
     paused: bool = False
@@ -66,7 +66,7 @@ class Publisher:
         self.more.set()
         if self.task is None:
             self.task = asyncio.create_task(self._send())
-        return await publication.answer
+        return await publication.response
 
     async def _send(self) -> None:
         batch: list[Publication] = []
@@ -85,8 +85,8 @@ class Publisher:
         finally:
             self.on_idle(self.channel)
             for publication in (*batch, *self.postponed, *self.waiting):
-                if not publication.answer.done():
-                    publication.answer.set_exception(failure) if failure else publication.answer.cancel()
+                if not publication.response.done():
+                    publication.response.set_exception(failure) if failure else publication.response.cancel()
 
     def _take(self) -> list[Publication]:
         batch: list[Publication] = []
@@ -124,11 +124,11 @@ class Publisher:
         self.postponed += (publication for publication in batch if publication.key in self.paused)
         batch = [publication for publication in batch if publication.key not in self.paused]
         for pause in pauses():
-            batch = [publication for publication in batch if not publication.answer.done()]
+            batch = [publication for publication in batch if not publication.response.done()]
             if not batch:
                 return
             try:
-                answers = await self._post(batch)
+                responses = await self._post(batch)
             except Error as error:
                 if len(batch) > 1 and error.status in (400, 409, 413, 422):
                     # A single message may have caused the rejection, so split the batch.
@@ -141,9 +141,9 @@ class Publisher:
                         log.warning("publish to %s: %s; trying again in %.2f s", self.channel, error, pause)
                         await asyncio.sleep(pause)
                     continue
-                answers = [error] * len(batch)
-            for publication, answer in zip(batch, answers, strict=True):
-                if failure := self._settle(publication, answer):
+                responses = [error] * len(batch)
+            for publication, response in zip(batch, responses, strict=True):
+                if failure := self._settle(publication, response):
                     self._postpone(publication, failure)
             return
 
@@ -154,23 +154,23 @@ class Publisher:
         result = await self.client._send("POST", path, parameters, body, silence=45, headers={"Prefer": "wait=0"})
         return [
             Error(error["code"], error["detail"], field=error.get("field"), retryable=error["code"] in TEMPORARY)
-            if (error := answer.get("error"))
-            else answer
-            for answer in result["messages"]
+            if (error := response.get("error"))
+            else response
+            for response in result["messages"]
         ]
 
-    def _settle(self, publication: Publication, answer: Published | Error) -> Error | None:
+    def _settle(self, publication: Publication, response: Published | Error) -> Error | None:
         """Passes the result to the caller, or returns the error if the message has to be retried."""
-        if publication.answer.done():  # the caller has given up
+        if publication.response.done():  # the caller has given up
             return None
-        if not isinstance(answer, Error):
-            publication.answer.set_result(answer)
+        if not isinstance(response, Error):
+            publication.response.set_result(response)
             if publication.paused:
                 self.backoff = pauses(longest=1)
             return None
-        publication.uncertain |= answer.uncertain
-        safe = publication.repeatable or not answer.uncertain
-        if answer.retryable and safe and asyncio.get_running_loop().time() < publication.until:
-            return answer
-        publication.answer.set_exception(dataclasses.replace(answer, uncertain=publication.uncertain))
+        publication.uncertain |= response.uncertain
+        safe = publication.repeatable or not response.uncertain
+        if response.retryable and safe and asyncio.get_running_loop().time() < publication.until:
+            return response
+        publication.response.set_exception(dataclasses.replace(response, uncertain=publication.uncertain))
         return None

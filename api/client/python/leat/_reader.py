@@ -263,12 +263,12 @@ class Reader(ABC):
 
     async def ask(self, socket: aiohttp.ClientWebSocketResponse, key: Any, frame: Mapping[str, Any]) -> Any:
         """Sends a frame, and returns the response frame."""
-        answer = self.loop.create_future()
-        self.question = key, answer
+        response = self.loop.create_future()
+        self.question = key, response
         await socket.send_str(dumps(frame))
-        return await answer
+        return await response
 
-    def answer(self, key: Any, frame: Any) -> None:
+    def respond(self, key: Any, frame: Any) -> None:
         if self.question and self.question[0] == key and not self.question[1].done():
             self.question[1].set_result(frame)
 

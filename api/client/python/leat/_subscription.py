@@ -145,7 +145,7 @@ class Subscription(Reader):
             case "assigned":
                 self._assign(frame["leases"])
             case "committed" | "error" if "offset" in frame:
-                self.answer((frame.get("lease", ""), frame["offset"]), frame)
+                self.respond((frame.get("lease", ""), frame["offset"]), frame)
 
     def _accept(self, messages: list[StreamMessage], next: int) -> None:
         for fields in messages:
@@ -271,9 +271,9 @@ class Subscription(Reader):
         frame = {"type": "commit", "offset": next - 1, "epoch": self.epoch}
         if lease:
             frame["lease"] = lease
-        answer = await self.ask(socket, (lease, next - 1), frame)
-        if answer["type"] == "error":
-            error = refusal(answer["problem"])
+        response = await self.ask(socket, (lease, next - 1), frame)
+        if response["type"] == "error":
+            error = refusal(response["problem"])
             ending = not lease and error.code in ("point_moved", "point_taken")
             if ending or error.retryable or error.uncertain:
                 await asyncio.sleep(0.5)

@@ -30,7 +30,7 @@ LIST_AS_PAYLOAD = (
 )
 
 
-async def until_answered(call: Callable[[], Awaitable[T]], lost: list[Error]) -> T:
+async def retry_until_known(call: Callable[[], Awaitable[T]], lost: list[Error]) -> T:
     """Makes an idempotent call. Once its outcome is unknown, it repeats the call until that succeeds or fails for good.
 
     :param lost: gets the errors of the attempts with an unknown outcome.
@@ -122,7 +122,7 @@ class EventStore(Transport):
         lost: list[Error] = []
         began = time.monotonic()
         try:
-            return await (until_answered(send, lost) if name else send())
+            return await (retry_until_known(send, lost) if name else send())
         except Error as error:
             if not (lost and payloads) or error.code == "dedup_conflict":
                 raise
@@ -133,7 +133,7 @@ class EventStore(Transport):
     async def _remembers(self, stream: str, since: float) -> bool:
         """Returns whether a stream still knows dedup ids of that time. If not, a retry conflicts with its original."""
         try:
-            channel = await until_answered(lambda: self.call("GET", "/v1/channels/{name}", name=stream), [])
+            channel = await retry_until_known(lambda: self.call("GET", "/v1/channels/{name}", name=stream), [])
         except Error:
             return False
         return time.monotonic() - since < seconds("dedupWindow", channel["policy"]["dedupWindow"])
@@ -162,7 +162,7 @@ class EventStore(Transport):
         """
         backoff = pauses(0.002, 0.2)
         while True:
-            history, appended = await until_answered(
+            history, appended = await retry_until_known(
                 lambda: load_after(self, stream, key_of(key), snapshot, dedup_id), []
             )
             if appended:
@@ -228,7 +228,7 @@ class EventStore(Transport):
         """
         report = {"reason": reason, "reportId": 1 + secrets.randbits(31)}
         try:
-            return await until_answered(lambda: self._send_failure(stream, point, message, report), [])
+            return await retry_until_known(lambda: self._send_failure(stream, point, message, report), [])
         except Error as error:
             if error.code != "unknown_field":  # an older broker, which would count each repetition
                 raise

@@ -65,8 +65,8 @@ def test_calls_share_requests(broker: Broker, name: str, monkeypatch: pytest.Mon
                 client.publish(name, "\ud800"),
                 client.publish(name, "x" * 2**20),
             ]
-            answers = await asyncio.gather(*bad, return_exceptions=True)
-            codes = [answer.code if isinstance(answer, leat.Error) else type(answer).__name__ for answer in answers]
+            responses = await asyncio.gather(*bad, return_exceptions=True)
+            codes = [response.code if isinstance(response, leat.Error) else type(response).__name__ for response in responses]
             fine = ["dict"] * 4
             assert codes == [
                 "invalid_field",
@@ -77,7 +77,7 @@ def test_calls_share_requests(broker: Broker, name: str, monkeypatch: pytest.Mon
                 "UnicodeEncodeError",
                 "payload_too_large",
             ]
-            assert isinstance(answers[0], leat.Error) and answers[0].field == "priority"
+            assert isinstance(responses[0], leat.Error) and responses[0].field == "priority"
 
     asyncio.run(main())
 

@@ -83,11 +83,11 @@ def test_connections_are_cut_at_every_moment(
     ask = _consumer.Consumer._ask
 
     async def note(self: _consumer.Consumer, socket: Any, frame: Mapping[str, Any]) -> Any:
-        answer = await ask(self, socket, frame)
-        if frame["type"] == "ack" and answer["type"] == "settled":
-            lost = {failed["receipt"] for failed in answer["failed"]}
+        response = await ask(self, socket, frame)
+        if frame["type"] == "ack" and response["type"] == "settled":
+            lost = {failed["receipt"] for failed in response["failed"]}
             acked.update(receipt.split(":")[1] for receipt in frame["receipts"] if receipt not in lost)
-        return answer
+        return response
 
     monkeypatch.setattr(_consumer.Consumer, "_ask", note)
     total = 1500

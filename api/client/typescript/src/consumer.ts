@@ -76,7 +76,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
   private fifo = false
   private stopped = false
   private extending?: ReturnType<typeof setInterval>
-  private patience?: ReturnType<typeof setTimeout>
+  private graceTimer?: ReturnType<typeof setTimeout>
   /** Whether the broker can pause deliveries. */
   private flow = false
   /** The pause state last sent on this connection. */
@@ -113,13 +113,13 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       this.stopped = true
       this.drop()
       await Promise.all(this.running.values())
-      clearTimeout(this.patience)
+      clearTimeout(this.graceTimer)
     }
   }
 
   private stop(): void {
     this.stopped = true
-    this.patience = setTimeout(() => this.abort(), grace)
+    this.graceTimer = setTimeout(() => this.abort(), grace)
     if (this.running.size === 0) {
       this.end()
     }
@@ -391,7 +391,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     const paused = this.stalled || this.returning
     if (this.flow && this.paused !== paused) {
       this.paused = paused
-      return { frame: { type: 'flow', paused }, answered: false }
+      return { frame: { type: 'flow', paused }, responded: false }
     }
     const [how] = this.settlements.values()
     if (!how) {
@@ -399,7 +399,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
     }
     const receipts = [...this.settlements].flatMap(([receipt, other]) => (other === how ? receipt : [])).slice(0, mostReceipts)
     this.reported = receipts
-    return { frame: { ...accepted(how, this.accepts), id: settling, receipts }, answered: true }
+    return { frame: { ...accepted(how, this.accepts), id: settling, receipts }, responded: true }
   }
 
   private reported: string[] = []
@@ -413,7 +413,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
 
   private refused(error: LeatError): void {
     if (error.retryable || error.uncertain) {
-      this.answered(error)
+      this.responded(error)
       return
     }
     const how = this.settlements.get(this.reported[0] ?? '')
@@ -423,7 +423,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       for (const receipt of this.reported) {
         this.settlements.set(receipt, failure)
       }
-      this.answered()
+      this.responded()
       return
     }
     this.client.warn(`${this.name}: messages were handled, but they come again: ${error.message}`)
@@ -435,7 +435,7 @@ export class Consumer<T> extends Reader<Schemas['ConsumingFrame'], Frame> {
       this.settlements.delete(receipt)
       this.held.delete(receipt)
     }
-    this.answered()
+    this.responded()
   }
 
   private extend(): void {

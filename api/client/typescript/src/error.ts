@@ -54,14 +54,14 @@ export function refusal(problem: Schemas['Problem'], more: Partial<LeatError> = 
 }
 
 /** Returns the error for an unsuccessful response. */
-export function refused(answer: Response, text: string): LeatError {
-  const { status } = answer
-  const retryAfter = 1000 * (Number(answer.headers.get('Retry-After')) || 0)
-  if (answer.headers.get('Content-Type')?.startsWith('application/problem+json')) {
+export function refused(response: Response, text: string): LeatError {
+  const { status } = response
+  const retryAfter = 1000 * (Number(response.headers.get('Retry-After')) || 0)
+  if (response.headers.get('Content-Type')?.startsWith('application/problem+json')) {
     return refusal(JSON.parse(text), { retryAfter })
   }
   // The response came from a proxy, not the broker.
-  return new LeatError('unexpected_answer', `${new URL(answer.url).host} responded with ${status} ${answer.statusText}`, {
+  return new LeatError('unexpected_answer', `${new URL(response.url).host} responded with ${status} ${response.statusText}`, {
     retryable: temporary(status),
     uncertain: status >= 500,
     retryAfter,
@@ -76,7 +76,7 @@ function temporary(status: number): boolean {
 const neverConnected = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|UND_ERR_CONNECT_TIMEOUT)$/
 
 /** Returns the error for a request that got no response. Node.js says why; browsers do not. */
-export function unanswered(error: unknown): LeatError {
+export function noResponse(error: unknown): LeatError {
   const { cause = error, message } = error as Error
   const { code = '', message: reason } = cause as Error & { code?: string }
   const never = neverConnected.test(code)

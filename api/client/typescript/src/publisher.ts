@@ -8,7 +8,7 @@ type PublishResult = Schemas['PublishResult']
 const mostMessages = 1000 // maximum messages per request
 const mostCharacters = 1 << 20
 export const retryFor = 60_000
-export const answerWithin = 45_000 // in ms; older brokers wait up to 30 s for a locked stream
+export const responseTimeout = 45_000 // in ms; older brokers wait up to 30 s for a locked stream
 const longestPause = 1000 // maximum backoff of a routing key, in ms
 
 /** crypto.randomUUID is missing on pages without TLS. */
@@ -34,7 +34,7 @@ interface Publication {
   paused?: boolean
   /** Withdraws it before the next attempt. */
   signal?: AbortSignal
-  resolve: (answer: Published) => void
+  resolve: (response: Published) => void
   reject: (error: unknown) => void
 }
 
@@ -118,26 +118,26 @@ export class Publisher {
       if (batch.length === 0) {
         return
       }
-      const answers = await this.post(batch)
-      if (!(answers instanceof LeatError) || blocking.includes(answers.code)) {
-        return this.answer(batch, answers)
+      const responses = await this.post(batch)
+      if (!(responses instanceof LeatError) || blocking.includes(responses.code)) {
+        return this.respond(batch, responses)
       }
-      if (batch.length > 1 && [400, 409, 413, 422].includes(answers.status)) {
+      if (batch.length > 1 && [400, 409, 413, 422].includes(responses.status)) {
         // A single message may have caused the rejection, so split the batch.
         const half = batch.length >> 1
         await this.deliver(batch.slice(0, half))
         return this.deliver(batch.slice(half))
       }
-      batch = batch.filter((publication) => settle(publication, answers))
+      batch = batch.filter((publication) => settle(publication, responses))
       if (batch.length > 0) {
-        await sleep(this.warn(answers, Math.max(pause(), answers.retryAfter)))
+        await sleep(this.warn(responses, Math.max(pause(), responses.retryAfter)))
       }
     }
   }
 
-  private answer(batch: Publication[], answers: (Published | LeatError)[] | LeatError): void {
+  private respond(batch: Publication[], responses: (Published | LeatError)[] | LeatError): void {
     for (const [i, publication] of batch.entries()) {
-      const failure = settle(publication, answers instanceof LeatError ? answers : answers[i])
+      const failure = settle(publication, responses instanceof LeatError ? responses : responses[i])
       if (failure) {
         this.postpone(publication, failure)
       } else if (publication.paused) {
@@ -167,7 +167,7 @@ export class Publisher {
     try {
       const body = `{"messages":[${batch.map(({ json }) => json)}]}`
       const input = { path: { name: this.channel }, query: { partial: true } }
-      const signal = AbortSignal.timeout(answerWithin)
+      const signal = AbortSignal.timeout(responseTimeout)
       const { messages } = await this.client.send<PublishResult>('post', '/v1/channels/{name}/messages', input, {
         body,
         signal,
@@ -187,20 +187,20 @@ export class Publisher {
 }
 
 /** Passes the result to the caller, or returns the error if the message has to be retried. */
-function settle(publication: Publication, answer: Published | LeatError | undefined): LeatError | undefined {
-  if (!(answer instanceof LeatError)) {
-    publication.resolve(answer as Published)
+function settle(publication: Publication, response: Published | LeatError | undefined): LeatError | undefined {
+  if (!(response instanceof LeatError)) {
+    publication.resolve(response as Published)
     return
   }
-  publication.uncertain ||= answer.uncertain
-  const safe = publication.repeatable || !answer.uncertain
-  if (answer.retryable && safe && Date.now() < publication.until) {
-    return answer
+  publication.uncertain ||= response.uncertain
+  const safe = publication.repeatable || !response.uncertain
+  if (response.retryable && safe && Date.now() < publication.until) {
+    return response
   }
   publication.reject(
-    answer.uncertain === publication.uncertain
-      ? answer
-      : new LeatError(answer.code, answer.detail, { ...answer, uncertain: publication.uncertain }),
+    response.uncertain === publication.uncertain
+      ? response
+      : new LeatError(response.code, response.detail, { ...response, uncertain: publication.uncertain }),
   )
   return
 }

@@ -6,7 +6,7 @@ import type { Schemas } from './types.js'
 
 const handshakeWithin = 10_000
 const silence = 45_000 // read timeout in ms; the broker sends a heartbeat every 15 s
-const lastAnswersWithin = 5_000
+const closeTimeout = 5_000
 const again = 250 // ms before a failed settlement or commit is retried
 
 type ErrorFrame = Schemas['ErrorFrame']
@@ -44,7 +44,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   /** Handles the loss of a connection. */
   protected abstract lose(error: LeatError): void
   /** Returns the next frame that reports what was handled, and whether the broker responds to it. */
-  protected abstract report(): { frame: object; answered: boolean } | undefined
+  protected abstract report(): { frame: object; responded: boolean } | undefined
 
   /** Changes the query after a refusal, and returns whether this may help. */
   protected adapt(_: LeatError): boolean {
@@ -86,7 +86,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
       if (!next) {
         break
       }
-      this.asked = next.answered
+      this.asked = next.responded
       this.send(next.frame)
     }
     if (this.ending && !this.asked) {
@@ -95,7 +95,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   }
 
   /** Handles the response to a report. After a temporary error, the report is retried. */
-  protected answered(refused?: LeatError): void {
+  protected responded(refused?: LeatError): void {
     const { send } = this
     const done = () => {
       if (this.send === send) {
@@ -113,7 +113,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   /** Closes the connection after the last reports. */
   protected end(): void {
     this.ending = true
-    void sleep(lastAnswersWithin, this.closed.signal).then(() => this.closed.abort())
+    void sleep(closeTimeout, this.closed.signal).then(() => this.closed.abort())
     this.tell()
   }
 
@@ -170,7 +170,7 @@ export abstract class Reader<First extends { type: string }, Frame extends { typ
   /** Finds out why a WebSocket failed to open, which the WebSocket API does not reveal. */
   private async unopened(signal: AbortSignal): Promise<LeatError> {
     await this.client.call('get', '/livez', {}, { signal: soon(signal) })
-    return ended(1006, 'The broker answers, but no WebSocket opens.')
+    return ended(1006, 'The broker responds, but no WebSocket opens.')
   }
 }
 

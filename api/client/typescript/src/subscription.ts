@@ -310,7 +310,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
   protected override report() {
     const handover = this.handOver()
     if (handover) {
-      return { frame: handover, answered: false }
+      return { frame: handover, responded: false }
     }
     if (this.auto && this.resting) {
       return
@@ -329,11 +329,11 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
         acked = true
       } else if (this.commits && news > 0) {
         this.reported = { lease, next }
-        return { frame: { type: 'commit', ...place, epoch: this.epoch }, answered: true }
+        return { frame: { type: 'commit', ...place, epoch: this.epoch }, responded: true }
       }
       if (!this.commits && news >= window / 4 / this.done.size) {
         this.told.set(lease, next)
-        return { frame: { type: 'ack', ...place }, answered: false } // reopens the flow-control window
+        return { frame: { type: 'ack', ...place }, responded: false } // reopens the flow-control window
       }
     }
     if (acked) {
@@ -356,7 +356,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     if (!this.leases) {
       this.committed = next
     }
-    this.answered()
+    this.responded()
   }
 
   private refused(error: LeatError): void {
@@ -364,7 +364,7 @@ class Subscription<T> extends Reader<Schemas['SubscribedFrame'], Frame> {
     if (code === 'commit_behind' || (code === 'point_taken' && this.reported.lease)) {
       this.confirm() // the point is further already, or another member has the partition
     } else if (retryable || uncertain || code === 'point_taken' || code === 'point_moved') {
-      this.answered(error) // the broker may close the connection next
+      this.responded(error) // the broker may close the connection next
     } else {
       throw error
     }

@@ -1,4 +1,4 @@
-import { refused, unanswered } from './error.js'
+import { noResponse, refused } from './error.js'
 import { parseMessages, stringify } from './json.js'
 import type { Input, Method, Output, PathOf } from './types.js'
 
@@ -63,10 +63,10 @@ export class Transport {
   async send<T>(method: string, path: string, input: Address, { headers, messages, ...options }: Sending): Promise<T> {
     const { name } = this.options
     const token = await this.token()
-    let answer: Response
+    let response: Response
     let text: string
     try {
-      answer = await fetch(this.address(path, input), {
+      response = await fetch(this.address(path, input), {
         method: method.toUpperCase(),
         headers: {
           ...headers,
@@ -76,17 +76,17 @@ export class Transport {
         },
         ...options,
       })
-      text = await answer.text()
+      text = await response.text()
     } catch (error) {
-      throw options.signal?.aborted && options.signal.reason?.name !== 'TimeoutError' ? error : unanswered(error)
+      throw options.signal?.aborted && options.signal.reason?.name !== 'TimeoutError' ? error : noResponse(error)
     }
-    if (!answer.ok) {
-      throw refused(answer, text)
+    if (!response.ok) {
+      throw refused(response, text)
     }
     if (messages) {
       return parseMessages(text)
     }
-    return answer.headers.get('Content-Type')?.startsWith('application/json') ? JSON.parse(text) : (text as T)
+    return response.headers.get('Content-Type')?.startsWith('application/json') ? JSON.parse(text) : (text as T)
   }
 
   /** @internal Returns the address of a new WebSocket. Browsers cannot set headers for it, so it has a ticket. */
@@ -96,7 +96,7 @@ export class Transport {
       ? await Promise.resolve()
           .then(own)
           .catch((error) => {
-            throw unanswered(error)
+            throw noResponse(error)
           })
       : this.options.token && (await this.call('post', '/v1/tickets', {}, { signal })).ticket
     return this.address(path, { ...input, query: { ...input.query, ticket } }).replace('http', 'ws')

@@ -4,7 +4,7 @@ import { checkKey, EventData, type History, type HistoryAfter, loadAfter, loadFr
 import { stringify } from './json.js'
 import { pauses, sleep } from './pauses.js'
 import { type ContentOptions, encode } from './payload.js'
-import { answerWithin, randomId, retryFor } from './publisher.js'
+import { randomId, responseTimeout, retryFor } from './publisher.js'
 import { Transport } from './transport.js'
 import type { Published, Schemas } from './types.js'
 
@@ -47,7 +47,7 @@ type Decide<T, S> = (history: HistoryAfter<T, S>) => (T | EventData<T>)[] | Prom
  *
  * @param lost gets the errors of the attempts with an unknown outcome.
  */
-async function untilAnswered<T>(call: () => Promise<T>, lost: LeatError[] = [], signal?: AbortSignal): Promise<T> {
+async function retryUntilKnown<T>(call: () => Promise<T>, lost: LeatError[] = [], signal?: AbortSignal): Promise<T> {
   const until = performance.now() + retryFor
   for (const pause = pauses(); ; ) {
     try {
@@ -116,13 +116,13 @@ export class EventStore extends Transport {
     const checked = messages.length > 0 ? expectedVersions : { ...expectedVersions, [key]: expectedVersion }
     const body = stringify({ messages, expectedVersions: checked })
     const send = () => {
-      const sending = { body, signal: AbortSignal.timeout(answerWithin) }
+      const sending = { body, signal: AbortSignal.timeout(responseTimeout) }
       return this.send<Schemas['PublishResult']>('post', '/v1/channels/{name}/messages', { path: { name: stream } }, sending)
     }
     const lost: LeatError[] = []
     const began = performance.now()
     try {
-      return (await (dedupId ? untilAnswered(send, lost) : send())).messages
+      return (await (dedupId ? retryUntilKnown(send, lost) : send())).messages
     } catch (error) {
       const { code, retryable } = error as LeatError
       const settled = code === 'dedup_conflict' || messages.length === 0
@@ -135,7 +135,7 @@ export class EventStore extends Transport {
 
   /** Whether a stream still knows dedup ids of that time. If not, a retry conflicts with its original. */
   private remembers(stream: string, since: number): Promise<boolean> {
-    return untilAnswered(() => this.call('get', '/v1/channels/{name}', { path: { name: stream } })).then(
+    return retryUntilKnown(() => this.call('get', '/v1/channels/{name}', { path: { name: stream } })).then(
       ({ policy }) => performance.now() - since < milliseconds(policy?.dedupWindow ?? ''),
       () => false,
     )
@@ -161,7 +161,7 @@ export class EventStore extends Transport {
   ): Promise<Published[]> {
     const pause = pauses()
     for (;;) {
-      const history = await untilAnswered(() => loadAfter<T, S>(this, stream, key, snapshot, dedupId))
+      const history = await retryUntilKnown(() => loadAfter<T, S>(this, stream, key, snapshot, dedupId))
       if (history.appended) {
         return history.appended
       }
@@ -232,7 +232,7 @@ export class EventStore extends Transport {
   ): Promise<Schemas['PointOutcome']> {
     const reportId = 1 + Math.floor(Math.random() * 2 ** 31)
     try {
-      return await untilAnswered(() => this.sendFailure(stream, point, message, { reason, reportId }), [], signal)
+      return await retryUntilKnown(() => this.sendFailure(stream, point, message, { reason, reportId }), [], signal)
     } catch (error) {
       if (error instanceof LeatError && error.code === 'unknown_field') {
         return this.sendFailure(stream, point, message, { reason }) // an older broker would count each repetition

@@ -4,7 +4,7 @@ import { bytes, count, many } from '../format'
 import { useGet } from '../live'
 import { Command, Field } from '../ui/command'
 import { Copy } from '../ui/copy'
-import { Answer, Note, Page, Refused, Section } from '../ui/page'
+import { Note, Page, Refused, Response, Section } from '../ui/page'
 import { Facts, Table } from '../ui/table'
 import { Ago } from '../ui/value'
 
@@ -29,7 +29,7 @@ export default function Audit() {
   const log = useGet('/v1/log', {}, { every: 30 })
   return (
     <Page title="Audit" about="A seal has a digest of all events before it. So a change of the past breaks the chain of seals.">
-      <Answer of={log}>
+      <Response of={log}>
         {({ begin, partitions, seal }) => (
           <>
             <LastSeal of={seal} />
@@ -58,7 +58,7 @@ export default function Audit() {
             </Section>
           </>
         )}
-      </Answer>
+      </Response>
     </Page>
   )
 }

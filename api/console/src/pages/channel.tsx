@@ -3,7 +3,7 @@ import { useEffect, useState } from 'preact/hooks'
 import { Link, useSearchParams } from 'wouter-preact'
 import { address } from '../api'
 import { useGet } from '../live'
-import { Answer, Loading, Note, Page, Tabs } from '../ui/page'
+import { Loading, Note, Page, Response, Tabs } from '../ui/page'
 import { Past, useTime } from '../ui/past'
 import { channelPath, kindOf } from '../ui/value'
 
@@ -68,7 +68,7 @@ function Channel({ name }: { name: string }) {
       }
     >
       {(asOf || (hasPast && travels)) && <Past of={name} />}
-      <Answer of={channel}>
+      <Response of={channel}>
         {(channel) => {
           const own = Object.entries(tabs[channel.kind]).filter(
             ([tab]) => (!asOf || tab !== 'try') && (tab !== 'keys' || channel.policy?.versioned),
@@ -90,7 +90,7 @@ function Channel({ name }: { name: string }) {
             </>
           )
         }}
-      </Answer>
+      </Response>
     </Page>
   )
 }

@@ -2,7 +2,7 @@ import { useSearchParams } from 'wouter-preact'
 import type { Schemas } from '../api'
 import { moment } from '../format'
 import { useGet } from '../live'
-import { Answer, Section } from '../ui/page'
+import { Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
 import { SettingChange } from '../ui/policy'
 import { Pages, Table } from '../ui/table'
@@ -17,7 +17,7 @@ export default function ChannelHistory({ channel }: { channel: Schemas['Channel'
   const history = useGet('/v1/config/history', input, { every: asOf ? 0 : 30 })
   return (
     <Section title="Configuration history">
-      <Answer of={history}>
+      <Response of={history}>
         {({ revisions, nextCursor }) => (
           <>
             <Table
@@ -45,7 +45,7 @@ export default function ChannelHistory({ channel }: { channel: Schemas['Channel'
             <Pages next={nextCursor} />
           </>
         )}
-      </Answer>
+      </Response>
     </Section>
   )
 }

@@ -4,7 +4,7 @@ import { many } from '../format'
 import { useGet } from '../live'
 import { ChannelTable } from '../ui/channels'
 import { Filter, Filters } from '../ui/filters'
-import { Answer, Loading, Page, Tabs } from '../ui/page'
+import { Loading, Page, Response, Tabs } from '../ui/page'
 import { Pages } from '../ui/table'
 import { Declare } from './declare'
 
@@ -61,7 +61,7 @@ function List() {
   const input = { search, kind: kind as keyof typeof kinds, sort: sort as keyof typeof orders, cursor, limit: 50 }
   const channels = useGet('/v1/channels', { query: input }, { every: 5 })
   return (
-    <Answer of={channels}>
+    <Response of={channels}>
       {({ channels, total = 0, nextCursor }) => (
         <>
           <ChannelTable
@@ -74,6 +74,6 @@ function List() {
           </Pages>
         </>
       )}
-    </Answer>
+    </Response>
   )
 }

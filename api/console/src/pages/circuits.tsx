@@ -4,7 +4,7 @@ import { address, call, type Schemas } from '../api'
 import { count, many } from '../format'
 import { useGet } from '../live'
 import { ChannelInput, Command, Field } from '../ui/command'
-import { Answer, Note, Section } from '../ui/page'
+import { Note, Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
 import { Table, useSelection } from '../ui/table'
 import { Ago, ChannelLink, KeyName, MessageLink, State, Why } from '../ui/value'
@@ -42,7 +42,7 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
         </>
       }
     >
-      <Answer of={circuits}>
+      <Response of={circuits}>
         {({ circuits, nextCursor }) => (
           <>
             <Table
@@ -101,7 +101,7 @@ export function Circuits({ channel, routingKey }: { channel?: string; routingKey
             )}
           </>
         )}
-      </Answer>
+      </Response>
     </Section>
   )
 }

@@ -5,7 +5,7 @@ import { call, type Input, Refusal, type Schemas } from '../api'
 import { count, many } from '../format'
 import { useGet } from '../live'
 import { ChannelInput, Command, Field } from '../ui/command'
-import { Answer, Note, Section } from '../ui/page'
+import { Note, Response, Section } from '../ui/page'
 import { Beginning, Content } from '../ui/payload'
 import { Pages, Table, useSelection } from '../ui/table'
 import { Ago, ChannelLink, KeyName, MessageLink, Why } from '../ui/value'
@@ -56,7 +56,7 @@ export function Messages({ queue, chosen, counted }: Selection) {
         </>
       }
     >
-      <Answer of={page}>
+      <Response of={page}>
         {({ deadLetters, nextCursor }) => (
           <>
             <Table
@@ -80,7 +80,7 @@ export function Messages({ queue, chosen, counted }: Selection) {
             <Pages next={nextCursor} />
           </>
         )}
-      </Answer>
+      </Response>
     </Section>
   )
 }
@@ -116,7 +116,7 @@ function Row({ of, why, select }: { of: DeadLetter; why: boolean; select?: VNode
       {open && (
         <tr>
           <td class="whole" colSpan={why ? 7 : 6}>
-            <Answer of={whole}>{(message) => <Content of={message} />}</Answer>
+            <Response of={whole}>{(message) => <Content of={message} />}</Response>
           </td>
         </tr>
       )}

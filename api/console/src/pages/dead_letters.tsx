@@ -2,7 +2,7 @@ import { Link, useSearchParams } from 'wouter-preact'
 import { address, type Schemas } from '../api'
 import { count, moment } from '../format'
 import { useGet } from '../live'
-import { Answer, Page, Tabs } from '../ui/page'
+import { Page, Response, Tabs } from '../ui/page'
 import { Past } from '../ui/past'
 import { Facts, Table } from '../ui/table'
 import { Ago, ChannelLink, KeyName, Trace, Why } from '../ui/value'
@@ -41,7 +41,7 @@ export default function DeadLetters() {
       )}
       <Filters chosen={chosen} by={view} />
       {!asOf && !circuits && (
-        <Answer of={groups}>{(data) => <Groups of={data} chosen={chosen} byClass={by === 'errorClass'} />}</Answer>
+        <Response of={groups}>{(data) => <Groups of={data} chosen={chosen} byClass={by === 'errorClass'} />}</Response>
       )}
       {channel && !circuits && <Messages key={query.toString()} queue={channel} chosen={chosen} counted={input} />}
       {(channel || circuits) && <Circuits channel={channel} routingKey={routingKey} />}

@@ -6,7 +6,7 @@ import { faultOf } from '../json_fault'
 import { useGet } from '../live'
 import { Command, Field } from '../ui/command'
 import { describeMatch } from '../ui/match'
-import { Answer, Section } from '../ui/page'
+import { Response, Section } from '../ui/page'
 import { Plan } from '../ui/policy'
 import { Table } from '../ui/table'
 import { ChannelLink } from '../ui/value'
@@ -25,9 +25,9 @@ export function Links({ of: name }: { of: string }) {
         </>
       }
     >
-      <Answer of={from}>
+      <Response of={from}>
         {(from) => (
-          <Answer of={to}>
+          <Response of={to}>
             {(to) => (
               <>
                 <Table
@@ -56,9 +56,9 @@ export function Links({ of: name }: { of: string }) {
                 {(from.nextCursor || to.nextCursor) && <p class="quiet">These are the first ones. leat link list shows all.</p>}
               </>
             )}
-          </Answer>
+          </Response>
         )}
-      </Answer>
+      </Response>
     </Section>
   )
 }

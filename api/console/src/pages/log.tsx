@@ -6,7 +6,7 @@ import { moment } from '../format'
 import { queries, useGet } from '../live'
 import { type Event, Sentence } from '../ui/event'
 import { Filter, Filters } from '../ui/filters'
-import { Answer, Page } from '../ui/page'
+import { Page, Response } from '../ui/page'
 import { Payload } from '../ui/payload'
 import { Facts, Table } from '../ui/table'
 import { ChannelLink, MessageLink } from '../ui/value'
@@ -106,7 +106,7 @@ export default function Log() {
         <Filter name="until" label="Before" type="datetime-local" />
       </Filters>
       {log.error?.status === 403 && !query.channel && <p>Choose a channel that you may read.</p>}
-      <Answer of={log}>
+      <Response of={log}>
         {({ events, older }) => (
           <>
             <Table
@@ -141,7 +141,7 @@ export default function Log() {
             {older && <Link href={at(older)}>Older events</Link>}
           </>
         )}
-      </Answer>
+      </Response>
       {event && <Whole position={Number(event)} close={() => setSearch(query, { replace: true })} />}
     </Page>
   )
@@ -156,7 +156,7 @@ function Whole({ position, close }: { position: number; close: () => void }) {
     <dialog ref={dialog} aria-label={`Event ${position}`} onClose={close}>
       <form method="dialog">
         <h2>Event {position}</h2>
-        <Answer of={page}>
+        <Response of={page}>
           {({ events: [event] }) => {
             if (!event) {
               return <p>The log has no such event.</p>
@@ -189,7 +189,7 @@ function Whole({ position, close }: { position: number; close: () => void }) {
               </>
             )
           }}
-        </Answer>
+        </Response>
         <footer>
           <button type="submit">Close</button>
         </footer>

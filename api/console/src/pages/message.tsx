@@ -6,7 +6,7 @@ import { moment } from '../format'
 import { write } from '../json'
 import { useGet } from '../live'
 import { dataOf, type Event } from '../ui/event'
-import { Answer, Loading, Note, Page, Refused, Section } from '../ui/page'
+import { Loading, Note, Page, Refused, Response, Section } from '../ui/page'
 import { Content } from '../ui/payload'
 import { Facts } from '../ui/table'
 import { Ago, ChannelLink, gist, MessageLink, State, Trace } from '../ui/value'
@@ -25,11 +25,11 @@ export default function MessagePage() {
   if (!message.data) {
     return (
       <Page title={`Message ${path.id}`}>
-        <Answer of={message}>{() => null}</Answer>
+        <Response of={message}>{() => null}</Response>
       </Page>
     )
   }
-  return <Answer of={message}>{(message) => <Story key={message.messageId} of={message} />}</Answer>
+  return <Response of={message}>{(message) => <Story key={message.messageId} of={message} />}</Response>
 }
 
 function Story({ of: message }: { of: Message }) {
@@ -314,7 +314,7 @@ function Stored({ of, published }: { of: Message; published?: Event }) {
           Offset: of.offset,
         }}
       />
-      <Answer of={whole}>{(message) => <Content of={message} />}</Answer>
+      <Response of={whole}>{(message) => <Content of={message} />}</Response>
     </Section>
   )
 }

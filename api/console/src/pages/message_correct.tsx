@@ -4,7 +4,7 @@ import { RawJSON, write } from '../json'
 import { faultOf } from '../json_fault'
 import { useGet } from '../live'
 import { ChannelInput, Command, Field } from '../ui/command'
-import { Answer, Note } from '../ui/page'
+import { Note, Response } from '../ui/page'
 import { textOf } from '../ui/payload'
 import { ChannelLink, MessageLink } from '../ui/value'
 import { base64, isJSON } from './lines'
@@ -46,7 +46,7 @@ export function Correct({ of, over }: { of: Schemas['StoredMessage']; over: bool
       }}
     >
       <p>The correction is published as a new message, and the dead letter leaves {channel}. The log keeps both.</p>
-      <Answer of={whole}>{(message) => <Fields of={message} edits={edits} onChange={setEdits} />}</Answer>
+      <Response of={whole}>{(message) => <Fields of={message} edits={edits} onChange={setEdits} />}</Response>
     </Command>
   )
 }

@@ -3,7 +3,7 @@ import type { Schemas } from '../api'
 import { brief, bytes, many, moment, span } from '../format'
 import { useGet } from '../live'
 import { Chart, overTime } from '../ui/chart'
-import { Answer, Page, Section } from '../ui/page'
+import { Page, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Facts } from '../ui/table'
 import { Ago, Card, ChannelLink } from '../ui/value'
@@ -19,18 +19,18 @@ export default function Overview() {
   const examination = useGet('/v1/doctor', {}, { every: 60, enabled })
   return (
     <Page title="Overview" about={limited && 'These are the channels on which you have a permission.'}>
-      <Answer of={overview}>
+      <Response of={overview}>
         {(overview) => (
           <>
             <Verdict of={overview} examination={limited ? undefined : examination} paused={status.data?.paused ?? []} />
             <Numbers of={overview} />
           </>
         )}
-      </Answer>
+      </Response>
       {enabled && <Throughput />}
       {overview.data && <Backlogs of={overview.data} />}
       {overview.data && <Lags of={overview.data} />}
-      {!limited && <Answer of={status}>{(status) => <System of={status} />}</Answer>}
+      {!limited && <Response of={status}>{(status) => <System of={status} />}</Response>}
     </Page>
   )
 }
@@ -66,7 +66,7 @@ function Throughput() {
   const stats = useGet('/v1/stats', { query: { total: true, from, step: `${step / 60}m` } }, { every: 15 })
   return (
     <Section title="Messages per minute" actions={<SpanChoice />}>
-      <Answer of={stats}>
+      <Response of={stats}>
         {(stats) => {
           const [first] = stats.statistics
           const size = first ? (Date.parse(first.to) - Date.parse(first.from)) / 1000 : step // the previous range may still be shown
@@ -86,7 +86,7 @@ function Throughput() {
             />
           )
         }}
-      </Answer>
+      </Response>
     </Section>
   )
 }

@@ -4,7 +4,7 @@ import { address, call, type Schemas } from '../api'
 import { brief, count, many, span } from '../format'
 import { useGet } from '../live'
 import { Command, Field } from '../ui/command'
-import { Answer, Section } from '../ui/page'
+import { Response, Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago, channelPath, MessageLink } from '../ui/value'
 
@@ -14,7 +14,7 @@ export function Consumers({ of: channel }: { of: string }) {
   const consumers = useGet('/v1/consumers', { query: { channel, limit: most } }, { every: 5 })
   return (
     <Section title="Consumers">
-      <Answer of={consumers}>
+      <Response of={consumers}>
         {({ consumers }) => (
           <>
             <Table
@@ -85,7 +85,7 @@ export function Consumers({ of: channel }: { of: string }) {
             {consumers.length === most && <p class="quiet">These are the last {most} that were here.</p>}
           </>
         )}
-      </Answer>
+      </Response>
     </Section>
   )
 }

@@ -3,7 +3,7 @@ import type { Schemas } from '../api'
 import { count } from '../format'
 import { useGet } from '../live'
 import { Filter, Filters } from '../ui/filters'
-import { Answer } from '../ui/page'
+import { Response } from '../ui/page'
 import { useTime } from '../ui/past'
 import { Beginning } from '../ui/payload'
 import { Pages, Table } from '../ui/table'
@@ -33,7 +33,7 @@ export default function QueueMessages({ channel: { name, counts } }: { channel: 
         </Filter>
         <Filter name="key" type="search" label="Routing key" />
       </Filters>
-      <Answer of={page}>
+      <Response of={page}>
         {({ messages, nextCursor }) => (
           <>
             <Table
@@ -75,7 +75,7 @@ export default function QueueMessages({ channel: { name, counts } }: { channel: 
             <Pages next={nextCursor} />
           </>
         )}
-      </Answer>
+      </Response>
     </>
   )
 }

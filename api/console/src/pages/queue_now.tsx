@@ -5,7 +5,7 @@ import { brief, bytes, count, many, span } from '../format'
 import { useGet } from '../live'
 import { Chart, overTime } from '../ui/chart'
 import { Command, Field } from '../ui/command'
-import { Answer, Note, Section } from '../ui/page'
+import { Note, Response, Section } from '../ui/page'
 import { SpanChoice, useTime } from '../ui/past'
 import { Pause } from '../ui/pause'
 import { Table } from '../ui/table'
@@ -174,7 +174,7 @@ function History({ of: channel }: { of: string }) {
   const latencies = useGet('/v1/stats', { query }, { every })
   return (
     <div class="beside">
-      <Answer of={totals}>
+      <Response of={totals}>
         {(stats) => {
           const { times, values } = overTime(stats, step)
           const rate = (pick: (s: Schemas['Statistics']) => number) => values(pick).map((n) => (n * 60) / step)
@@ -204,8 +204,8 @@ function History({ of: channel }: { of: string }) {
             </>
           )
         }}
-      </Answer>
-      <Answer of={latencies}>
+      </Response>
+      <Response of={latencies}>
         {(stats) => {
           const { times, values } = overTime(stats, step)
           const acked = values((s) => s.ack.count)
@@ -229,7 +229,7 @@ function History({ of: channel }: { of: string }) {
             </Section>
           )
         }}
-      </Answer>
+      </Response>
     </div>
   )
 }
@@ -238,7 +238,7 @@ function Failures({ of: channel }: { of: string }) {
   const failures = useGet('/v1/failures', { query: { channel, limit: 10 } }, { every: 15 })
   return (
     <Section title="Failing keys">
-      <Answer of={failures}>
+      <Response of={failures}>
         {({ failures }) => (
           <Table
             stacked
@@ -270,7 +270,7 @@ function Failures({ of: channel }: { of: string }) {
             ))}
           </Table>
         )}
-      </Answer>
+      </Response>
     </Section>
   )
 }

@@ -5,7 +5,7 @@ import { bytes, count, many } from '../format'
 import { useGet } from '../live'
 import { Command } from '../ui/command'
 import { Filter, Filters } from '../ui/filters'
-import { Answer, Note, Page, Section } from '../ui/page'
+import { Note, Page, Response, Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago, ChannelLink } from '../ui/value'
 
@@ -42,7 +42,7 @@ function Plan({ of: body }: { of: Schemas['RepublishRequest'] }) {
     staleTime: Number.POSITIVE_INFINITY,
   })
   return (
-    <Answer of={plan}>
+    <Response of={plan}>
       {({ source, target, messages, bytes: size, copies, unroutable, gone }) => (
         <Note>
           <p>
@@ -67,7 +67,7 @@ function Plan({ of: body }: { of: Schemas['RepublishRequest'] }) {
           )}
         </Note>
       )}
-    </Answer>
+    </Response>
   )
 }
 
@@ -75,7 +75,7 @@ function List() {
   const replays = useGet('/v1/republishes', {}, { every: 2 })
   return (
     <Section title="Earlier republishes">
-      <Answer of={replays}>
+      <Response of={replays}>
         {({ republishes }) => (
           <Table
             label="Republishes"
@@ -115,7 +115,7 @@ function List() {
             ))}
           </Table>
         )}
-      </Answer>
+      </Response>
     </Section>
   )
 }

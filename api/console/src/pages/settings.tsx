@@ -4,7 +4,7 @@ import { address, call, type Schemas } from '../api'
 import { many } from '../format'
 import { useGet } from '../live'
 import { Command } from '../ui/command'
-import { Answer, Note, Section } from '../ui/page'
+import { Note, Response, Section } from '../ui/page'
 import { useTime } from '../ui/past'
 import { awaitPlan, type Changes, Plan, Policy, PolicyFields, patchOf, specOf } from '../ui/policy'
 import { Table } from '../ui/table'
@@ -66,7 +66,7 @@ function Schedules({ of: name }: { of: string }) {
   const schedules = useGet('/v1/schedules', {}, { every: 30 })
   return (
     <Section title="Schedules">
-      <Answer of={schedules}>
+      <Response of={schedules}>
         {({ schedules }) => (
           <Table
             label="Schedules"
@@ -107,7 +107,7 @@ function Schedules({ of: name }: { of: string }) {
               ))}
           </Table>
         )}
-      </Answer>
+      </Response>
     </Section>
   )
 }
@@ -162,7 +162,7 @@ function Loss({
       <p>
         {name} holds {many(messages, 'message')}. {messages > 0 && 'No consumer will get them. '}The log keeps its history.
       </p>
-      <Answer of={all}>
+      <Response of={all}>
         {() =>
           uses.length > 0 ? (
             <ul>
@@ -174,7 +174,7 @@ function Loss({
             <p>Nothing else uses the channel.</p>
           )
         }
-      </Answer>
+      </Response>
       {(messages > 0 || senders.length > 0) && (
         <label>
           <input type="checkbox" required checked={force} onChange={(e) => setForce(e.currentTarget.checked)} /> Delete it all the

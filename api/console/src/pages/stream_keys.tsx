@@ -3,7 +3,7 @@ import type { Schemas } from '../api'
 import { moment } from '../format'
 import { useGet } from '../live'
 import { Filter, Filters } from '../ui/filters'
-import { Answer, Section } from '../ui/page'
+import { Response, Section } from '../ui/page'
 import { Beginning, HeaderLine } from '../ui/payload'
 import { Pages, Table } from '../ui/table'
 import { KeyName, MessageLink } from '../ui/value'
@@ -31,7 +31,7 @@ export default function StreamKeys({ channel }: { channel: Schemas['Channel'] })
 function Keys({ name, cursor }: Listing) {
   const page = useGet('/v1/streams/{name}/keys', { path: { name }, query: { cursor } }, { every: 10 })
   return (
-    <Answer of={page}>
+    <Response of={page}>
       {({ keys, nextCursor }) => (
         <>
           <Table
@@ -54,7 +54,7 @@ function Keys({ name, cursor }: Listing) {
           <Pages next={nextCursor} />
         </>
       )}
-    </Answer>
+    </Response>
   )
 }
 
@@ -62,7 +62,7 @@ function Timeline({ name, cursor, routingKey }: Listing & { routingKey: string }
   const query = { routingKey, backwards: true, from: Number(cursor) || undefined }
   const page = useGet('/v1/streams/{name}/keys/{key}', { path: { name, key: '-' }, query }, { every: 5 })
   return (
-    <Answer of={page}>
+    <Response of={page}>
       {({ version, first, messages, next }) => (
         <Section title={`Timeline up to version ${version}`}>
           <Table label="Timeline" head={['Version', 'Message', 'Published', 'Payload']} empty="The key has no messages.">
@@ -77,7 +77,7 @@ function Timeline({ name, cursor, routingKey }: Listing & { routingKey: string }
           <Pages next={next?.toString()} />
         </Section>
       )}
-    </Answer>
+    </Response>
   )
 }
 

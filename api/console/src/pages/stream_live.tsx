@@ -50,7 +50,7 @@ class Tail {
   private count = 0
   private fresh = 0 // messages received since the last render
   private spent = 0 // milliseconds spent on frames since the last render
-  private unanswered = 0
+  private unacked = 0
   private pause = 500 // reconnect backoff in milliseconds
   private drawing?: ReturnType<typeof setTimeout>
   private trying?: ReturnType<typeof setTimeout>
@@ -171,8 +171,8 @@ class Tail {
         this.fresh++
       }
       this.passed(frame.offset + 1)
-      if (++this.unanswered >= this.window / 2) {
-        this.unanswered = 0
+      if (++this.unacked >= this.window / 2) {
+        this.unacked = 0
         this.socket?.send(JSON.stringify({ type: 'ack', offset: frame.offset }))
       }
       return
@@ -184,7 +184,7 @@ class Tail {
         this.end = frame.end
         this.fault = ''
         this.pause = 500
-        this.unanswered = 0
+        this.unacked = 0
         break
       case 'messages':
         this.passed(frame.next)

@@ -5,7 +5,7 @@ import { count, many, moment, span } from '../format'
 import { useGet } from '../live'
 import { Command, Field } from '../ui/command'
 import { describeMatch } from '../ui/match'
-import { Answer, Note, Section } from '../ui/page'
+import { Note, Response, Section } from '../ui/page'
 import { Pause } from '../ui/pause'
 import { Beginning } from '../ui/payload'
 import { Place } from '../ui/place'
@@ -19,7 +19,7 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
   const points = useGet('/v1/streams/{name}/points', { path: { name: channel.name } }, { every: 5 })
   const [query] = useSearchParams()
   return (
-    <Answer of={points}>
+    <Response of={points}>
       {({ points }) => {
         const chosen = points.find((p) => p.point === query.get('point'))
         return (
@@ -57,7 +57,7 @@ export default function StreamPoints({ channel }: { channel: Schemas['Channel'] 
           </>
         )
       }}
-    </Answer>
+    </Response>
   )
 }
 
@@ -218,7 +218,7 @@ function Preview({ stream, from, point }: { stream: string; from: string; point?
     { enabled: from !== '' },
   )
   return (
-    <Answer of={page}>
+    <Response of={page}>
       {({ messages, first, end }) => {
         const start = messages[0]?.offset ?? end
         return (
@@ -245,7 +245,7 @@ function Preview({ stream, from, point }: { stream: string; from: string; point?
           </>
         )
       }}
-    </Answer>
+    </Response>
   )
 }
 

@@ -4,7 +4,7 @@ import { address, type Schemas } from '../api'
 import { brief, count, many } from '../format'
 import { useGet } from '../live'
 import { Arrowhead, arrange, height, width } from '../ui/graph'
-import { Answer, Note } from '../ui/page'
+import { Note, Response } from '../ui/page'
 import { ChannelLink, channelPath } from '../ui/value'
 import { type Observed, ObservedFlows, selectFlows } from './topology_flows'
 
@@ -37,7 +37,7 @@ export default function Topology({ search, around }: { search?: string; around?:
           Upstream and downstream of <ChannelLink name={query.around} />. <Link href="/channels?view=graph">Show all</Link>
         </p>
       )}
-      <Answer of={graph}>
+      <Response of={graph}>
         {(graph) =>
           graph.channels.length + flows.length > 0 ? (
             <Picture of={graph} flows={flows} wanted={wanted} around={query.around} />
@@ -49,7 +49,7 @@ export default function Topology({ search, around }: { search?: string; around?:
             </p>
           )
         }
-      </Answer>
+      </Response>
       {flows.length > 0 && <ObservedFlows of={flows} />}
     </>
   )

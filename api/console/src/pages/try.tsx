@@ -97,11 +97,11 @@ function Publish({ channel, secured }: { channel: Channel; secured: boolean }) {
       headers: headers === '' ? undefined : new RawJSON(headers),
       priority: Number(priority),
     }
-    const answer = await call('post', '/v1/channels/{name}/messages', {
+    const response = await call('post', '/v1/channels/{name}/messages', {
       path: { name: channel.name },
       body: { messages: [message] },
     })
-    return <Published channel={channel} message={answer.messages[0] as Schemas['Published']} delay={draft.delay} />
+    return <Published channel={channel} message={response.messages[0] as Schemas['Published']} delay={draft.delay} />
   }
 
   return (

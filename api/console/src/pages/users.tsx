@@ -4,7 +4,7 @@ import { address, call, type Schemas } from '../api'
 import { useGet } from '../live'
 import { Command, Field } from '../ui/command'
 import { Copy } from '../ui/copy'
-import { Answer, Page, Section } from '../ui/page'
+import { Page, Response, Section } from '../ui/page'
 import { Table } from '../ui/table'
 import { Ago } from '../ui/value'
 
@@ -38,7 +38,7 @@ function Users() {
   const tokens = useGet('/v1/tokens', {}, { every: 30 })
   return (
     <Page title="Users" about="Accounts for people and applications. The event log records what they do." actions={<Create />}>
-      <Answer of={users}>
+      <Response of={users}>
         {({ users }) => (
           <Table
             label="Users"
@@ -69,9 +69,9 @@ function Users() {
             ))}
           </Table>
         )}
-      </Answer>
+      </Response>
       <Section title="Tokens">
-        <Answer of={tokens}>{({ tokens }) => <Tokens of={tokens.filter((t) => !t.revokedAt)} />}</Answer>
+        <Response of={tokens}>{({ tokens }) => <Tokens of={tokens.filter((t) => !t.revokedAt)} />}</Response>
       </Section>
     </Page>
   )

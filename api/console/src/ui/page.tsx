@@ -90,7 +90,7 @@ export function Loading({ replaces }: { replaces?: boolean }) {
  * Shows the result of a query. While the broker is unreachable, it keeps the last result with its time, and the
  * page shows a single notice.
  */
-export function Answer<T>({ of, children }: { of: UseQueryResult<T, Refusal>; children: (data: T) => ComponentChildren }) {
+export function Response<T>({ of, children }: { of: UseQueryResult<T, Refusal>; children: (data: T) => ComponentChildren }) {
   const fault = of.error ?? of.failureReason
   const note =
     fault &&

@@ -4,7 +4,7 @@ import { bytes } from '../format'
 import { write as writeJSON } from '../json'
 import { queries } from '../live'
 import { Field } from './command'
-import { Answer, Note } from './page'
+import { Note, Response } from './page'
 import { Facts, Table } from './table'
 import { ChannelLink } from './value'
 
@@ -247,7 +247,7 @@ export function Plan({ of }: { of: Schemas['Configuration'] }) {
           ))}
         </Note>
       ) : (
-        <Answer of={plan}>
+        <Response of={plan}>
           {() => (
             <>
               {changes
@@ -274,7 +274,7 @@ export function Plan({ of }: { of: Schemas['Configuration'] }) {
               </Table>
             </>
           )}
-        </Answer>
+        </Response>
       )}
     </section>
   )

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	patience   = 30 * time.Second
+	timeout    = 30 * time.Second
 	pointMoved = "LE037"
 )
 

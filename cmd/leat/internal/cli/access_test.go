@@ -148,7 +148,7 @@ func TestSecretsStaySecret(t *testing.T) {
 	require.Eventually(t, func() bool {
 		ask("GET", "/v1/events?kind=access.denied", "Bearer "+token, "")
 		return strings.Contains(told.String(), `"access.denied"`)
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 	ask("GET", "/v1/events", "Bearer "+token, "")
 	for _, hidden := range secrets {
 		require.NotContains(t, told.String(), hidden)

@@ -80,9 +80,9 @@ var searches = [][]string{
 	{"--text", "secret"},
 }
 
-// answers runs the commands that query history, with extra arguments, and returns their output. Searches end at the
+// responses runs the commands that query history, with extra arguments, and returns their output. Searches end at the
 // position to.
-func answers(p *clitest.Process, ids []string, to string, more ...string) map[string]string {
+func responses(p *clitest.Process, ids []string, to string, more ...string) map[string]string {
 	p.T.Helper()
 	all := map[string]string{}
 	run := func(args ...string) {
@@ -113,10 +113,10 @@ func answers(p *clitest.Process, ids []string, to string, more ...string) map[st
 	return all
 }
 
-func requireAnswers(t *testing.T, want, got map[string]string) {
+func requireResponses(t *testing.T, want, got map[string]string) {
 	t.Helper()
-	for question, answer := range want {
-		require.Equal(t, answer, got[question], question)
+	for question, response := range want {
+		require.Equal(t, response, got[question], question)
 	}
 }
 
@@ -130,7 +130,7 @@ func TestArchiveAnswersAsTheLog(t *testing.T) {
 	a.Leat("archive", "--to", tables, "--format", "parquet")
 	to := fmt.Sprint(clitest.Value[struct{ Files []struct{ To int64 } }](a.Process, "archive", "--to", tables).Files[0].To)
 	a.Leat("archive", "--to", lines)
-	want := answers(a.Process, ids, to)
+	want := responses(a.Process, ids, to)
 	for _, id := range ids {
 		require.True(t, strings.HasPrefix(want["trace "+id+" -o json"], "0 {"), id)
 		require.Equal(t, a.proof(id), a.Exits(0, "", "trace", id, "--proof", "--checkpoint", a.older, "--archive", lines), id)
@@ -138,13 +138,13 @@ func TestArchiveAnswersAsTheLog(t *testing.T) {
 	require.Equal(t, a.Exits(0, "", "trace", a.eve, "--flow", "--proof"), a.Exits(0, "", "trace", a.eve, "--flow", "--proof", "--archive", lines))
 	checkRepublish(t, a, lines)
 	a.Interrupt()
-	requireAnswers(t, want, answers(a.Process, ids, to, "--archive", lines))
-	requireAnswers(t, want, answers(a.Process, ids, to, "--archive", tables))
+	requireResponses(t, want, responses(a.Process, ids, to, "--archive", lines))
+	requireResponses(t, want, responses(a.Process, ids, to, "--archive", tables))
 
 	indexes, err := filepath.Glob(filepath.Join(a.dir, "*", "*.index"))
 	require.NoError(t, err)
 	require.NoError(t, os.Rename(indexes[len(indexes)-1], indexes[0]))
-	requireAnswers(t, want, answers(a.Process, ids, to, "--archive", lines))
+	requireResponses(t, want, responses(a.Process, ids, to, "--archive", lines))
 	require.Contains(t, a.Leat("archive", "--to", lines, "--index"), "indexed 1 of")
 	require.Contains(t, a.Leat("archive", "--to", lines, "--index"), "indexed 0 of")
 
@@ -170,7 +170,7 @@ func TestBrokerContinuesIntoItsArchive(t *testing.T) {
 	}
 	ids, to := a.messageIDs(), a.SQL(`select max(position) from leat.events`)
 	overHTTP := func(p *clitest.Process) map[string]string {
-		all := answers(p, ids, to)
+		all := responses(p, ids, to)
 		for _, id := range ids {
 			for _, path := range []string{"", "/flow", "/flow?scope=direct&limit=2", "/history?lineage=false", "/history?lineage=false&limit=2"} {
 				all[id+path] = string(p.Get("/v1/messages/" + id + path))
@@ -185,7 +185,7 @@ func TestBrokerContinuesIntoItsArchive(t *testing.T) {
 	a.Exits(exitFailed, "", "trace", a.eve)
 
 	both := clitest.Serve(t, "--database-url", a.pool.Config().ConnString(), "--signing-key", filepath.Join(a.dir, "signing.key"), "--projections=false", "--archive", dir)
-	requireAnswers(t, want, overHTTP(both))
+	requireResponses(t, want, overHTTP(both))
 
 	// The same permissions apply to archived messages as to those in the log.
 	root := a.file(t, "root", both.Leat("user", "create", "root", "--role", "admin", "--token"))
@@ -218,11 +218,11 @@ func TestArchiveBesideTheLog(t *testing.T) {
 	require.NoError(t, reader.Read(t.Context(), func(*archive.Snapshot) error {
 		return reader.Read(t.Context(), func(*archive.Snapshot) error {
 			_, err := q.Lineage(t.Context(), recent, queries.LineageFilter{})
-			impatient, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			failFast, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
-			_, waited := q.Message(impatient, old)
+			_, waited := q.Message(failFast, old)
 			require.Error(t, waited)
-			require.Error(t, impatient.Err(), "a third reader waits")
+			require.Error(t, failFast.Err(), "a third reader waits")
 			return err
 		})
 	}))

@@ -17,7 +17,7 @@ import (
 // stop shuts that broker down.
 func (c *cli) brokerToBench(cmd *cobra.Command) (started bool, stop func() error, err error) {
 	err = c.live(cmd.Context())
-	_, absent := unanswered(err)
+	_, absent := unreachableError(err)
 	if named := c.isSet("url") || c.context != ""; !absent || named {
 		return false, func() error { return nil }, err
 	}

@@ -79,7 +79,7 @@ func (l *load) measure(ctx context.Context) (err error) {
 	if l.work == benchStream {
 		kind = commands.Stream
 	}
-	// If the answer to the declaration was lost, the channel may exist. So this also runs
+	// If the response to the declaration was lost, the channel may exist. So this also runs
 	// after an error.
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), benchDeleteTime)

@@ -70,7 +70,7 @@ func TestBenchEndsEarly(t *testing.T) {
 		require.Eventually(t, func() bool {
 			list := channels()
 			return len(list) == 1 && list[0].Counts.Ready > 0
-		}, patience, 20*time.Millisecond)
+		}, timeout, 20*time.Millisecond)
 		return l, channels()[0].Name
 	}
 	l, _ := begin("publish", "--duration", "1h", "--rate", "100")

@@ -201,8 +201,8 @@ func checkPublishLines(t *testing.T, p *clitest.Process) {
 
 	// Input larger than one batch prints a line per batch, and indexes continue across batches.
 	many := strings.Repeat("{\"payload\":0}\n", batchLines)
-	answers := p.Exits(exitOK, many+lines, "publish", "jobs", "--ndjson", "-o", "json").Out
-	require.Equal(t, 2, strings.Count(answers, "\n"))
+	responses := p.Exits(exitOK, many+lines, "publish", "jobs", "--ndjson", "-o", "json").Out
+	require.Equal(t, 2, strings.Count(responses, "\n"))
 	refused = p.Exits(exitFailed, many+"{}\n", "publish", "jobs", "--ndjson")
 	require.Contains(t, refused.Errs, "after 1000 messages were published")
 	require.Contains(t, refused.Errs, "Line 1001")
@@ -230,7 +230,7 @@ func checkTasks(t *testing.T, p *clitest.Process, pool *pgxpool.Pool) {
 	} {
 		_, err := pool.Exec(t.Context(), c.sql)
 		require.NoError(t, err)
-		require.Eventually(t, func() bool { return failed.MatchString(p.Leat("status")) == c.fails }, patience, 50*time.Millisecond)
+		require.Eventually(t, func() bool { return failed.MatchString(p.Leat("status")) == c.fails }, timeout, 50*time.Millisecond)
 	}
 	require.Regexp(t, `"a maintenance task works again".*"task":"streams"`, p.Log())
 }
@@ -244,7 +244,7 @@ func checkNumbers(t *testing.T, p *clitest.Process) {
 	require.Eventually(t, func() bool {
 		list := clitest.Value[api.ProjectionList](p, "projection", "list").Projections
 		return len(list) == 4 && !slices.ContainsFunc(list, func(one api.Projection) bool { return one.Position < last })
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 	require.Contains(t, p.Leat("stats", "jobs"), "FIRST DELIVERY P50")
 	require.Positive(t, clitest.Value[api.StatisticsList](p, "stats", "jobs", "--since", "90m", "--step", "5m").Statistics[0].Published)
 	require.NotEmpty(t, clitest.Value[api.ConsumerList](p, "consumers", "-n", "1").Consumers)
@@ -261,7 +261,7 @@ func checkNumbers(t *testing.T, p *clitest.Process) {
 	require.Eventually(t, func() bool {
 		list := clitest.Value[api.ProjectionList](p, "projection", "list").Projections
 		return len(list) == 4 && list[1].Name == "consumers" && list[1].Generation == 2 && list[1].State == "live"
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 	require.Contains(t, p.Exits(exitNothing, "", "projection", "stop", "nope").Errs, "projection_not_found")
 	p.Exits(exitUsage, "", "stats", "--step", "90s")
 	p.Exits(exitUsage, "", "consumers", "-n", "0")
@@ -283,9 +283,9 @@ func checkLog(t *testing.T, p *clitest.Process) {
 	require.Empty(t, p.Leat("log", "--until", "2020-01-01T00:00:00Z"))
 	require.Contains(t, p.Leat("log", "--reverse", "-n", "1"), fmt.Sprintf(`{"position":%d,`, last))
 	following := p.Go("log", "--follow", "--from", last.String())
-	require.Eventually(t, func() bool { return strings.Contains(following.Output(), "\n") }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(following.Output(), "\n") }, timeout, 10*time.Millisecond)
 	p.Leat("channel", "declare", "followed")
-	require.Eventually(t, func() bool { return strings.Count(following.Output(), "\n") == 2 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Count(following.Output(), "\n") == 2 }, timeout, 10*time.Millisecond)
 	require.Equal(t, exitInterrupted, following.Interrupt())
 	require.Contains(t, following.Output(), `"channel":"followed"`)
 	checkAsOf(t, p)

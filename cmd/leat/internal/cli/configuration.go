@@ -86,7 +86,7 @@ func addConfigFlags(cmd *cobra.Command) *client.ConfigurationOptions {
 	return options
 }
 
-// configure sends the file, and shows the plan in the answer.
+// configure sends the file, and shows the plan in the response.
 func (c *call) configure(send func(context.Context, []byte, client.ConfigurationOptions) (api.Plan, error), options client.ConfigurationOptions) (api.Plan, error) {
 	var file []byte
 	if len(c.args) > 0 {

@@ -225,8 +225,8 @@ func (e *consumer) look(ctx context.Context, d api.Delivery) error {
 	return client.ErrRelease
 }
 
-// fifoPatience is how long --no-ack --count waits for a message of another key.
-const fifoPatience = 1500 * time.Millisecond
+// fifoTimeout is how long --no-ack --count waits for a message of another key.
+const fifoTimeout = 1500 * time.Millisecond
 
 // awaitNext ends the command if no further message arrives, because the held ones block their keys.
 func (e *consumer) awaitNext(ctx context.Context) {
@@ -235,7 +235,7 @@ func (e *consumer) awaitNext(ctx context.Context) {
 		defer e.mu.Unlock()
 		return e.begun
 	}
-	if before := begun(); supervise.Sleep(ctx, fifoPatience) && begun() == before && before < e.count {
+	if before := begun(); supervise.Sleep(ctx, fifoTimeout) && begun() == before && before < e.count {
 		e.stuck.Store(true)
 		e.enough()
 	}

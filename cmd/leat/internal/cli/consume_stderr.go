@@ -53,13 +53,13 @@ func (t *stderrTail) Write(p []byte) (int, error) {
 // finish adds the end of stderr to the error of the command, which has ended.
 func (t *stderrTail) finish(failure error) error {
 	_ = t.pipe.Close() // only the command wrote to the pipe, so no data can be lost
-	patience := time.Second
+	timeout := time.Second
 	if failure == nil {
-		patience /= 10
+		timeout /= 10
 	}
 	select {
 	case <-t.copied:
-	case <-time.After(patience): // a background process still holds the pipe open
+	case <-time.After(timeout): // a background process still holds the pipe open
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -24,7 +24,7 @@ func doctorCommand(c *cli) *cobra.Command {
 	}
 	c.onViews(cmd, func(ctx context.Context, k keeper, p printer) error {
 		found, err := k.Examine(ctx)
-		if _, down := unanswered(err); down {
+		if _, down := unreachableError(err); down {
 			_, _ = fmt.Fprintln(cmd.ErrOrStderr(), "leat: --database-url examines a database without a broker")
 		}
 		if err != nil {
@@ -36,15 +36,15 @@ func doctorCommand(c *cli) *cobra.Command {
 			}
 		})
 		if err == nil && !found.OK {
-			err = unwell(found)
+			err = failedChecksError(found)
 		}
 		return err
 	})
 	return cmd
 }
 
-// unwell names the checks that have failed.
-func unwell(found api.Examination) error {
+// failedChecksError names the checks that have failed.
+func failedChecksError(found api.Examination) error {
 	var failed []string
 	for _, check := range found.Checks {
 		if !check.OK && !slices.Contains(failed, check.Name) {

@@ -110,7 +110,7 @@ func (a *audited) closePartition() {
 func (a *audited) dropClosed() {
 	a.T.Helper()
 	retention := eventstore.Retention{Store: eventstore.New(a.pool), Age: 1}
-	for deadline := time.Now().Add(clitest.Patience); ; <-time.After(20 * time.Millisecond) { // retry: the broker's background work may delay retention
+	for deadline := time.Now().Add(clitest.Timeout); ; <-time.After(20 * time.Millisecond) { // retry: the broker's background work may delay retention
 		a.Leat("log", "seal")
 		dropped, err := retention.Drop(a.T.Context())
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
@@ -199,7 +199,7 @@ func TestViewsVerifyAfterErasuresInFailedBatches(t *testing.T) {
 		p.Sendf("POST /v1/queues/orders/nack", `{"receipts":[%q,%q],"action":"deadLetter","reason":%q}`, got[0].Receipt, got[1].Receipt, reason)
 		ids = append(ids, got[0].MessageID.String(), got[1].MessageID.String())
 	}
-	require.Eventually(t, func() bool { return p.SQL(`select count(*) from leat.failing_keys`) == "2" }, clitest.Patience, 20*time.Millisecond)
+	require.Eventually(t, func() bool { return p.SQL(`select count(*) from leat.failing_keys`) == "2" }, clitest.Timeout, 20*time.Millisecond)
 	p.Leat("erase", "--id", ids[0], "--yes")
 	p.Leat("erase", "--id", ids[1]+","+ids[2], "--yes")
 	p.Leat("verify")

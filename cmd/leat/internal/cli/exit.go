@@ -81,8 +81,8 @@ func errorsOnlyOf(ctx context.Context, err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, context.Cause(ctx))
 }
 
-// complain writes an error: as text, or with -o json as a problem of the HTTP API.
-func (c *cli) complain(w io.Writer, cmd *cobra.Command, err error) {
+// printError writes an error: as text, or with -o json as a problem of the HTTP API.
+func (c *cli) printError(w io.Writer, cmd *cobra.Command, err error) {
 	problem, refused := errors.AsType[*api.Problem](err)
 	if refused && c.output == jsonOutput {
 		if text, jsonErr := api.Marshal(problem); jsonErr == nil {
@@ -100,7 +100,7 @@ func (c *cli) complain(w io.Writer, cmd *cobra.Command, err error) {
 		fmt.Fprintf(w, "leat: %s\n  %s\n", maskPasswords(err.Error()), next)
 		return
 	}
-	if dial, ok := unanswered(err); ok {
+	if dial, ok := unreachableError(err); ok {
 		fmt.Fprintf(w, "leat: no broker responds at %s (%v)\n", withoutPassword(c.url), dial.Err)
 		if c.context != "" {
 			fmt.Fprintf(w, "  that is the URL of the context %s; see leat context list\n", plain(c.context))
@@ -162,8 +162,8 @@ func withoutPassword(broker string) string {
 	return address.Redacted()
 }
 
-// unanswered reports whether the broker could not be reached. It does not match database errors, which have no URL.
-func unanswered(err error) (*net.OpError, bool) {
+// unreachableError reports whether the broker could not be reached. It does not match database errors, which have no URL.
+func unreachableError(err error) (*net.OpError, bool) {
 	call, ok := errors.AsType[*url.Error](err)
 	if !ok {
 		return nil, false

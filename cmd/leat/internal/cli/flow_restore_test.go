@@ -32,7 +32,7 @@ func TestFlowsSurviveRebuildAndRestore(t *testing.T) {
 			return slices.ContainsFunc(clitest.Value[api.ProjectionList](p, "projection", "list").Projections, func(one api.Projection) bool {
 				return one.Name == "causes" && one.State == "live" && one.Generation == generation && one.Position >= last
 			})
-		}, patience, 20*time.Millisecond)
+		}, timeout, 20*time.Millisecond)
 		return clitest.Value[api.Flow](p, "trace", order, "--flow"), clitest.Decode[api.ObservedFlows](t, p.Sendf("GET /v1/flows", ""))
 	}
 	flow, observed := flows(p, 1)

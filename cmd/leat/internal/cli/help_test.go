@@ -98,7 +98,7 @@ func TestCompletedFlagsExist(t *testing.T) {
 
 func TestDoctorNamesTheFailedChecks(t *testing.T) {
 	t.Parallel()
-	err := unwell(api.Examination{Checks: []api.Check{{Name: "schema", OK: true}, {Name: "queues"}, {Name: "queues"}, {Name: "disk"}}})
+	err := failedChecksError(api.Examination{Checks: []api.Check{{Name: "schema", OK: true}, {Name: "queues"}, {Name: "queues"}, {Name: "disk"}}})
 	require.ErrorContains(t, err, "these checks failed: queues, disk;")
 	require.Equal(t, exitFailed, exitCode(err))
 }

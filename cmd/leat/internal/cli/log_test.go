@@ -27,7 +27,7 @@ func TestChain(t *testing.T) {
 		var seals int
 		err := pool.QueryRow(t.Context(), `select count(*) from leat.events s where s.kind = 'log.sealed' and s.position > (select max(position) from leat.events where kind = 'message.published')`).Scan(&seals)
 		return err == nil && seals > 0
-	}, patience, 20*time.Millisecond)
+	}, timeout, 20*time.Millisecond)
 
 	var sealed api.SealResult
 	require.NoError(t, json.Unmarshal([]byte(broker.Leat("log", "seal", "-o", "json")), &sealed))
@@ -42,7 +42,7 @@ func TestChain(t *testing.T) {
 		require.NoError(t, json.Unmarshal([]byte(broker.Leat("log", "seal", "-o", "json")), &sealed))
 		shown = broker.Leat("log", "partitions")
 		return strings.Contains(shown, sealed.Seal.Digest)
-	}, patience, time.Millisecond)
+	}, timeout, time.Millisecond)
 	require.Contains(t, shown, "messages of orders from ")
 	require.Contains(t, shown, "open, young, unsealed")
 

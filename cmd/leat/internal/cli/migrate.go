@@ -80,11 +80,11 @@ func migrateCommand(c *cli) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		answer := migration{From: result.From, To: result.To, Functions: result.Functions}
+		response := migration{From: result.From, To: result.To, Functions: result.Functions}
 		if result.From == result.To && !result.Functions {
-			return c.printer(cmd).say(answer, "the schema is at version %d already", result.To)
+			return c.printer(cmd).say(response, "the schema is at version %d already", result.To)
 		}
-		return c.printer(cmd).say(answer, "the schema went from version %d to %d", result.From, result.To)
+		return c.printer(cmd).say(response, "the schema went from version %d to %d", result.From, result.To)
 	}
 	return cmd
 }

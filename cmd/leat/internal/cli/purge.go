@@ -73,11 +73,11 @@ func (c *call) confirm(question string) error {
 		return err
 	}
 	fmt.Fprintf(c.cmd.ErrOrStderr(), "%s [y/N] ", question)
-	answer, err := bufio.NewReader(c.cmd.InOrStdin()).ReadString('\n')
+	response, err := bufio.NewReader(c.cmd.InOrStdin()).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return fmt.Errorf("read response: %w", err)
 	}
-	if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
+	if response = strings.ToLower(strings.TrimSpace(response)); response != "y" && response != "yes" {
 		return errNotPurged
 	}
 	return nil

@@ -22,6 +22,6 @@ func TestReplicaURL(t *testing.T) {
 		err := pool.QueryRow(t.Context(), `
 			select exists (select from pg_stat_activity where application_name = 'elsewhere' and query like '-- queries.%')`).Scan(&asked)
 		return err == nil && asked
-	}, patience, 20*time.Millisecond)
+	}, timeout, 20*time.Millisecond)
 	require.Contains(t, broker.Leat("status"), "task replica")
 }

@@ -123,7 +123,7 @@ func (r *archivedRepublish) flush() (err error) {
 	if len(r.batch) == 0 {
 		return nil
 	}
-	answer := api.PublishResult{Messages: make([]api.Published, len(r.batch))}
+	response := api.PublishResult{Messages: make([]api.Published, len(r.batch))}
 	if !r.request.DryRun {
 		if rate := time.Duration(r.request.Rate); rate > 0 {
 			due := r.result.StartedAt.Add(time.Duration(r.result.Messages+r.result.Unroutable) * time.Second / rate)
@@ -131,14 +131,14 @@ func (r *archivedRepublish) flush() (err error) {
 				return r.ctx().Err()
 			}
 		}
-		if answer, err = r.broker.PublishBatch(r.ctx(), r.request.Target, client.Batch{Messages: r.batch}); err != nil {
+		if response, err = r.broker.PublishBatch(r.ctx(), r.request.Target, client.Batch{Messages: r.batch}); err != nil {
 			return err
 		}
 	}
-	if len(answer.Messages) != len(r.batch) {
+	if len(response.Messages) != len(r.batch) {
 		return errors.New("the broker has not answered for each message")
 	}
-	for i, m := range answer.Messages {
+	for i, m := range response.Messages {
 		copies := int64(len(m.RoutedTo))
 		if r.target.Kind != "exchange" || r.request.DryRun {
 			copies++

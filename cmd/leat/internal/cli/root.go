@@ -44,7 +44,7 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 	if ctx.Err() != nil && errorsOnlyOf(ctx, err) {
 		return exitInterrupted
 	}
-	c.complain(errs, ran, err)
+	c.printError(errs, ran, err)
 	return exitCode(err)
 }
 

@@ -29,8 +29,8 @@ func TestHelpHasNoSecrets(t *testing.T) {
 		require.Equal(t, exitOK, help.Code)
 		require.NotContains(t, help.Out+help.Errs, secret, path)
 	})
-	unanswered := command(t.Context(), "", "status")
-	require.Contains(t, unanswered.Errs, "no broker responds at http://leat:xxxxx@127.0.0.1:1")
+	unreachableError := command(t.Context(), "", "status")
+	require.Contains(t, unreachableError.Errs, "no broker responds at http://leat:xxxxx@127.0.0.1:1")
 }
 
 func TestMisplacedURLsKeepTheirPassword(t *testing.T) {
@@ -78,7 +78,7 @@ func TestErrorsHaveNoSecrets(t *testing.T) {
 	}
 }
 
-// A broker never tells the password of its database: not in its log, not in an answer,
+// A broker never tells the password of its database: not in its log, not in a response,
 // and not when the database goes away.
 func TestBrokerHasNoSecrets(t *testing.T) {
 	t.Parallel()
@@ -120,7 +120,7 @@ func TestBrokerHasNoSecrets(t *testing.T) {
 		return ask(http.MethodGet, "/readyz") == http.StatusServiceUnavailable &&
 			strings.Contains(told.String(), "not currently accepting connections") &&
 			strings.Contains(broker.Log(), "not currently accepting connections")
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 	require.Equal(t, http.StatusServiceUnavailable, ask(http.MethodGet, "/v1/channels"))
 	require.NotContains(t, told.String()+broker.Log(), secret)
 }

@@ -7,7 +7,7 @@ import (
 	"leat/cmd/leat/internal/clitest"
 )
 
-const patience = clitest.Patience
+const timeout = clitest.Timeout
 
 var command = clitest.Command
 

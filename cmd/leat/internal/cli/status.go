@@ -35,9 +35,9 @@ func readyCommand(c *cli) *cobra.Command {
 		// This check needs no token, and a new container has none yet.
 		PreRun: func(*cobra.Command, []string) { c.tokens = "" },
 	}
-	patience := cmd.Flags().Duration("wait", 0, "how long to wait for readiness")
+	timeout := cmd.Flags().Duration("wait", 0, "how long to wait for readiness")
 	cmd.RunE = c.remote(func(c *call) error {
-		until := time.Now().Add(*patience)
+		until := time.Now().Add(*timeout)
 		ready, err := c.broker.Ready(c.ctx())
 		for (err != nil || ready.Status != "ok") && time.Now().Before(until) && wait(c.ctx(), 100*time.Millisecond) {
 			ready, err = c.broker.Ready(c.ctx())

@@ -40,9 +40,9 @@ func TestTail(t *testing.T) {
 	first := []string{"tail", "prices", "--point", "p", "--from", "earliest"}
 	require.Equal(t, 2, strings.Count(broker.Exits(exitOK, "", append(first, "-n", "2")...).Out, "\n"))
 	tailing := broker.Go("tail", "prices", "--point", "p", "-o", "json")
-	require.Eventually(t, func() bool { return strings.Contains(tailing.Output(), `"offset":2`) }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(tailing.Output(), `"offset":2`) }, timeout, time.Millisecond)
 	broker.Leat("publish", "prices", "two\nlines", "--content-type", "text/plain")
-	require.Eventually(t, func() bool { return strings.Contains(tailing.Output(), `"offset":3`) }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(tailing.Output(), `"offset":3`) }, timeout, time.Millisecond)
 	require.Equal(t, exitInterrupted, tailing.Interrupt())
 	require.Equal(t, 2, strings.Count(tailing.Output(), "\n"))
 	require.Empty(t, tailing.Log())
@@ -66,16 +66,16 @@ func TestConsumeCommand(t *testing.T) {
 	// With --no-ack, the messages stay in the queue.
 	looked := broker.Exits(exitOK, "", "consume", "jobs", "--no-ack", "-n", "3", "-o", "json").Out
 	require.Equal(t, 3, strings.Count(looked, `"attempt":1`), looked)
-	require.Eventually(t, func() bool { return clitest.Value[api.Channel](broker, "channel", "show", "jobs").Counts.Ready == 3 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return clitest.Value[api.Channel](broker, "channel", "show", "jobs").Counts.Ready == 3 }, timeout, 10*time.Millisecond)
 
 	require.Regexp(t, `(?m)^\d+  k  1  1\n\z`, broker.Exits(exitOK, "", "consume", "jobs", "--key", "k", "-n", "1").Out)
 	live := broker.Go("consume", "jobs")
-	require.Eventually(t, func() bool { return strings.Count(live.Output(), "\n") == 2 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Count(live.Output(), "\n") == 2 }, timeout, time.Millisecond)
 	require.Equal(t, exitInterrupted, live.Interrupt())
 	require.Eventually(t, func() bool {
 		counts := clitest.Value[api.Channel](broker, "channel", "show", "jobs").Counts
 		return counts.Ready+counts.InFlight+counts.Dead == 0
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 
 	// A command gets the payload, and its exit code decides how the message is settled.
 	made := filepath.Join(t.TempDir(), "made")

@@ -42,7 +42,7 @@ func (p *Process) awaitReady() *Process {
 	require.Eventually(p.T, func() bool {
 		ready, err := broker.Ready(p.T.Context())
 		return err == nil && ready.Status == "ok"
-	}, Patience, 20*time.Millisecond, "the broker does not become ready")
+	}, Timeout, 20*time.Millisecond, "the broker does not become ready")
 	return p
 }
 

@@ -18,8 +18,8 @@ import (
 	"leat/migrations/pgserver"
 )
 
-// Patience is the timeout for waits in tests, long enough for a loaded machine.
-const Patience = time.Minute
+// Timeout is the timeout for waits in tests, long enough for a loaded machine.
+const Timeout = time.Minute
 
 // RunFunc is the type of cli.Run. This package cannot import it, because the tests of package cli import this one.
 type RunFunc func(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) int

@@ -66,7 +66,7 @@ func Start(t *testing.T, program string, environment []string, args ...string) *
 	p.Cmd.Env, p.Cmd.Dir = environment, "/"
 	p.Cmd.Stdout, p.Cmd.Stderr = &p.out, &p.errs
 	p.Cmd.Cancel = func() error { return p.Cmd.Process.Signal(syscall.SIGTERM) }
-	p.Cmd.WaitDelay = Patience
+	p.Cmd.WaitDelay = Timeout
 	require.NoError(t, p.Cmd.Start())
 	go func() {
 		defer close(p.Done)
@@ -112,7 +112,7 @@ func (p *Process) Line(message string) map[string]any {
 // AwaitLine waits for a message in the log.
 func (p *Process) AwaitLine(message string) map[string]any {
 	p.T.Helper()
-	require.Eventually(p.T, func() bool { return p.Line(message) != nil || p.Ended() }, Patience, 10*time.Millisecond)
+	require.Eventually(p.T, func() bool { return p.Line(message) != nil || p.Ended() }, Timeout, 10*time.Millisecond)
 	line := p.Line(message)
 	require.NotNil(p.T, line, "the broker ended: %s", p.Log())
 	return line
@@ -150,7 +150,7 @@ func (p *Process) Wait() int {
 	select {
 	case <-p.Done:
 		return p.code
-	case <-time.After(Patience):
+	case <-time.After(Timeout):
 	}
 	p.T.Errorf("leat did not end: %s", p.Log())
 	if p.Cmd != nil {

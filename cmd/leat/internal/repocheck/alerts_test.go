@@ -106,7 +106,7 @@ func TestSameRulesEverywhere_System(t *testing.T) {
 			}
 		}
 		require.ElementsMatch(c, lines, doctor)
-	}, clitest.Patience, time.Second)
+	}, clitest.Timeout, time.Second)
 
 	alone := clitest.Command(t.Context(), "", "doctor", "--database-url", clitest.Value[api.Status](broker, "status").DatabaseURL)
 	require.NotZero(t, alone.Code)

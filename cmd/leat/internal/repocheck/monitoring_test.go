@@ -200,7 +200,7 @@ func TestPrometheus_System(t *testing.T) {
 	prometheus := scrape(t, strings.TrimPrefix(broker.URL, "http://"))
 	for _, q := range dashboardQueries(t) {
 		expression := strings.ReplaceAll(q.expression, "$__rate_interval", "1m")
-		require.Eventually(t, func() bool { return len(ask(t, prometheus, expression)) > 0 }, clitest.Patience, 100*time.Millisecond, q.name)
+		require.Eventually(t, func() bool { return len(ask(t, prometheus, expression)) > 0 }, clitest.Timeout, 100*time.Millisecond, q.name)
 	}
 }
 
@@ -235,11 +235,11 @@ func ask(t *testing.T, prometheus, expression string) []any {
 	response, err := http.Get(prometheus + "/api/v1/query?query=" + url.QueryEscape(expression))
 	require.NoError(t, err)
 	defer func() { _ = response.Body.Close() }()
-	var answer struct {
+	var reply struct {
 		Error string
 		Data  struct{ Result []any }
 	}
-	require.NoError(t, json.NewDecoder(response.Body).Decode(&answer))
-	require.Empty(t, answer.Error, expression)
-	return answer.Data.Result
+	require.NoError(t, json.NewDecoder(response.Body).Decode(&reply))
+	require.Empty(t, reply.Error, expression)
+	return reply.Data.Result
 }

@@ -77,7 +77,7 @@ func messageOf(p *process, text string) string {
 func dropExpired(t *testing.T, pool *pgxpool.Pool) eventstore.Position {
 	t.Helper()
 	retention := eventstore.Retention{Store: eventstore.New(pool), Age: 1}
-	for deadline := time.Now().Add(patience); ; pauseFor(t.Context(), 100*time.Millisecond) {
+	for deadline := time.Now().Add(timeout); ; pauseFor(t.Context(), 100*time.Millisecond) {
 		dropped, err := retention.Drop(t.Context())
 		if !errors.Is(err, &eventstore.Error{Code: eventstore.Busy}) {
 			require.NoError(t, err)

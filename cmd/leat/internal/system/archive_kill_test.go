@@ -26,7 +26,7 @@ import (
 	"leat/migrations/dbtest"
 )
 
-// gate is a proxy for a broker. It can hold a request or its answer.
+// gate is a proxy for a broker. It can hold a request or its response.
 type gate struct {
 	*testing.T
 	url string
@@ -46,7 +46,7 @@ func newGate(t *testing.T, broker string) *gate {
 	proxy := &httputil.ReverseProxy{
 		Rewrite:       func(r *httputil.ProxyRequest) { r.SetURL(target) },
 		FlushInterval: -1,
-		ErrorLog:      log.New(io.Discard, "", 0), // the test breaks answers on purpose
+		ErrorLog:      log.New(io.Discard, "", 0), // the test breaks responses on purpose
 		ErrorHandler:  func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) },
 		ModifyResponse: func(r *http.Response) error {
 			if after, ok := g.holds(r.Request.URL); ok && after >= 0 {
@@ -100,7 +100,7 @@ func (g *gate) wait() bool {
 	return <-free
 }
 
-// heldBody holds an answer after some bytes.
+// heldBody holds a response after some bytes.
 type heldBody struct {
 	io.ReadCloser
 	gate *gate
@@ -149,7 +149,7 @@ func (a *archiving) kill(path string, after int, later time.Duration) (files []s
 	running := a.start()
 	select {
 	case <-a.gate.reached:
-	case <-time.After(4 * patience): // compression is slow under the race detector
+	case <-time.After(4 * timeout): // compression is slow under the race detector
 		a.Error("it does not come so far")
 	}
 	if later > 0 { // let the run continue for a while before the kill

@@ -56,7 +56,7 @@ func startS3(t *testing.T) *s3Server {
 		_ = direct.MakeBucket(t.Context(), s3Bucket, minio.MakeBucketOptions{}) // a failure surfaces in the write that follows
 		_, err := direct.PutObject(t.Context(), s3Bucket, "ready", strings.NewReader("x"), 1, minio.PutObjectOptions{})
 		return err == nil
-	}, patience, 100*time.Millisecond, "SeaweedFS does not start")
+	}, timeout, 100*time.Millisecond, "SeaweedFS does not start")
 
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: address})
 	proxy.ErrorLog = log.New(io.Discard, "", 0)

@@ -197,7 +197,7 @@ func bucketWriters(t *testing.T, p prefix, broker *process) {
 		require.Eventually(t, func() bool { // a renewal may be on its way
 			p.expireLease()
 			return command(t.Context(), "", broker.Args("archive", "--to", p.url)...).Code == exitOK
-		}, patience, time.Millisecond)
+		}, timeout, time.Millisecond)
 		written, err := archive.Open(p.url)
 		require.NoError(t, err)
 
@@ -255,7 +255,7 @@ func continuousArchive(t *testing.T, p prefix) {
 		require.Eventually(t, func() bool {
 			state = clitest.Value[api.Status](broker, "status").Archive
 			return reached(state)
-		}, patience, 100*time.Millisecond, "%s: %s", what, sight(func() string { return fmt.Sprintf("%+v", state) }))
+		}, timeout, 100*time.Millisecond, "%s: %s", what, sight(func() string { return fmt.Sprintf("%+v", state) }))
 	}
 	complete := func(a *api.Archive) bool {
 		return a.LagSeconds == 0 && a.PendingErasures == 0 && a.Failure == "" && a.Files > 0
@@ -312,5 +312,5 @@ func continuousArchive(t *testing.T, p prefix) {
 	require.Eventually(t, func() bool {
 		state, err := queries.New(pool).Archive(t.Context())
 		return err == nil && !state.Due && state.Lag == 0
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 }

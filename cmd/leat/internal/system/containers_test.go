@@ -156,7 +156,7 @@ func TestContainers(t *testing.T) {
 			check := exec.CommandContext(t.Context(), filepath.Join(work, image.check[0]), image.check[1:]...)
 			check.Env = variables(env)
 			return check.Run() == nil
-		}, patience, 100*time.Millisecond)
+		}, timeout, 100*time.Millisecond)
 		require.NotContains(t, broker.Log(), "nothing reads these environment variables")
 	}
 

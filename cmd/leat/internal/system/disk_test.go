@@ -32,7 +32,7 @@ func TestFullDisk(t *testing.T) {
 		dbtest.Missing(t, "a full disk, for a small one cannot be mounted: %s", out)
 	}
 	t.Cleanup(func() {
-		require.Eventually(t, func() bool { return exec.Command("umount", disk).Run() == nil }, patience, time.Second,
+		require.Eventually(t, func() bool { return exec.Command("umount", disk).Run() == nil }, timeout, time.Second,
 			"another process may look at the disk")
 	})
 	admin := dbtest.NewEmpty(t)
@@ -173,7 +173,7 @@ func TestDiskLowInTime(t *testing.T) {
 		dbtest.Missing(t, "a small disk cannot be mounted: %s", out)
 	}
 	t.Cleanup(func() {
-		require.Eventually(t, func() bool { return exec.Command("umount", disk).Run() == nil }, patience, time.Second,
+		require.Eventually(t, func() bool { return exec.Command("umount", disk).Run() == nil }, timeout, time.Second,
 			"another process may look at the disk")
 	})
 	broker := serveProcess(t, "--data", disk+"/data")

@@ -81,9 +81,9 @@ func (g *gardener) raw(route, body string, headers ...string) (int, http.Header)
 	response, err := http.DefaultClient.Do(request)
 	require.NoError(g.T, err)
 	defer func() { _ = response.Body.Close() }()
-	answer, err := io.ReadAll(response.Body)
+	reply, err := io.ReadAll(response.Body)
 	require.NoError(g.T, err)
-	require.Less(g.T, response.StatusCode, 400, "%s: %s", route, answer)
+	require.Less(g.T, response.StatusCode, 400, "%s: %s", route, reply)
 	return response.StatusCode, response.Header
 }
 
@@ -156,7 +156,7 @@ func (g *gardener) byWebSocket() {
 
 func (g *gardener) await(query string) {
 	g.T.Helper()
-	require.Eventually(g.T, func() bool { return g.SQL(query) != "" }, patience, 50*time.Millisecond, query)
+	require.Eventually(g.T, func() bool { return g.SQL(query) != "" }, timeout, 50*time.Millisecond, query)
 }
 
 // byAMQP plants all properties, further routing keys, and x-death.

@@ -68,7 +68,7 @@ func (k *kafkaTopic) create(partitions int32) {
 			err = kerr.ErrorForCode(response.Topics[0].ErrorCode)
 		}
 		return !errors.Is(err, kerr.TopicAlreadyExists)
-	}, patience, inBetween)
+	}, timeout, inBetween)
 	require.NoError(k.t, err)
 	k.partitions = partitions
 	k.offsets(kafkaLatest)
@@ -113,7 +113,7 @@ func (k *kafkaTopic) offsets(which int64) (offsets map[int32]int64) {
 			}
 		}
 		return len(offsets) == int(k.partitions)
-	}, patience, inBetween, "the offsets of %s", k.name)
+	}, timeout, inBetween, "the offsets of %s", k.name)
 	return offsets
 }
 
@@ -141,7 +141,7 @@ func (k *kafkaTopic) records() (list []*kgo.Record) {
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
 	require.NoError(k.t, err)
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(k.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(k.t.Context(), timeout)
 	defer cancel()
 	next := k.offsets(kafkaEarliest)
 	for partition, end := range k.offsets(kafkaLatest) {

@@ -89,7 +89,7 @@ func TestKubernetes(t *testing.T) {
 	broker := clitest.Start(t, clitest.Program(t), variables(env), append(image.entrypoint[1:], image.cmd...)...)
 	broker.URL = strings.Replace(broker.AwaitLine("leat is serving")["url"].(string), "[::]", "127.0.0.1", 1)
 	require.NotContains(t, broker.Log(), "nothing reads these environment variables")
-	broker.Exits(exitOK, "", "ready", "--wait", patience.String())
+	broker.Exits(exitOK, "", "ready", "--wait", timeout.String())
 	for _, check := range []probe{container.StartupProbe, container.LivenessProbe, container.ReadinessProbe} {
 		require.Equal(t, "http", check.HTTPGet.Port)
 		broker.Get(check.HTTPGet.Path)

@@ -109,7 +109,7 @@ func (n *natsNodes) await(streams ...string) {
 			}
 		}
 		return true
-	}, patience, 50*time.Millisecond)
+	}, timeout, 50*time.Millisecond)
 }
 
 // messages reads a stream of JetStream from its beginning to its end.
@@ -123,7 +123,7 @@ func (n *natsNodes) messages(stream string) (list []jetstream.Msg) {
 	messages, err := consumer.Messages()
 	require.NoError(n.t, err)
 	defer messages.Stop()
-	for end := time.Now().Add(patience); uint64(len(list)) < info.CachedInfo().State.Msgs; {
+	for end := time.Now().Add(timeout); uint64(len(list)) < info.CachedInfo().State.Msgs; {
 		m, err := messages.Next(jetstream.NextMaxWait(time.Second))
 		if err == nil {
 			list = append(list, m)
@@ -158,7 +158,7 @@ func TestMirrorsKilled(t *testing.T) {
 	}
 	for round := range 3 {
 		before := moved()
-		require.Eventually(t, func() bool { return moved() > before }, patience, time.Millisecond, sight(func() string { return broker.Leat("mirror", "list") }))
+		require.Eventually(t, func() bool { return moved() > before }, timeout, time.Millisecond, sight(func() string { return broker.Leat("mirror", "list") }))
 		if node := round - 1; node >= 0 {
 			cluster.await("PRICES", "LOG")
 			cluster.kill(node)
@@ -171,7 +171,7 @@ func TestMirrorsKilled(t *testing.T) {
 	}
 	enough()
 	total := written()
-	require.Eventually(t, func() bool { return moved() == total }, patience, 20*time.Millisecond, sight(func() string { return broker.Leat("mirror", "list") }))
+	require.Eventually(t, func() bool { return moved() == total }, timeout, 20*time.Millisecond, sight(func() string { return broker.Leat("mirror", "list") }))
 
 	cluster.await("PRICES", "LOG")
 	copies := cluster.messages("PRICES")
@@ -191,15 +191,15 @@ func TestMirrorsKilled(t *testing.T) {
 	for _, name := range []string{"nats", "kafka"} {
 		require.Eventually(t, func() bool {
 			return strings.Contains(clitest.Value[api.Mirror](broker, "mirror", "show", name).Failure, fmt.Sprint("offset ", total))
-		}, patience, 20*time.Millisecond)
+		}, timeout, 20*time.Millisecond)
 		require.Contains(t, broker.Exits(exitFailed, "", "mirror", "skip", name, "1").Errs, fmt.Sprint("must be that of the next message, ", total))
 		broker.Leat("mirror", "skip", name, fmt.Sprint(total))
 	}
-	require.Eventually(t, func() bool { return moved() == total+2 }, patience, 20*time.Millisecond)
+	require.Eventually(t, func() bool { return moved() == total+2 }, timeout, 20*time.Millisecond)
 
 	require.Eventually(t, func() bool { // only now may retention trim the stream to one message
 		return int64(clitest.Value[api.StreamPage](broker, "peek", "prices", "--from", "earliest").First) == clitest.Value[api.Mirror](broker, "mirror", "show", "nats").Next-1
-	}, patience, 20*time.Millisecond)
+	}, timeout, 20*time.Millisecond)
 }
 
 // publishNumbers publishes 0, 1, 2 … until enough is called. written then returns how many.

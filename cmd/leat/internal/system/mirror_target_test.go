@@ -69,7 +69,7 @@ func (m *mirroring) suspend() {
 func (m *mirroring) until(done func(api.Mirror) bool) {
 	m.T.Helper()
 	require.Eventually(m.T, func() bool { return done(clitest.Value[api.Mirror](m.Process, "mirror", "show", "copy")) },
-		patience, inBetween, sight(func() string { return m.Leat("mirror", "list") }))
+		timeout, inBetween, sight(func() string { return m.Leat("mirror", "list") }))
 }
 
 func (m *mirroring) caughtUp() {
@@ -241,7 +241,7 @@ func TestNATSWritesMarkers(t *testing.T) {
 	require.Eventually(t, func() bool {
 		info, err := stream.Info(t.Context())
 		return err == nil && info.State.LastSeq >= 6 && info.State.Msgs == 0
-	}, patience, inBetween, "three copies and their markers have expired")
+	}, timeout, inBetween, "three copies and their markers have expired")
 	config.MaxAge = time.Hour
 	_, err = js.UpdateStream(t.Context(), config)
 	require.NoError(t, err)
@@ -339,7 +339,7 @@ func TestLostToRetention(t *testing.T) {
 	m.suspend()
 	m.publish(4)
 	m.Leat("channel", "alter", "s", "--retention-messages", "1")
-	require.Eventually(t, func() bool { return clitest.Value[api.Point](m.Process, "point", "show", "s", "slow").Lost == 5 }, patience, inBetween)
+	require.Eventually(t, func() bool { return clitest.Value[api.Point](m.Process, "point", "show", "s", "slow").Lost == 5 }, timeout, inBetween)
 	m.declare()
 	require.Equal(t, []string{"0", "1", "5"}, m.records(kafka))
 	m.until(func(s api.Mirror) bool { return s.Lost == 3 })

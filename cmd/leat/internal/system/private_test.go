@@ -69,7 +69,7 @@ func killEverything(t *testing.T, broker *process, data string) {
 	require.NoError(t, err)
 	require.NoError(t, syscall.Kill(pid, syscall.SIGKILL))
 	broker.Stop(syscall.SIGKILL)
-	require.Eventually(t, func() bool { return len(left(data)) == 0 }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return len(left(data)) == 0 }, timeout, 10*time.Millisecond)
 }
 
 // Only one broker can use a folder or an address. When the broker stops, all its processes

@@ -81,9 +81,9 @@ func torturePromotions(t *testing.T, seed uint64, promotions int) {
 		}
 	})
 	for i, r := range readers {
-		require.Eventually(t, func() bool { return r.count() >= len(h.answers.stream) }, patience, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return r.count() >= len(h.responses.stream) }, timeout, 10*time.Millisecond)
 		for offset, payload := range r.payloads {
-			if stored := h.answers.stream[int64(offset)]; payload != stored && !h.answers.sent[stored].erased {
+			if stored := h.responses.stream[int64(offset)]; payload != stored && !h.responses.sent[stored].erased {
 				h.violation(0, "the subscriber of broker %d read %s at offset %d, where the log has %s", i, payload, offset, stored)
 			}
 		}
@@ -138,13 +138,13 @@ func (t *torture) failOver(hangs bool) []time.Duration {
 	for i, c := range t.clients {
 		asking.Go(func() {
 			m := &publication{name: fmt.Sprintf("%q", fmt.Sprint(died.UnixNano(), "-", i)), channel: "jobs", key: "k"}
-			t.answers.publishing(m)
+			t.responses.publishing(m)
 			for t.Context().Err() == nil {
 				result, err := bounded(t.Context(), func(ctx context.Context) (api.PublishResult, error) {
 					return c.PublishBatch(ctx, m.channel, client.Batch{Messages: []api.Message{{RoutingKey: m.key, Payload: []byte(m.name), DedupID: m.name}}})
 				})
 				if err == nil {
-					t.answers.stored([]string{m.name}, result.Messages)
+					t.responses.stored([]string{m.name}, result.Messages)
 					outages[i] = time.Since(died).Round(time.Millisecond)
 					return
 				}
@@ -185,7 +185,7 @@ func (t *torture) hang(server *pgserver.Server) {
 // readThroughHang reads a stream at a broker whose primary hangs. The read has no deadline in the broker, so it only ends
 // if the broker gives up that server.
 func (t *torture) readThroughHang(broker int) {
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	began := time.Now()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+t.brokers[broker].way.Addr()+"/v1/streams/events/messages?from=earliest&limit=1", nil)

@@ -65,7 +65,7 @@ func subscribeTo(t *testing.T, c *client.Client, stream string, config client.Su
 
 func (s *subscriber) await(t *testing.T, n int) {
 	t.Helper()
-	require.Eventually(t, func() bool { return s.count() == n || len(s.ended) > 0 }, patience, inBetween)
+	require.Eventually(t, func() bool { return s.count() == n || len(s.ended) > 0 }, timeout, inBetween)
 	if len(s.ended) > 0 {
 		require.NoError(t, <-s.ended)
 	}
@@ -73,7 +73,7 @@ func (s *subscriber) await(t *testing.T, n int) {
 
 func (s *subscriber) end(t *testing.T) error {
 	t.Helper()
-	require.Eventually(t, func() bool { return len(s.ended) > 0 }, patience, inBetween)
+	require.Eventually(t, func() bool { return len(s.ended) > 0 }, timeout, inBetween)
 	return <-s.ended
 }
 
@@ -89,7 +89,7 @@ func TestRecoveryUnderRunningBroker(t *testing.T) {
 		require.Eventually(t, func() bool {
 			_, err := c.PublishBatch(t.Context(), stream, client.Batch{Messages: []api.Message{{Payload: []byte(payload), DedupID: payload}}})
 			return err == nil
-		}, patience, inBetween)
+		}, timeout, inBetween)
 	}
 	var intact, ahead []*subscriber
 	for stream, list := range map[string]*[]*subscriber{"calm": &intact, "flow": &ahead} {

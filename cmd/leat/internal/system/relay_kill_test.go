@@ -57,13 +57,13 @@ func TestG2RelayKilled(t *testing.T) {
 	}
 	for kill := range 5 {
 		before := moved()
-		require.Eventually(t, func() bool { return moved() > before+int64(kill*10) }, patience, time.Millisecond, "it moves on")
+		require.Eventually(t, func() bool { return moved() > before+int64(kill*10) }, timeout, time.Millisecond, "it moves on")
 		broker.Stop(syscall.SIGKILL)
 		broker = serve()
 	}
 	enough()
 	writer.Wait()
-	require.Eventually(t, func() bool { return moved() >= written.Load() }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return moved() >= written.Load() }, timeout, 10*time.Millisecond)
 	rows, err := pool.Query(t.Context(), `select convert_from(payload, 'UTF8') from leat.events where stream_offset >= 0 and channel_id in (select id from leat.channels where deleted_at is null) order by stream_offset`)
 	require.NoError(t, err)
 	payloads, err := pgx.CollectRows(rows, pgx.RowTo[string])

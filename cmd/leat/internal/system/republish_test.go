@@ -50,7 +50,7 @@ func TestRepublishByHand(t *testing.T) {
 	require.Eventually(t, func() bool {
 		republishes := clitest.Value[api.RepublishPage](broker, "republish", "list").Republishes
 		return len(republishes) == 1 && republishes[0].Messages > 3
-	}, patience, 20*time.Millisecond, "the republish does not get on its way")
+	}, timeout, 20*time.Millisecond, "the republish does not get on its way")
 	broker.Stop(syscall.SIGKILL)
 	said := bufio.NewScanner(complaints)
 	require.True(t, said.Scan())

@@ -131,7 +131,7 @@ func TestRestoreResumes(t *testing.T) {
 		create trigger stall before insert on leat.events for each row when (new.kind = 'message.purged') execute function stall()`)
 	killed := startProcess(t, "restore", "--archive", dir, "--database-url", url, "--until", until)
 	const stalled = `from pg_stat_activity where datname = current_database() and wait_event = 'PgSleep'`
-	require.Eventually(t, func() bool { return clitest.InDatabase(t, url, `select 1 `+stalled) != "" }, patience, 100*time.Millisecond)
+	require.Eventually(t, func() bool { return clitest.InDatabase(t, url, `select 1 `+stalled) != "" }, timeout, 100*time.Millisecond)
 	killed.Stop(syscall.SIGKILL)
 	clitest.InDatabase(t, url, `select pg_terminate_backend(pid) `+stalled+`; drop function stall cascade`)
 	require.NotEmpty(t, clitest.InDatabase(t, url, lastPositionSQL), "the first chunk is there")
@@ -222,7 +222,7 @@ func dropBeginning(t *testing.T, serve func(args ...string) *process) *process {
 	p.Sendf("POST /v1/log/seal", `{}`)
 	p.Stop(syscall.SIGTERM)
 	p = serve("--projections=false", "--log-retention", "1ms")
-	require.Eventually(t, func() bool { return p.SQL(`select 1 from leat.log_begin`) != "" }, 2*patience, 100*time.Millisecond)
+	require.Eventually(t, func() bool { return p.SQL(`select 1 from leat.log_begin`) != "" }, 2*timeout, 100*time.Millisecond)
 	return p
 }
 

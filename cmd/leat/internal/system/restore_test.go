@@ -103,7 +103,7 @@ func lived(t *testing.T, p *process, pool *pgxpool.Pool) past {
 	exec(writeRows)
 	p.Leat("channel", "declare", "relayed")
 	p.Leat("relay", "declare", "orders", "--topic", "orders", "--to", "relayed", "--every", "20ms")
-	require.Eventually(t, func() bool { return clitest.Value[api.Relay](p, "relay", "show", "orders").Moved == 3 }, patience, inBetween)
+	require.Eventually(t, func() bool { return clitest.Value[api.Relay](p, "relay", "show", "orders").Moved == 3 }, timeout, inBetween)
 	exec(`select (leat_core.begin_republish(leat_core.plan_republish('jobs', 'again', null, null, null, null, null, null, null, 0, 'test'), 'test')).id`)
 	known := past{receipt: deliver(p, "jobs").Receipt}
 	known.epoch = clitest.Value[api.Channel](p, "channel", "show", "flow").Epoch
@@ -261,7 +261,7 @@ func caught(t *testing.T, p *process, since string) (counts string) {
 			}
 		}
 		return true
-	}, patience, inBetween)
+	}, timeout, inBetween)
 	return p.Leat("stats", "jobs", "--since", since)
 }
 
@@ -287,7 +287,7 @@ func goesOn(t *testing.T, p *process, address string, known past) {
 	require.Eventually(t, func() bool {
 		relay := clitest.Value[api.Relay](p, "relay", "show", "orders")
 		return relay.Moved == 6 && relay.Lag == 0 && relay.RestoredAt != nil
-	}, patience, inBetween)
+	}, timeout, inBetween)
 	require.EqualValues(t, 6, clitest.Value[api.Channel](p, "channel", "show", "relayed").Counts.Ready)
 }
 

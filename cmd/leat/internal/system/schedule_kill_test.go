@@ -35,7 +35,7 @@ func TestG2ScheduleKilled(t *testing.T) {
 	}
 	for kill := range 4 {
 		before := len(published())
-		require.Eventually(t, func() bool { return len(published()) > before }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return len(published()) > before }, timeout, time.Millisecond)
 		pauseFor(t.Context(), time.Until(time.Now().Truncate(time.Second).Add(time.Second+rand.N(20*time.Millisecond))))
 		brokers[kill%2].Stop(syscall.SIGKILL)
 		brokers[kill%2] = serve()

@@ -53,7 +53,7 @@ func readService(t *testing.T, dir string, settings ...string) *service {
 // start returns when the broker has said that it serves.
 func (s *service) start() {
 	s.broker = clitest.Start(s.t, clitest.Program(s.t), s.env, s.command[1:]...)
-	require.NoError(s.t, s.notified.SetReadDeadline(time.Now().Add(patience)))
+	require.NoError(s.t, s.notified.SetReadDeadline(time.Now().Add(timeout)))
 	message := make([]byte, 100)
 	n, err := s.notified.Read(message)
 	require.NoError(s.t, err, s.broker.Log())

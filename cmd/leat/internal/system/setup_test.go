@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(clitest.Main(m, cli.Run)) }
 
-const patience = clitest.Patience
+const timeout = clitest.Timeout
 
 // The exit codes that leat --help promises.
 const (

@@ -85,7 +85,7 @@ func TestSoak(t *testing.T) {
 	stopPublishing()
 	publishers.Wait()
 
-	require.Eventually(t, func() bool { return s.done() >= s.published.Load() }, patience, 20*time.Millisecond, "messages are missing")
+	require.Eventually(t, func() bool { return s.done() >= s.published.Load() }, timeout, 20*time.Millisecond, "messages are missing")
 	require.Equal(t, s.stalled.Load(), s.number(`select count(*) from leat.queue_messages where routing_key = '`+stalledKey+`'`))
 	s.broker.Leat("verify")
 	s.broker.Leat("log", "seal")

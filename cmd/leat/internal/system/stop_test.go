@@ -68,7 +68,7 @@ func TestStopIsBounded(t *testing.T) {
 			where relation = 'leat.queue_runs'::regclass and not granted
 				and database = (select oid from pg_database where datname = current_database())`).Scan(&waiting))
 		return waiting >= 3
-	}, patience, 10*time.Millisecond)
+	}, timeout, 10*time.Millisecond)
 
 	began := time.Now()
 	require.Equal(t, exitOK, p.Stop(syscall.SIGTERM))

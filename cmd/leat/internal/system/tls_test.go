@@ -85,7 +85,7 @@ func TestTLS(t *testing.T) {
 	_, database := dbtest.NewURL(t)
 	broker := startProcess(t, "serve", "--listen", "127.0.0.1:0", "--database-url", database,
 		"--tls-cert", a.path("broker.crt"), "--tls-key", a.path("broker.key"), "--tls-client-ca", a.path("ca.crt"))
-	require.Eventually(t, func() bool { return broker.Line("leat is serving") != nil || broker.Ended() }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return broker.Line("leat is serving") != nil || broker.Ended() }, timeout, 10*time.Millisecond)
 	url := broker.Line("leat is serving")["url"].(string)
 	require.True(t, strings.HasPrefix(url, "https://"), url)
 
@@ -169,7 +169,7 @@ func TestReady(t *testing.T) {
 	address := "unix:" + filepath.Join(dbtest.Folder(t), "leat.sock")
 	require.Equal(t, exitFailed, command(t.Context(), "", "ready", "--url", address).Code)
 	ended := make(chan clitest.Result, 1)
-	go func() { ended <- command(t.Context(), "", "ready", "--url", address, "--wait", patience.String()) }()
+	go func() { ended <- command(t.Context(), "", "ready", "--url", address, "--wait", timeout.String()) }()
 	serveProcess(t, "--listen", address, "--database-url", database)
 	require.Equal(t, exitOK, (<-ended).Code)
 }

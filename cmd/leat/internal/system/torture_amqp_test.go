@@ -56,7 +56,7 @@ func (p *publisher) byAMQP(ctx context.Context) {
 	defer cancel()
 	for name, confirm := range confirms {
 		if acked, err := confirm.WaitContext(ctx); err == nil && acked {
-			p.answers.stored([]string{name}, nil)
+			p.responses.stored([]string{name}, nil)
 		}
 	}
 }
@@ -82,10 +82,10 @@ func (t *torture) consumeAMQP(ctx context.Context, queue string, r *rand.Rand) {
 			if !open {
 				return
 			}
-			if m := t.answers.publication(string(d.Body)); m == nil || m.key != d.RoutingKey {
+			if m := t.responses.publication(string(d.Body)); m == nil || m.key != d.RoutingKey {
 				t.violation(0, "%s gave out %s with key %q by AMQP", queue, d.Body, d.RoutingKey)
 			}
-			t.answers.handedByAMQP(queue, string(d.Body))
+			t.responses.handedByAMQP(queue, string(d.Body))
 			switch t.fate(r) {
 			case acked:
 				err = d.Ack(false)

@@ -36,8 +36,8 @@ const (
 	outcomeRefused // it is certainly not stored
 )
 
-// answers records what the brokers told their clients.
-type answers struct {
+// responses records what the brokers told their clients.
+type responses struct {
 	mu       *sync.Mutex
 	sent     map[string]*publication // by payload
 	receipts map[string]bool         // receipts that consumers received
@@ -47,14 +47,14 @@ type answers struct {
 	erased   map[int64]*publication  // by id
 }
 
-func newAnswers() answers {
-	return answers{
+func newResponses() responses {
+	return responses{
 		mu: &sync.Mutex{}, sent: map[string]*publication{}, receipts: map[string]bool{}, fates: map[string]fate{}, stream: map[int64]string{},
 		erased: map[int64]*publication{}, byAMQP: map[[2]string]int{},
 	}
 }
 
-func (a *answers) publishing(m *publication) {
+func (a *responses) publishing(m *publication) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	m.offset = -1
@@ -62,22 +62,22 @@ func (a *answers) publishing(m *publication) {
 }
 
 // stored records that messages were stored. Publishes through SQL have no further response data.
-func (a *answers) stored(names []string, answered []api.Published) {
+func (a *responses) stored(names []string, responded []api.Published) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for i, name := range names {
 		m := a.sent[name]
 		m.outcome = outcomeStored
-		if answered != nil {
-			m.id = int64(answered[i].MessageID)
-			if answered[i].Offset != nil {
-				m.offset = int64(*answered[i].Offset)
+		if responded != nil {
+			m.id = int64(responded[i].MessageID)
+			if responded[i].Offset != nil {
+				m.offset = int64(*responded[i].Offset)
 			}
 		}
 	}
 }
 
-func (a *answers) unstored(names []string, certain bool) {
+func (a *responses) unstored(names []string, certain bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, name := range names {
@@ -87,14 +87,14 @@ func (a *answers) unstored(names []string, certain bool) {
 	}
 }
 
-func (a *answers) publication(name string) *publication {
+func (a *responses) publication(name string) *publication {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.sent[name]
 }
 
 // erasable picks the messages to erase now: one in 20 of those with a confirmed id.
-func (a *answers) erasable() (ids []eventstore.MessageID) {
+func (a *responses) erasable() (ids []eventstore.MessageID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, m := range a.sent {
@@ -108,7 +108,7 @@ func (a *answers) erasable() (ids []eventstore.MessageID) {
 }
 
 // handed notes a receipt, which names one delivery of one message.
-func (a *answers) handed(t *torture, d api.Delivery) {
+func (a *responses) handed(t *torture, d api.Delivery) {
 	a.mu.Lock()
 	again := a.receipts[d.Receipt]
 	a.receipts[d.Receipt] = true
@@ -118,14 +118,14 @@ func (a *answers) handed(t *torture, d api.Delivery) {
 	}
 }
 
-func (a *answers) handedByAMQP(queue, payload string) {
+func (a *responses) handedByAMQP(queue, payload string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.byAMQP[[2]string{queue, payload}]++
 }
 
 // settled records the receipts that were settled successfully.
-func (a *answers) settled(f fate, receipts []string, result api.SettleResult) {
+func (a *responses) settled(f fate, receipts []string, result api.SettleResult) {
 	if f == forgotten {
 		return
 	}
@@ -227,9 +227,9 @@ func (l *logCheck) take(e api.Event) {
 func (l *logCheck) published(e api.Event) {
 	l.Helper()
 	id, payload := int64(e.Position), string(e.Bytes())
-	m := l.answers.sent[payload]
+	m := l.responses.sent[payload]
 	if payload == "" {
-		m = l.answers.erased[id]
+		m = l.responses.erased[id]
 	}
 	switch {
 	case m == nil:
@@ -289,10 +289,10 @@ func (l *logCheck) enter(id int64, m *publication, channel, key string, offset *
 	switch channel {
 	case "events":
 		at := int64(*offset) + int64(place)
-		if at != int64(len(l.answers.stream)) {
-			l.violation(id, "it has offset %d of the stream, where %d follows", at, len(l.answers.stream))
+		if at != int64(len(l.responses.stream)) {
+			l.violation(id, "it has offset %d of the stream, where %d follows", at, len(l.responses.stream))
 		}
-		l.answers.stream[at] = m.name
+		l.responses.stream[at] = m.name
 		one.state = "streamed"
 	case "all":
 		one.state = "routed"
@@ -326,7 +326,7 @@ func (l *logCheck) changed(kind eventstore.Kind, e api.Event) {
 		if kind == eventstore.MessageDelivered {
 			m.delivery = int64(e.Position)
 			given[m.key] = append(given[m.key], id)
-			if receipt := fmt.Sprintf("%d:%d", m.delivery, id); l.answers.receipts[receipt] {
+			if receipt := fmt.Sprintf("%d:%d", m.delivery, id); l.responses.receipts[receipt] {
 				l.recorded[receipt] = true
 			} else {
 				m.unseen++
@@ -365,7 +365,7 @@ func (l *logCheck) turn(kind eventstore.Kind, key string, id int64) {
 func (l *logCheck) finish() {
 	l.Helper()
 	counts := map[outcome]int{}
-	for _, m := range l.answers.sent {
+	for _, m := range l.responses.sent {
 		counts[m.outcome]++
 		if m.outcome == outcomeStored && m.logged == 0 {
 			l.violation(m.id, "%s was answered as stored, and is not in the log", m.name)
@@ -379,7 +379,7 @@ func (l *logCheck) finish() {
 			l.violation(id, "it was copied to %v only", m.copies)
 		}
 	}
-	for receipt, f := range l.answers.fates {
+	for receipt, f := range l.responses.fates {
 		if logged := l.fates[receipt]; logged != f && (f != retried || logged != died) {
 			id, err := receiptMessage(receipt)
 			require.NoError(l, err)
@@ -387,13 +387,13 @@ func (l *logCheck) finish() {
 		}
 	}
 	l.Logf("%d messages stored, %d refused, %d unanswered; %d receipts, %d settled by a poller",
-		counts[outcomeStored], counts[outcomeRefused], counts[outcomeUnclear], len(l.answers.receipts), len(l.answers.fates))
+		counts[outcomeStored], counts[outcomeRefused], counts[outcomeUnclear], len(l.responses.receipts), len(l.responses.fates))
 }
 
 // deliveriesOnRecord checks that the log has each delivery that a consumer saw.
 func (l *logCheck) deliveriesOnRecord() {
 	l.Helper()
-	for receipt := range l.answers.receipts {
+	for receipt := range l.responses.receipts {
 		if !l.recorded[receipt] {
 			id, err := receiptMessage(receipt)
 			require.NoError(l, err)
@@ -401,7 +401,7 @@ func (l *logCheck) deliveriesOnRecord() {
 		}
 	}
 	for id, m := range l.messages {
-		if seen := l.answers.byAMQP[[2]string{m.channel, m.name}]; seen > m.unseen {
+		if seen := l.responses.byAMQP[[2]string{m.channel, m.name}]; seen > m.unseen {
 			l.violation(id, "AMQP consumers got it %d times, and the log has %d deliveries for them", seen, m.unseen)
 		}
 	}

@@ -90,9 +90,9 @@ func (t *torture) breakThings() {
 // brokers that are still starting.
 func (t *torture) awaitTraffic() {
 	delivered := func() int {
-		t.answers.mu.Lock()
-		defer t.answers.mu.Unlock()
-		return len(t.answers.receipts)
+		t.responses.mu.Lock()
+		defer t.responses.mu.Unlock()
+		return len(t.responses.receipts)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*callWithin)
 	defer cancel()
@@ -104,9 +104,9 @@ func (t *torture) awaitTraffic() {
 func (t *torture) note(text string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.answers.mu.Lock()
-	sent := len(t.answers.sent)
-	t.answers.mu.Unlock()
+	t.responses.mu.Lock()
+	sent := len(t.responses.sent)
+	t.responses.mu.Unlock()
 	t.faults = append(t.faults, fmt.Sprintf("%s %s; %d messages were sent", time.Now().UTC().Format("15:04:05.000"), text, sent))
 }
 
@@ -135,7 +135,7 @@ func (t *torture) killPostgres(r *rand.Rand) {
 		if err == nil {
 			return
 		}
-		if time.Since(began) > patience {
+		if time.Since(began) > timeout {
 			t.Errorf("restart PostgreSQL: %v", err)
 			return
 		}
@@ -268,7 +268,7 @@ func (b *node) end(signal os.Signal) {
 	_ = p.Cmd.Process.Signal(signal) // the process may have exited
 	select {
 	case <-p.Done:
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		p.T.Errorf("a broker did not end after %v: %s", signal, p.Log())
 	}
 }

@@ -94,15 +94,15 @@ func (p *publisher) publish(ctx context.Context) {
 			return p.any(p.r).PublishBatch(ctx, channel, client.Batch{Messages: messages})
 		})
 		if err == nil {
-			p.answers.stored(names, result.Messages)
+			p.responses.stored(names, result.Messages)
 			return
 		}
 		certain := p.refused(err)
 		if !again {
-			p.answers.unstored(names, certain)
+			p.responses.unstored(names, certain)
 			return
 		}
-		if time.Since(began) > 2*patience {
+		if time.Since(began) > 2*timeout {
 			p.violation(0, "a publish to %s is refused for ever: %v", channel, err)
 			return
 		}
@@ -114,7 +114,7 @@ func (p *publisher) publish(ctx context.Context) {
 func (p *publisher) message(channel string) *publication {
 	p.sent++
 	m := &publication{name: fmt.Sprintf("%q", fmt.Sprint(p.name, "-", p.sent)), channel: channel, key: fmt.Sprint("k", p.r.IntN(6))}
-	p.answers.publishing(m)
+	p.responses.publishing(m)
 	return m
 }
 
@@ -139,11 +139,11 @@ func (p *publisher) bySQL(ctx context.Context, channel string, hold time.Duratio
 		return nil
 	})
 	if err == nil {
-		p.answers.stored(names, nil)
+		p.responses.stored(names, nil)
 		return
 	}
 	_, certain := errors.AsType[*notCommittedError](err)
-	p.answers.unstored(names, certain)
+	p.responses.unstored(names, certain)
 }
 
 // notCommittedError ends a transaction whose commit was not tried.
@@ -159,8 +159,8 @@ func bounded[T any](ctx context.Context, call func(context.Context) (T, error)) 
 // refused reports whether an error guarantees that the request had no effect. All requests are valid, so only temporary
 // errors are acceptable.
 func (t *torture) refused(err error) (certain bool) {
-	problem, answered := errors.AsType[*api.Problem](err)
-	if !answered {
+	problem, responded := errors.AsType[*api.Problem](err)
+	if !responded {
 		return false
 	}
 	if problem.Status < http.StatusInternalServerError && problem.Status != http.StatusRequestTimeout {
@@ -173,7 +173,7 @@ func (t *torture) refused(err error) (certain bool) {
 func (t *torture) erase(ctx context.Context) {
 	r := t.random("erase")
 	for ctx.Err() == nil {
-		if ids := t.answers.erasable(); ids != nil {
+		if ids := t.responses.erasable(); ids != nil {
 			t.eraseAll(ids, r)
 		}
 		pauseFor(ctx, time.Duration(r.Int64N(int64(500*time.Millisecond))))
@@ -189,7 +189,7 @@ func (t *torture) eraseAll(ids []eventstore.MessageID, r *rand.Rand) {
 			return
 		}
 		t.refused(err)
-		if time.Since(began) > 2*patience {
+		if time.Since(began) > 2*timeout {
 			t.violation(0, "an erasure is refused for ever: %v", err)
 			return
 		}
@@ -280,7 +280,7 @@ func (t *torture) poll(ctx context.Context, queue string, r *rand.Rand) {
 				return settle(ctx, t.any(r), queue, f, list)
 			})
 			if err == nil {
-				t.answers.settled(f, list, result)
+				t.responses.settled(f, list, result)
 				break
 			}
 			t.refused(err)
@@ -304,8 +304,8 @@ func settle(ctx context.Context, c *client.Client, queue string, f fate, receipt
 
 // delivered checks a delivery against the published message.
 func (t *torture) delivered(queue string, d api.Delivery) {
-	t.answers.handed(t, d)
-	m := t.answers.publication(string(d.Bytes()))
+	t.responses.handed(t, d)
+	m := t.responses.publication(string(d.Bytes()))
 	switch {
 	case m == nil:
 		t.violation(int64(d.MessageID), "%s gave out payload %s, which was never published", queue, d.Bytes())
@@ -373,7 +373,7 @@ func (t *torture) drained() {
 		var open bool
 		err := t.pool.QueryRow(t.Context(), `select exists (select from pg_stat_activity where xact_start < $1 and backend_type = 'client backend')`, now).Scan(&open)
 		return err == nil && !open
-	}, patience, 50*time.Millisecond, "a transaction stays open")
+	}, timeout, 50*time.Millisecond, "a transaction stays open")
 	for _, queue := range []string{"jobs", "orders"} {
 		var counts string
 		require.Eventually(t, func() bool {
@@ -384,7 +384,7 @@ func (t *torture) drained() {
 			}
 			counts = fmt.Sprintf("%+v", *c.Counts)
 			return c.Counts.Ready+c.Counts.Delayed+c.Counts.InFlight+c.Counts.Dead == 0
-		}, 2*patience, 100*time.Millisecond, sight(func() string { return queue + " does not become empty: " + counts + "\n" + t.oldest(queue) }))
+		}, 2*timeout, 100*time.Millisecond, sight(func() string { return queue + " does not become empty: " + counts + "\n" + t.oldest(queue) }))
 	}
 }
 

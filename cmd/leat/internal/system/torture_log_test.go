@@ -56,7 +56,7 @@ func (f *logFollower) finish() {
 	f.Helper()
 	var end int64
 	require.NoError(f, f.pool.QueryRow(f.Context(), `select max(position) from leat.events`).Scan(&end))
-	require.Eventually(f, func() bool { return f.last.Load() >= end }, 2*patience, 50*time.Millisecond, "the follower of the log does not reach %d", end)
+	require.Eventually(f, func() bool { return f.last.Load() >= end }, 2*timeout, 50*time.Millisecond, "the follower of the log does not reach %d", end)
 }
 
 // check requires that the follower saw a prefix of the final log: no event that was taken back, and no gap.

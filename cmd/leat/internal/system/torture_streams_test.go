@@ -130,7 +130,7 @@ func (t *torture) atEnd(point string) {
 		var err error
 		seen, err = bounded(t.Context(), func(ctx context.Context) (api.Point, error) { return t.clients[0].Point(ctx, "events", point) })
 		return err == nil && seen.Next == seen.End
-	}, 2*patience, 50*time.Millisecond, sight(func() string { return fmt.Sprintf("the point does not come to the end of the stream: %+v", seen) }))
+	}, 2*timeout, 50*time.Millisecond, sight(func() string { return fmt.Sprintf("the point does not come to the end of the stream: %+v", seen) }))
 }
 
 // check verifies the output against the log, run by run: each run must resume without a gap, and must not repeat
@@ -158,16 +158,16 @@ func (l *tailing) check() {
 			case expected < 0 && (offset > next || offset < life.from):
 				l.violation(int64(m.MessageID), "tail %d began at offset %d; %d was committed, %d was printed", i, offset, life.from, next)
 			}
-			stored := l.answers.stream[offset]
-			if stored != string(m.Payload) && (len(m.Payload) > 0 || !l.answers.sent[stored].erased) {
+			stored := l.responses.stream[offset]
+			if stored != string(m.Payload) && (len(m.Payload) > 0 || !l.responses.sent[stored].erased) {
 				l.violation(int64(m.MessageID), "tail %d: offset %d is %s, and %s in the log", i, offset, m.Payload, stored)
 			}
 			expected = offset + 1
 			next = max(next, expected)
 		}
 	}
-	if next != int64(len(l.answers.stream)) {
-		l.violation(0, "the tail printed the offsets up to %d of %d", next, len(l.answers.stream))
+	if next != int64(len(l.responses.stream)) {
+		l.violation(0, "the tail printed the offsets up to %d of %d", next, len(l.responses.stream))
 	}
 	l.Logf("%d messages of the stream, %d lives of its reader", next, len(l.lives))
 }
@@ -231,10 +231,10 @@ func (g *group) check() {
 		}
 		last[m.RoutingKey] = offset
 	}
-	for offset := range int64(len(g.answers.stream)) {
+	for offset := range int64(len(g.responses.stream)) {
 		// An erased message has lost its key, and with it its partition.
-		if !seen[offset] && !g.answers.sent[g.answers.stream[offset]].erased {
-			g.violation(0, "the group never handled offset %d, %s", offset, g.answers.stream[offset])
+		if !seen[offset] && !g.responses.sent[g.responses.stream[offset]].erased {
+			g.violation(0, "the group never handled offset %d, %s", offset, g.responses.stream[offset])
 		}
 	}
 }

@@ -45,8 +45,8 @@ type torture struct {
 	brokers  []*node
 	clients  []*client.Client // one for each broker
 
-	answers answers
-	calm    chan struct{} // closed when the faults are over: consumers ack everything from then on
+	responses responses
+	calm      chan struct{} // closed when the faults are over: consumers ack everything from then on
 
 	mu     sync.Mutex
 	faults []string // injected so far, in order
@@ -99,7 +99,7 @@ func TestTorture(t *testing.T) {
 // know an endpoint, which leads to the primary. With an odd seed, the database has a long log and old backlogs.
 func newTorture(t *testing.T, seed uint64, servers ...*pgserver.Server) *torture {
 	t.Helper()
-	h := &torture{T: t, seed: seed, calm: make(chan struct{}), answers: newAnswers(), postgres: servers[0]}
+	h := &torture{T: t, seed: seed, calm: make(chan struct{}), responses: newResponses(), postgres: servers[0]}
 	both := eitherOf(t, servers...)
 	config, err := pgsession.Parse(both)
 	require.NoError(t, err)
@@ -199,7 +199,7 @@ func (t *torture) ready() {
 		require.Eventually(t, func() bool {
 			ready, err := bounded(t.Context(), c.Ready)
 			return err == nil && ready.Status == "ok"
-		}, patience, 20*time.Millisecond, "broker %d does not become ready", i)
+		}, timeout, 20*time.Millisecond, "broker %d does not become ready", i)
 	}
 }
 

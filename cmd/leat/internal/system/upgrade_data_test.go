@@ -213,7 +213,7 @@ func (d releaseData) check(p *process) {
 	require.JSONEq(t, `2`, string(p.LeaseOne("relayed").Payload), "the relay continues where it was")
 	require.Eventually(t, func() bool {
 		return p.SQL(`select (select sum(waiting + dead) from leat.queue_depths) = (select count(*) from leat.queue_messages)`) == "t"
-	}, patience, 100*time.Millisecond, "the statistics catch up")
+	}, timeout, 100*time.Millisecond, "the statistics catch up")
 
 	for _, kind := range []string{"message.redriven", "republish.started"} {
 		require.Contains(t, p.Leat("log", "--archive", d.archive, "--kind", kind, "-o", "json"), `"position"`)

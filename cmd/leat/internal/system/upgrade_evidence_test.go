@@ -73,7 +73,7 @@ func TestUpgradeKeepsEvidence(t *testing.T) {
 		old.cli("archive", "--to", early)
 		old.Stop(syscall.SIGTERM)
 		old = serveRelease(t, program, append(serve, "--log-retention", "1ms")...)
-		require.Eventually(t, func() bool { return old.SQL(`select 1 from leat.log_begin`) != "" }, 2*patience, 100*time.Millisecond)
+		require.Eventually(t, func() bool { return old.SQL(`select 1 from leat.log_begin`) != "" }, 2*timeout, 100*time.Millisecond)
 		for _, dir := range []string{early, late} {
 			old.cli("archive", "--to", dir)
 		}

@@ -74,7 +74,7 @@ func TestUpgradeKeepsVersionsHostsAndCompactedEvents(t *testing.T) {
 		require.Eventually(t, func() bool {
 			return old.SQL(`select first_position from leat.log_begin where first_position > 1`) != ""
 		},
-			2*patience, 100*time.Millisecond, "retention compacts the first partition")
+			2*timeout, 100*time.Millisecond, "retention compacts the first partition")
 		old.cli("archive", "--to", dir)
 		digest := clitest.Decode[chainResult](t, []byte(old.cli("verify", "--chain", "-o", "json"))).Digest
 		responses := map[string][]byte{}

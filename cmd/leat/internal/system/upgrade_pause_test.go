@@ -128,14 +128,14 @@ func (l *upgradeLoad) await(t *testing.T) {
 	t.Helper()
 	for i := range l.rounds {
 		enough := l.rounds[i].Load() + 25
-		require.Eventually(t, func() bool { return l.rounds[i].Load() >= enough }, patience, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return l.rounds[i].Load() >= enough }, timeout, 10*time.Millisecond)
 	}
 }
 
 // work ends only between rounds, so that no publish has an unknown outcome.
 func (l *upgradeLoad) work(until context.Context, worker int) {
 	for n, last := 0, time.Now(); until.Err() == nil; n++ {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(until), patience)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(until), timeout)
 		batch := client.Batch{Messages: []api.Message{{Payload: []byte(`1`), DedupID: fmt.Sprint(worker, "-", n)}}}
 		for ; ctx.Err() == nil; pauseFor(ctx, 5*time.Millisecond) {
 			if _, err := l.broker.Load().PublishBatch(ctx, "live", batch); err == nil {

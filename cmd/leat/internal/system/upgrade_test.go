@@ -122,7 +122,7 @@ func killUpgrade(t *testing.T, url string) {
 	upgrade := startProcess(t, "migrate", "--database-url", url)
 	require.Eventually(t, func() bool {
 		return upgrade.Ended() || clitest.InDatabase(t, url, `select 1 from pg_stat_activity where datname = current_database() and wait_event = 'PgSleep'`) != ""
-	}, patience, 100*time.Millisecond)
+	}, timeout, 100*time.Millisecond)
 	if upgrade.Ended() { // the release has the current schema
 		require.Equal(t, exitOK, upgrade.Wait())
 	} else {
@@ -148,7 +148,7 @@ func requireFenced(t *testing.T, old releasedBroker, url string) {
 	require.Eventually(t, func() bool {
 		status, _ := old.Try("POST /v1/channels/shop/messages", `{"messages":[{"payload":"unroutable"}]}`)
 		return status/100 != 2
-	}, patience, 100*time.Millisecond)
+	}, timeout, 100*time.Millisecond)
 	for route, body := range map[string]string{
 		"POST /v1/channels/jobs/messages":            `{"messages":[{"payload":1}]}`,
 		"POST /v1/queues/parked/poll":                `{}`,

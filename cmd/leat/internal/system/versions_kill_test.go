@@ -131,7 +131,7 @@ func TestVersionsAreLinearizable(t *testing.T) {
 	}
 	progress := func() {
 		stored, conflicts := h.stored.Load(), h.conflicts.Load()
-		require.Eventually(t, func() bool { return h.stored.Load() > stored+30 && h.conflicts.Load() > conflicts }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return h.stored.Load() > stored+30 && h.conflicts.Load() > conflicts }, timeout, time.Millisecond)
 	}
 	serve(0)
 	serve(1)

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	patience      = 2 * time.Minute // timeout of a small request, including retries
+	timeout       = 2 * time.Minute // timeout of a small request, including retries
 	slowestUpload = 64 << 10        // bytes per second
 	largestPut    = 5 << 30         // S3 takes larger objects only in parts
 )
@@ -93,7 +93,7 @@ func (b *bucket) failed(op, name string, err error) error {
 
 func (b *bucket) Open(name string, size int64) (File, error) {
 	if size == UnknownSize {
-		ctx, cancel := context.WithTimeout(b.ctx, patience)
+		ctx, cancel := context.WithTimeout(b.ctx, timeout)
 		defer cancel()
 		info, err := b.client.StatObject(ctx, b.name, b.prefix+name, minio.StatObjectOptions{})
 		if err != nil {
@@ -119,7 +119,7 @@ func (b *bucket) Load(name string) ([]byte, Version, error) {
 func (b *bucket) List() (map[string]int64, error) {
 	ctx, cancel := context.WithCancel(b.ctx)
 	defer cancel()
-	stalled := time.AfterFunc(patience, cancel)
+	stalled := time.AfterFunc(timeout, cancel)
 	defer stalled.Stop()
 	sizes := map[string]int64{}
 	for info := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix}) {
@@ -127,7 +127,7 @@ func (b *bucket) List() (map[string]int64, error) {
 			return nil, b.failed("list", "", info.Err)
 		}
 		sizes[strings.TrimPrefix(info.Key, b.prefix)] = info.Size
-		stalled.Reset(patience)
+		stalled.Reset(timeout)
 	}
 	return sizes, b.failed("list", "", ctx.Err()) // the iterator stops without an error when its context ends
 }
@@ -146,7 +146,7 @@ func (b *bucket) Write(name string, write func(*os.File) error) error {
 }
 
 func (b *bucket) put(name string, content *io.SectionReader, options minio.PutObjectOptions) (Version, error) {
-	ctx, cancel := context.WithTimeout(b.ctx, patience+time.Duration(content.Size()/slowestUpload)*time.Second)
+	ctx, cancel := context.WithTimeout(b.ctx, timeout+time.Duration(content.Size()/slowestUpload)*time.Second)
 	defer cancel()
 	// Buckets with Object Lock require the MD5. Multipart upload is disabled, so that a killed process leaves no
 	// orphaned parts.
@@ -182,7 +182,7 @@ func (b *bucket) Swap(name string, data []byte, old Version) (Version, error) {
 }
 
 func (b *bucket) Remove(name string) error {
-	ctx, cancel := context.WithTimeout(b.ctx, patience)
+	ctx, cancel := context.WithTimeout(b.ctx, timeout)
 	defer cancel()
 	err := b.failed("remove", name, b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -38,7 +38,7 @@ func (o *object) Read(p []byte) (n int, err error) {
 		if o.offset == o.size {
 			return 0, io.EOF
 		}
-		stalled := time.AfterFunc(patience, o.cancel)
+		stalled := time.AfterFunc(timeout, o.cancel)
 		n, err = o.body.Read(p[:min(int64(len(p)), o.size-o.offset)])
 		stalled.Stop()
 		if o.offset += int64(n); err != nil {
@@ -63,7 +63,7 @@ func (o *object) request() error {
 		}
 	}
 	ctx, cancel := context.WithCancel(o.bucket.ctx)
-	defer time.AfterFunc(patience, cancel).Stop()
+	defer time.AfterFunc(timeout, cancel).Stop()
 	body, info, header, err := o.bucket.client.GetObject(ctx, o.bucket.name, o.bucket.prefix+o.name, options)
 	if err != nil {
 		cancel()

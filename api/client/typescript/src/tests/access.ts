@@ -74,21 +74,21 @@ test('a page publishes, consumes and subscribes', { skip }, async () => {
   const got = new Promise<string>((resolve) => {
     done = resolve
   })
-  const server = createServer(async (question, answer) => {
+  const server = createServer(async (question, response) => {
     const { url = '', method, headers } = question
     if (url === '/') {
-      answer.setHeader('Content-Type', 'text/html').end(page(token, broker.url))
+      response.setHeader('Content-Type', 'text/html').end(page(token, broker.url))
     } else if (/^\/dist\/\w+\.js$/.test(url)) {
-      answer.setHeader('Content-Type', 'text/javascript').end(await readFile(join(import.meta.dirname, '../..', url)))
+      response.setHeader('Content-Type', 'text/javascript').end(await readFile(join(import.meta.dirname, '../..', url)))
     } else if (url === '/ticket') {
-      answer.end((await quiet(broker.url, { token }).call('post', '/v1/tickets', {})).ticket)
+      response.end((await quiet(broker.url, { token }).call('post', '/v1/tickets', {})).ticket)
     } else if (url === '/got') {
       done((await question.toArray()).join(''))
-      answer.end()
+      response.end()
     } else {
       const passed = request({ port: broker.port, path: url, method, headers }, (from) => {
-        answer.writeHead(from.statusCode ?? 0, from.headers)
-        from.pipe(answer)
+        response.writeHead(from.statusCode ?? 0, from.headers)
+        from.pipe(response)
       })
       question.pipe(passed)
     }

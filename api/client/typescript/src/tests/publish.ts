@@ -3,19 +3,19 @@ import { test } from 'node:test'
 import { LeatError } from '../index.js'
 import { broker, freePort, quiet } from './broker.js'
 
-test('publishes of the same moment share a request, and each gets its own answer', async (t) => {
+test('publishes of the same moment share a request, and each gets its own response', async (t) => {
   const leat = quiet()
   await leat.declare('gathered')
   const requests = t.mock.method(globalThis, 'fetch')
-  const answers = await Promise.allSettled(
+  const responses = await Promise.allSettled(
     Array.from({ length: 3000 }, (_, n) => leat.publish('gathered', { n }, n === 1234 ? { priority: 10 } : {})),
   )
   assert(requests.mock.callCount() < 10, `${requests.mock.callCount()} requests`)
-  const [refused] = answers.splice(1234, 1)
+  const [refused] = responses.splice(1234, 1)
   assert(refused?.status === 'rejected' && refused.reason instanceof LeatError)
   assert.equal(refused.reason.code, 'invalid_field')
   assert.equal(refused.reason.field, 'priority')
-  const ids = answers.map((answer) => (answer.status === 'fulfilled' ? (answer.value.messageId ?? 0) : 0))
+  const ids = responses.map((response) => (response.status === 'fulfilled' ? (response.value.messageId ?? 0) : 0))
   assert.deepEqual(
     ids,
     ids.toSorted((a, b) => a - b),

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { broker, Cutter, quiet, until } from './broker.js'
 
-// Every connection breaks after 100 bytes to 1 MB in one of its directions: in handshakes, requests, answers and frames. And
+// Every connection breaks after 100 bytes to 1 MB in one of its directions: in handshakes, requests, responses and frames. And
 // the broker is killed.
 test('broken connections lose nothing and double nothing', async () => {
   const direct = quiet()
