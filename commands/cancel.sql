@@ -1,4 +1,4 @@
--- Cancelling from SQL, in the caller's transaction. See surface.sql.
+-- Cancelling from SQL, in the caller's transaction. See sql_api.sql.
 create function leat.cancel(queue text, routing_key text) returns bigint
 language plpgsql security definer set search_path = '' as $$
 declare

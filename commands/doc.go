@@ -55,7 +55,7 @@
 //
 // Consumer registry: leat.queue_uses has the number of consumers that each broker has for a queue. A broker writes it
 // when consumers come and go, and reconciles it each second. A consumer registers durably. Polls and declarations are
-// recorded only for queues with delete_after, and rarely. unused.sql decides whether a channel is in use. In the same
+// recorded only for queues with delete_after, and rarely. auto_delete.sql decides whether a channel is in use. In the same
 // periodic check, a broker picks up [Broker.Relieve] requests for its consumers.
 //
 // Dead letters are recovered, redriven and removed in pages, with each FIFO key in one transaction. A page skips dead
@@ -86,7 +86,7 @@
 // full scans of a queue whose last one took more than 50 ms. Acks never join such a transaction. After four failures,
 // all claims leave the round, so that its acks do not wait for one timeout after another. An ack that meets a lock
 // likewise leaves its round. It then shares a transaction only with acks of its own queue, and the queues take turns of
-// 500 ms on two connections (ack_held.go).
+// 500 ms on two connections (ack_blocked.go).
 //
 // # Causes
 //
@@ -115,6 +115,6 @@
 //
 // broker.go, then publish.go, deliver.go and settle.go, which document the commands that internal/publish and
 // internal/deliver implement, and catalog.go and configure.go, likewise. Every other subject is a file here, beside its
-// SQL: recover.go and recover.sql, republish.go and republish.sql, and so on. surface.sql and surface_publish.sql begin
+// SQL: recover.go and recover.sql, republish.go and republish.sql, and so on. sql_api.sql and sql_api_publish.sql begin
 // the public SQL functions. All subjects share internal/core, which has the environment and the channel cache.
 package commands

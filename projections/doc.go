@@ -84,7 +84,7 @@
 //
 //   - publishing: write*.sql, routes.sql, dedup.sql, limits.sql, versions.sql, place.sql
 //   - delivery: claim.sql, pick_*.sql, floors.sql, count.sql, leases.sql
-//   - settlement and other changes: settle.sql, runs.sql, lanes.sql, waiting.sql, sweep.sql, erase.sql, cancel.sql, mixed_runs.sql
+//   - settlement and other changes: settle.sql, runs.sql, lanes.sql, alter_message.sql, sweep.sql, erase.sql, cancel.sql, mixed_runs.sql
 //   - failures: fail.sql, processing_timeout.sql, circuits.sql, probes.sql, dead_letters.sql, copy_dead.sql
 //   - channels, links and other declarations: catalog*.sql
 //   - the same state from the log: fold.sql, rebuild.sql, streams.sql, verify.sql, sample.sql, snapshots*.sql

@@ -113,6 +113,6 @@
 //   - Between an erasure and the rewrite of its file, a request for that message fails with busy, and searches skip it.
 //
 // Reading order: queries.go, replica.go, channels.go, messages.go, dead_letters.go, stream.go, durable.go,
-// beginning.go, history.go, message.go, lineage.go, family.go, flow.go, flow_walk.go, pauses.go, events.go, log_reader.go, chunk.go,
-// span.go, key_index.go, find.go, words.go, as_of.go, republish.go, access.go, chain.go, status.go, examine.go.
+// ancestry.go, history.go, message.go, lineage.go, family.go, flow.go, flow_walk.go, pauses.go, events.go, log_reader.go, chunk.go,
+// span.go, key_index.go, find.go, find_text.go, as_of.go, republish.go, access.go, chain.go, status.go, diagnostics.go.
 package queries

@@ -47,6 +47,6 @@
 // /v1/session logs out of Leat only. A login whose groups scope is rejected is retried without it; --oidc-scopes sets
 // the scopes.
 //
-// Reading order: rights.go, guard.go, visibility.go, identify.go, hold.go, issuer.go, log_in.go, denials.go,
+// Reading order: rights.go, guard.go, visibility.go, identify.go, revocation.go, issuer.go, oidc_login.go, denials.go,
 // limiter.go.
 package access

@@ -56,5 +56,5 @@
 // instead of the last. x-death and its relatives are added after routing, so they never match.
 //
 // Reading order: server.go, handshake.go, connection.go, channel.go, publish.go, order.go, message.go, consume.go,
-// deliver.go, get.go, settle.go, queues.go, arguments.go, exchanges.go, stream.go, deaths.go, faults.go.
+// deliver.go, get.go, settle.go, queues.go, arguments.go, exchanges.go, stream.go, dead_letters.go, errors.go.
 package amqp

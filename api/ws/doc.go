@@ -44,5 +44,5 @@
 // It has no compression, which would need a megabyte for each connection, and no rate limits.
 //
 // Reading order: server.go, session.go, subscribe.go, commit.go, handover.go, consume.go,
-// settle.go, working.go, suspects.go, accept.go.
+// settle.go, working.go, poison_messages.go, accept.go.
 package ws

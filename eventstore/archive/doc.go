@@ -86,5 +86,5 @@
 //
 // Reading order: manifest.go, manifest_parts.go, write.go, read.go, lock.go, follower.go, follower_erase.go, format.go, ndjson.go,
 // parquet.go, parquet_file.go, parquet_footer.go, tree.go, erase.go, erase_closed.go, redact.go, find.go, verify.go; then restore.go,
-// survey.go, load.go, copy.go, restore_verify.go, restore_cut.go, restore_finish.go.
+// restore_survey.go, load.go, copy.go, restore_verify.go, restore_cut.go, restore_finish.go.
 package archive

@@ -1,4 +1,4 @@
-// Package usage records which channels are in use, so that only idle ones are deleted (commands/unused.sql).
+// Package usage records which channels are in use, so that only idle ones are deleted (commands/auto_delete.sql).
 package usage
 
 import (

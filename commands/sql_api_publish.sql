@@ -1,4 +1,4 @@
--- Publishing from SQL, in the caller's transaction. See surface.sql.
+-- Publishing from SQL, in the caller's transaction. See sql_api.sql.
 
 -- Reports whether headers exceed 32 KiB as text. A number such as 1e100000 is small in jsonb, so the digits of larger
 -- values are counted before they are written out.

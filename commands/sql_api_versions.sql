@@ -1,4 +1,4 @@
--- Versioned streams from SQL, in the caller's transaction. See surface.sql.
+-- Versioned streams from SQL, in the caller's transaction. See sql_api.sql.
 
 create function leat_core.validate_versions(expected jsonb) returns void
 language plpgsql immutable as $$ -- runs under its callers' settings
