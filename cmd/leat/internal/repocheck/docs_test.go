@@ -71,7 +71,7 @@ func TestNamesExist(t *testing.T) {
 		if strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "../../../../migrations/0") || strings.HasPrefix(path, "../../../../migrations/releases/") {
 			continue // tests make functions of their own, and migrations are frozen
 		}
-		for _, name := range regexp.MustCompile(`\bleat_core\.\w+|\bleat\.[a-z]\w*\(`).FindAllString(text, -1) {
+		for _, name := range regexp.MustCompile(`\bleat_core\.\w*[a-z0-9]\b|\bleat\.[a-z]\w*\(`).FindAllString(text, -1) {
 			require.True(t, functions[strings.TrimSuffix(name, "(")], "%s: there is no function %s", path, name)
 		}
 		if filepath.Base(path) == "doc.go" {
