@@ -2,7 +2,7 @@
 // from the log. It also makes the decisions that need locks, such as deduplication, limits, retries and
 // circuits. Package async has the read models that follow the log after the commit, such as statistics.
 //
-// Read docs/internals/queue-engine.md first. It explains runs, lanes, the state numbers and the
+// Read docs/internals/queue-engine.md first. It explains runs, lanes, their states and the
 // idioms of the SQL, and follows one claim row by row.
 //
 // # Guarantees
