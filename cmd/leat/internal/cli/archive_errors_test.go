@@ -39,7 +39,7 @@ func TestErrorsOfABucketNameTheNextStep(t *testing.T) {
 		"s3://logs/InvalidAccessKeyId": "check AWS_ACCESS_KEY_ID",
 		"s3://logs/page":               "manifest.json: it is not JSON",
 		"s3:/logs/leat":                "two slashes",
-		"archive_errors_test.go":        "a whole directory",
+		"archive_errors_test.go":       "a whole directory",
 	} {
 		got := command(t.Context(), "", "trace", "1", "--archive", location)
 		require.Equal(t, exitFailed, got.Code, location)
