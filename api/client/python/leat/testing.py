@@ -17,8 +17,8 @@ import shutil
 import subprocess
 import tempfile
 import threading
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
 from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
@@ -95,21 +95,33 @@ class Broker:
     def drain(self, queue: str, handle: Handler) -> int:
         """Consumes a queue until only dead letters and deliberately delayed messages are left.
 
-        A message that fails is retried without its backoff. Returns how often it has called the handler.
+        A message that fails is retried without its backoff. Returns how often it has called the handler. An
+        AssertionError of the handler is raised again at the end, so that it fails the test.
         """
         return asyncio.run(self.drain_async(queue, handle))
 
     async def drain_async(self, queue: str, handle: Handler) -> int:
         """Does the same as drain in the running event loop, which the clients of an async handler belong to."""
         calls = 0
+        failed: list[AssertionError] = []
+
+        @contextmanager
+        def recording() -> Iterator[None]:
+            try:
+                yield
+            except AssertionError as error:
+                failed.append(error)
+                raise
 
         def plain(message: Message) -> Any:
             nonlocal calls
             calls += 1
-            return handle(message)
+            with recording():
+                return handle(message)
 
         async def awaiting(message: Message) -> None:
-            await plain(message)
+            with recording():
+                await plain(message)
 
         async with AsyncClient(self.url, name="test") as client:
             counted = awaiting if inspect.iscoroutinefunction(handle) else plain
@@ -121,6 +133,8 @@ class Broker:
                 consuming.cancel()
                 drained.cancel()
                 await asyncio.gather(consuming, drained, return_exceptions=True)
+        if failed:
+            raise failed[0]
         (drained if drained in done else consuming).result()  # a handler may end the consumer with Stop
         return calls
 

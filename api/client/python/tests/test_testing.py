@@ -72,6 +72,17 @@ def test_drain_settles_and_records_causes(kit: Broker) -> None:
     with pytest.raises((AssertionError, leat.Error), match="channel_not_found"):
         kit.drain("typo", work)
 
+    def check(job: leat.Message) -> None:
+        assert job.payload == "expected", "wrong payload"
+
+    async def check_async(job: leat.Message) -> None:
+        check(job)
+
+    for handler in check, check_async:
+        kit.publish("jobs", "other")
+        with pytest.raises(AssertionError, match="wrong payload"):
+            kit.drain("jobs", handler)
+
 
 def test_workers_in_the_background(kit: Broker) -> None:
     def forward(client: leat.Client) -> None:

@@ -74,14 +74,23 @@ export class TestBroker {
 
   /**
    * Consumes a queue until only dead letters and deliberately delayed messages are left. A message that fails is retried without
-   * its backoff. Resolves to how often it has called the handler.
+   * its backoff. Resolves to how often it has called the handler, or rejects with its first failed assertion.
    */
   async drain<T = unknown>(queue: string, handler: (message: Delivery<T>, signal: AbortSignal) => unknown): Promise<number> {
     let calls = 0
     const stop = new AbortController()
-    const counted: typeof handler = (message, signal) => {
+    let failed: unknown
+    const counted: typeof handler = async (message, signal) => {
       calls++
-      return handler(message, signal)
+      try {
+        return await handler(message, signal)
+      } catch (error) {
+        const { name, matcherResult } = Object(error) // Node.js and Vitest set the name, and Jest the result
+        if (name === 'AssertionError' || matcherResult) {
+          failed ??= error
+        }
+        throw error
+      }
     }
     const both = [
       this.client.consume(queue, counted, { signal: stop.signal }),
@@ -92,6 +101,9 @@ export class TestBroker {
     } finally {
       stop.abort()
       await Promise.allSettled(both)
+    }
+    if (failed) {
+      throw failed
     }
     return calls
   }

@@ -20,7 +20,9 @@ async function kit(t: TestContext): Promise<TestBroker> {
 test('the kit drains, skips, waits and asserts', async (t) => {
   const broker = await kit(t)
   const work = async ({ payload }: Delivery<number>) => {
-    assert.notEqual(payload, 0, 'no zero')
+    if (payload === 0) {
+      throw new Error('no zero')
+    }
     await broker.client.publish('results', { n: payload, more: true })
   }
   await broker.publish('jobs', 0)
@@ -32,6 +34,9 @@ test('the kit drains, skips, waits and asserts', async (t) => {
   await broker.assertPublished('results', { n: 1 }, { n: 2 })
   await assert.rejects(broker.assertPublished('results'), /but it got 2 messages.*"n":1.*dead letters.*no zero/s)
   await assert.rejects(broker.drain('typo', work), /channel_not_found/)
+  await broker.publish('jobs', 3)
+  const check = () => assert.fail('wrong payload')
+  await assert.rejects(broker.drain('jobs', check), /wrong payload/)
 
   const client = quiet(broker.url)
   broker.start((signal) => client.consume('jobs', ({ attempt }) => assert.equal(attempt, 2), { signal }))
